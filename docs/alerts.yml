@@ -35,6 +35,36 @@ groups:
           summary: Replica {{ $labels.instance }} is down
           description: With three replicas, the cluster cannot lose another. Start the replica with its data directory. If the directory is lost, replace the replica.
           runbook_url: docs/operations.md#when-something-breaks
+      - alert: ReplicaDamaged
+        expr: bazaar_order_damaged == 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: Replica {{ $labels.instance }} has damaged data and cannot begin its repair
+          description: It does not vote. Run `bazaar status` to see what it waits for.
+          runbook_url: docs/operations.md#when-something-breaks
+      - alert: ReplicaRepaired
+        expr: bazaar_order_damaged_copies > 0
+        labels: { severity: warn }
+        annotations:
+          summary: Replica {{ $labels.instance }} has set damaged files aside
+          description: Check its disk, then delete the folders damaged-N in its data directory.
+          runbook_url: docs/operations.md#when-something-breaks
+      - alert: ReplicaDiverged
+        expr: bazaar_order_diverged == 1
+        labels: { severity: page }
+        annotations:
+          summary: Replica {{ $labels.instance }} has other orders than another replica
+          description: A replica that differs from the majority stops serving. Keep all data directories, and run `bazaar status`.
+          runbook_url: docs/operations.md#when-something-breaks
+      - alert: ReplicaUnreliable
+        expr: bazaar_order_problems > 0
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: Replica {{ $labels.instance }} reports a stalled or unreachable replica
+          description: The cluster may not survive the loss of another replica. Run `bazaar status` to see the cause.
+          runbook_url: docs/operations.md#when-something-breaks
       - alert: FollowerBehind
         expr: bazaar_order_follower_lag_seconds > 10 or bazaar_order_follower_lag_entries > 100000
         for: 2m

@@ -225,7 +225,7 @@ impl Cluster {
             CliError::caused_by(&failure, why)
         })?;
         // A learner was left by an interrupted replacement, which now continues.
-        if matches!(health.role, Role::Joining | Role::Learner) {
+        if health.has_no_data() || health.role == Role::Learner {
             return Ok(());
         }
         bail!("replica {id} still has its data; to replace it anyway, stop it and empty its data directory first")

@@ -179,11 +179,12 @@ fn process_cells(name: &str, address: &str, problem: Option<&String>, silent: &[
 /// The cells of all columns, also those of `--wide`.
 fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
     let name = format!("replica-{}", row.id);
-    let Some(health) = &row.health else {
-        return vec![name.into(), verdict_cell("down", false), "-".into(), "-".into(), row.address.as_str().into()];
+    let Some(health) = row.health.as_ref().filter(|health| !health.is_damaged()) else {
+        let state = row.health.as_ref().map_or("down".into(), Health::role_name);
+        return vec![name.into(), verdict_cell(state, false), "-".into(), "-".into(), row.address.as_str().into()];
     };
     let digest = row.digest.as_ref().map(|digest| digest.chars().take(DIGEST_CHARS_SHOWN).collect::<String>());
-    let role = if row.removed { "removed".into() } else { format!("{:?}", health.role).to_lowercase() };
+    let role = if row.removed { "removed".into() } else { health.role_name() };
     let rest = [
         health.orders.to_string(),
         or_dash(row.lag_ms),
@@ -229,7 +230,10 @@ fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)]) -> Vec<Str
     }
     match blocker {
         Some(Blocker::Quorum) if steps.is_empty() => {
-            steps.push("too many replicas have no data; start them with their old data".into());
+            steps.push(
+                "too many replicas have no usable data; start them with their old data, or see: bazaar recover --help"
+                    .into(),
+            );
         }
         Some(Blocker::Frontend) if !outages.iter().any(|(name, _)| name.starts_with("frontend")) => {
             steps.push("the frontend is looking for the leader; try again in a second".into());
@@ -273,7 +277,7 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
     let replica_outages: Vec<Option<Outage>> = healths
         .iter()
         .map(|health| match health {
-            Ok(health) => (health.role == Role::Joining).then_some(Outage::Empty),
+            Ok(health) => health.has_no_data().then_some(Outage::Empty),
             Err(failure) => outage(failure).or(Some(Outage::Silent)),
         })
         .collect();
@@ -393,10 +397,13 @@ async fn members(replicas: &[Replica], healths: &[Result<Health, Failure>]) -> V
 async fn problem(replica: &Replica, health: &Result<Health, Failure>, members: &[MemberView]) -> Option<String> {
     let health = health.as_ref().ok()?;
     let member = members.iter().rfind(|member| member.id == replica.id);
-    if let Some(problem) = member.and_then(|member| member.problem.as_ref()) {
+    // Of a damaged replica, the leader knows only that it does not answer.
+    if !health.is_damaged()
+        && let Some(problem) = member.and_then(|member| member.problem.as_ref())
+    {
         return Some(problem.clone());
     }
-    if health.ready || health.role == Role::Joining {
+    if health.ready || health.has_no_data() {
         return None;
     }
     let failure = replica.ready().await.err()?;

@@ -11,7 +11,7 @@ use axum::{
 use bazaar_domain::{
     ErrorKind,
     api::{BootstrapStep, BootstrapView, Data, DigestView, MemberChange, Members, StockView},
-    internal::{JoinReply, JoinRequest},
+    internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     raft_view::{DiskView, FollowerView, LogView, MembershipView, RaftView, VoteView},
 };
 use bazaar_service::{
@@ -79,6 +79,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Router {
         .wrapped(|routes| tls.only(|who| who == Identity::Operator, routes));
     let replicas = Routes::default()
         .post("/admin/join", describe::join(), join)
+        .post("/admin/rejoin", describe::rejoin(), rejoin)
         .wrapped(|routes| tls.only(|who| matches!(who, Identity::Replica(_)), routes));
     let routes = changes.merge(dashboard).merge(operator).merge(replicas).with_state(Arc::clone(&admin));
     let routes = routes.merge(health_routes(Arc::clone(&admin.node)));
@@ -245,6 +246,13 @@ async fn join(
     Postcard(request): Postcard<JoinRequest>,
 ) -> Result<Postcard<JoinReply>, ApiFailure> {
     joining::join_reply(admin.node.id(), admin.node.raft_id().incarnation, Some(admin.node.cluster_id()), &request)
+}
+
+async fn rejoin(
+    State(admin): Shared,
+    Postcard(request): Postcard<RejoinRequest>,
+) -> Result<Postcard<RejoinReply>, ApiFailure> {
+    Ok(Postcard(admin.node.readmit(request).await?))
 }
 
 async fn bootstrap_view(State(admin): Shared) -> JsonAnswer<Data<BootstrapView>> {

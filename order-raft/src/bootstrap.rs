@@ -1,16 +1,22 @@
 //! Bootstraps a cluster in two steps (ADR 0010): every member agrees to one plan, and then every member starts.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io};
 
 use bazaar_domain::{
     ApiError, ErrorKind,
     api::{BootstrapPlan, BootstrapStep, BootstrapView},
     config::ClusterConfig,
 };
+use openraft::{
+    EntryPayload, Membership,
+    storage::{IOFlushed, RaftLogStorage as _},
+    vote::RaftLeaderId as _,
+};
 
 use crate::{
     identity::Identity,
-    raft_types::{Member, RaftId},
+    log_store::{LogPositions, LogStore},
+    raft_types::{Entry, LogId, Member, RaftId, Vote},
     run::initial_members,
 };
 
@@ -62,9 +68,26 @@ pub fn view(identity: &Identity) -> BootstrapView {
     }
 }
 
+/// Writes the first entry of a new cluster, which lists its members. Returns whether this replica is one of the first
+/// members and has no entry of any leader yet, as also after a restore.
+///
+/// All members write the same entry, so it does not matter which one leads first. openraft's `initialize` writes it too,
+/// but would start an election on every replica.
+pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &ClusterConfig) -> io::Result<bool> {
+    let Some(members) = first_members(identity, config) else { return Ok(false) };
+    if log.positions() == LogPositions::default() {
+        let membership =
+            Membership::new(vec![members.keys().copied().collect()], members).expect("every voter is a member");
+        let log_id = LogId::new(Vote::new(0, identity.raft_id()).leader_id.to_committed(), 0);
+        log.append([Entry { log_id, payload: EntryPayload::Membership(membership) }], IOFlushed::noop()).await?;
+        log.flushed().await?;
+    }
+    Ok(identity.starts == 1 || log.positions().last.is_some_and(|last| last.index == 0))
+}
+
 /// The members with which this replica may start a log. `None` if it joined an existing cluster, because the leader
 /// then sends the log.
-pub(crate) fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap<RaftId, Member>> {
+fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap<RaftId, Member>> {
     if identity.raft_id() == RaftId::initial(identity.replica_id) {
         return Some(initial_members(config));
     }

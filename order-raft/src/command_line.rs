@@ -18,7 +18,7 @@ use crate::{
     backup::restore::restore,
     log_store::stopped,
     run,
-    run::{DATA_FORMAT, DATA_KIND},
+    run::{DATA_FORMAT, DATA_KIND, has_lost_marker},
 };
 
 /// An order replica of the stock bazaar.
@@ -95,7 +95,9 @@ pub fn main() -> ExitCode {
         let admin = args.admin.unwrap_or(own.admin);
         let data = args.data.unwrap_or_else(|| PathBuf::from(format!("data/replica-{id}")));
         if args.common.check {
-            DataDir::check(&data, DATA_KIND, DATA_FORMAT)?;
+            if !has_lost_marker(&data) {
+                DataDir::check(&data, DATA_KIND, DATA_FORMAT)?;
+            }
             return check(Identity::Replica(id), &config, &[("service", service), ("peers", peers), ("admin", admin)]);
         }
         let listeners = Listeners {

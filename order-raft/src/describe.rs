@@ -230,6 +230,21 @@ pub(crate) fn join() -> Operation {
     .fails(&[ErrorKind::WrongCluster])
 }
 
+pub(crate) fn rejoin() -> Operation {
+    internal(
+        Operation::new("rejoin", "internal", "Ask the leader to take back a replica with damaged data"),
+        "RejoinRequest",
+        "RejoinReply",
+    )
+    .fails(&[
+        ErrorKind::NotLeader,
+        ErrorKind::NoLeader,
+        ErrorKind::NoQuorum,
+        ErrorKind::MembershipBusy,
+        ErrorKind::MembershipConflict,
+    ])
+}
+
 pub(crate) fn bootstrap_view() -> Operation {
     Operation::new("founding", "operations", "The bootstrap state of this replica")
         .answers("The bootstrap state.", Body::data::<BootstrapView>())

@@ -1,11 +1,14 @@
 //! Adds advice for the operator to errors about failed disks and damaged files.
 
+use std::io;
+
 use bazaar_domain::codec::DecodeError;
 use rocksdb::ErrorKind;
 
-/// For damaged or missing files. The other replicas have the data.
-pub const REPLACE: &str = "replace this replica with: bazaar cluster replace N (or start it with an empty data \
-                           directory and run: bazaar members replace N)";
+/// Ends every error about damaged or missing files.
+pub const DAMAGED: &str = "the replica needs a new copy of the data";
+/// Begins the error of a replica whose files are intact, but contradict those of the others.
+pub const DIVERGED: &str = "its orders differ from those of the majority";
 const FREE_SPACE: &str = "make room on the disk and start the replica again";
 const CHECK_DISK: &str = "check the disk and start the replica again";
 
@@ -15,8 +18,8 @@ fn advice(error: &rocksdb::Error) -> &'static str {
     // RocksDB has no error kinds for these, but it includes the system's message.
     match error.kind() {
         _ if contains(&["No space left", "File too large", "quota exceeded"]) => FREE_SPACE,
-        ErrorKind::Corruption | ErrorKind::NotFound | ErrorKind::NotSupported | ErrorKind::InvalidArgument => REPLACE,
-        _ if contains(&["No such file"]) => REPLACE,
+        ErrorKind::Corruption | ErrorKind::NotFound | ErrorKind::NotSupported | ErrorKind::InvalidArgument => DAMAGED,
+        _ if contains(&["No such file", "file is too short"]) => DAMAGED,
         _ => CHECK_DISK,
     }
 }
@@ -24,6 +27,22 @@ fn advice(error: &rocksdb::Error) -> &'static str {
 /// The message of a RocksDB error, followed by what to do.
 pub fn with_advice(error: &rocksdb::Error) -> String {
     format!("{error}; {}", advice(error))
+}
+
+/// The message of a failed write or sync, followed by what to do.
+pub fn io_with_advice(error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::FileTooLarge | io::ErrorKind::QuotaExceeded => {
+            format!("{error}; {FREE_SPACE}")
+        }
+        _ => format!("{error}; {CHECK_DISK}"),
+    }
+}
+
+/// Whether an error means that the replica must not use its data again. It takes the text, because nothing else of an
+/// error passes through openraft.
+pub fn is_untrusted(error: &str) -> bool {
+    error.contains(DAMAGED) || error.contains(DIVERGED)
 }
 
 /// Whether a file exists but its content is damaged.
@@ -47,7 +66,7 @@ pub fn is_repeated_failure(text: &str) -> bool {
 pub fn decode_error_with_advice(error: &DecodeError) -> String {
     match error {
         DecodeError::Version { .. } => error.to_string(),
-        _ => format!("{error}; {REPLACE}"),
+        _ => format!("{error}; {DAMAGED}"),
     }
 }
 
@@ -55,7 +74,7 @@ pub fn decode_error_with_advice(error: &DecodeError) -> String {
 mod tests {
     use rocksdb::{DB, Options};
 
-    use super::{CHECK_DISK, REPLACE, is_damage, with_advice};
+    use super::{CHECK_DISK, DAMAGED, is_damage, with_advice};
 
     #[test]
     fn damaged_and_missing_files_need_a_new_replica() {
@@ -64,11 +83,11 @@ mod tests {
         std::fs::write(folder.path().join("CURRENT"), "nonsense").unwrap();
         let damaged = DB::open_default(folder.path()).unwrap_err();
         assert!(is_damage(&damaged));
-        assert!(with_advice(&damaged).ends_with(REPLACE), "{damaged}");
+        assert!(with_advice(&damaged).ends_with(DAMAGED), "{damaged}");
         std::fs::write(folder.path().join("CURRENT"), "MANIFEST-000099\n").unwrap();
         let missing = DB::open_default(folder.path()).unwrap_err();
         assert!(!is_damage(&missing));
-        assert!(with_advice(&missing).ends_with(REPLACE), "{missing}");
+        assert!(with_advice(&missing).ends_with(DAMAGED), "{missing}");
     }
 
     #[test]

@@ -120,6 +120,12 @@ impl Followers {
         }
     }
 
+    /// For how long this leader has had an entry after `matched`, at least. Zero if it has none.
+    pub fn lacks_for(&self, matched: Option<u64>, now: Instant) -> Duration {
+        let next = self.samples.partition_point(|(index, _)| Some(*index) <= matched);
+        self.samples.get(next).map_or(Duration::ZERO, |(_, at)| now.saturating_duration_since(*at))
+    }
+
     /// The age of the entry after `matched` in the leader's log, in milliseconds; 0 if there is none. `None` if the
     /// entry is older than the samples.
     pub fn lag_ms(&self, matched: u64, last: u64, now: Instant) -> Option<u64> {
@@ -157,6 +163,9 @@ mod tests {
         assert_eq!(followers.lag_ms(20, 30, at(400)), Some(200), "entry 21 was first seen at 200");
         assert_eq!(followers.lag_ms(15, 30, at(400)), Some(300), "entry 16 was first seen at 100");
         assert_eq!(followers.lag_ms(5, 30, at(400)), None, "before the first sample");
+        let lacks_for =
+            [Some(30), Some(20), Some(5), None].map(|matched| followers.lacks_for(matched, at(400)).as_millis());
+        assert_eq!(lacks_for, [0, 200, 400, 400]);
     }
 
     #[test]

@@ -88,10 +88,11 @@ async fn ready(State(node): Shared) -> Response {
     if node.health().ready {
         return (StatusCode::OK, "ready\n").into_response();
     }
-    // A leader reports why it is not ready. Other replicas report why they have no leader.
+    // A leader reports why it is not ready. Other replicas report why they do not follow one.
     let reason = node.admit().err().filter(|_| node.status().role == Role::Leader);
     let reason = reason.map(|error| ApiError { outcome: None, ..error });
-    ApiFailure(reason.unwrap_or_else(|| ApiError::new(ErrorKind::NoLeader, node.why_no_leader()))).into_response()
+    let why = || node.why_not_following().unwrap_or_else(|| node.why_no_leader());
+    ApiFailure(reason.unwrap_or_else(|| ApiError::new(ErrorKind::NoLeader, why()))).into_response()
 }
 
 async fn submit_trades(

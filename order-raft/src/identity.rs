@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use bazaar_domain::{
     ReplicaId,
     api::{BootstrapPlan, RESTORED_CLUSTER},
@@ -11,9 +11,9 @@ use bazaar_service::data_dir::write_durably;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{disk::REPLACE, raft_types::RaftId};
+use crate::{disk::DAMAGED, log_store::LogStore, raft_types::RaftId};
 
-const FILE: &str = "identity.json";
+pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// The directory of the Raft log. It is created after the identity.
 pub(crate) const LOG_FOLDER: &str = "raft";
 
@@ -35,6 +35,9 @@ pub struct Identity {
     /// The plan to which this replica agreed. The cluster starts when all members have agreed (ADR 0010).
     #[serde(rename = "founding", default, skip_serializing_if = "Option::is_none")]
     pub bootstrap_plan: Option<BootstrapPlan>,
+    /// A repair created this identity, so the replica asks the leader to add it until it is a voter.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rejoins: bool,
 }
 
 impl Identity {
@@ -42,19 +45,29 @@ impl Identity {
     /// of the cluster `bootstrap`, or a replica that waits to join one. The latter gets a new incarnation, because a
     /// replica with the same number may have voted before.
     pub fn establish(data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<Self> {
-        let file = data.join(FILE);
+        let file = data.join(IDENTITY_FILE);
         let identity = match fs::read(&file) {
             Ok(bytes) => {
                 let found: Self = serde_json::from_slice(&bytes)
-                    .map_err(|error| anyhow!("{} is damaged: {error}; {REPLACE}", file.display()))?;
-                found.check(data, replica_id, bootstrap)?;
+                    .map_err(|error| anyhow!("{} is damaged: {error}; {DAMAGED}", file.display()))?;
+                if let Err(mismatch) = found.check(data, replica_id, bootstrap) {
+                    // A flipped bit can make the file name another replica or cluster. The log has a second copy.
+                    let is_confirmed = LogStore::owner_in(&data.join(LOG_FOLDER)).is_none_or(|owner| {
+                        owner.id == found.raft_id() && Some(&owner.cluster_id) == found.cluster_id.as_ref()
+                    });
+                    ensure!(is_confirmed, "{} does not name the owner of the Raft log; {DAMAGED}", file.display());
+                    return Err(mismatch);
+                }
+                if found.cluster_id.is_none() && data.join(LOG_FOLDER).exists() {
+                    bail!("{} names no cluster, but the replica has a Raft log; {DAMAGED}", file.display());
+                }
                 let starts = found.starts.checked_add(1);
                 let starts = starts
-                    .ok_or_else(|| anyhow!("{} is damaged: implausible start count; {REPLACE}", file.display()))?;
+                    .ok_or_else(|| anyhow!("{} is damaged: implausible start count; {DAMAGED}", file.display()))?;
                 Self { starts, ..found }
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && data.join(LOG_FOLDER).exists() => {
-                bail!("{} is missing, but the replica has a Raft log; {REPLACE}", file.display())
+                bail!("{} is missing, but the replica has a Raft log; {DAMAGED}", file.display())
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self {
                 cluster_id: bootstrap.map(str::to_owned),
@@ -63,6 +76,7 @@ impl Identity {
                 starts: 1,
                 has_log: false,
                 bootstrap_plan: None,
+                rejoins: false,
             },
             Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.display())),
         };
@@ -73,9 +87,24 @@ impl Identity {
     /// Durably creates the identity of a replica that was restored from a backup and has a log.
     pub fn create_restored(data: &Path, replica_id: ReplicaId, cluster_id: String) -> Result<Self> {
         let cluster_id = Some(cluster_id);
-        let identity = Self { cluster_id, replica_id, incarnation: 0, starts: 0, has_log: true, bootstrap_plan: None };
+        let identity = Self {
+            cluster_id,
+            replica_id,
+            incarnation: 0,
+            starts: 0,
+            has_log: true,
+            bootstrap_plan: None,
+            rejoins: false,
+        };
         identity.save(data)?;
         Ok(identity)
+    }
+
+    /// Durably creates a new incarnation of a member whose files were set aside.
+    pub fn create_rejoining(data: &Path, replica_id: ReplicaId, cluster_id: String) -> Result<()> {
+        let (cluster_id, incarnation) = (Some(cluster_id), new_incarnation());
+        Self { cluster_id, replica_id, incarnation, starts: 0, has_log: false, bootstrap_plan: None, rejoins: true }
+            .save(data)
     }
 
     fn check(&self, data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<()> {
@@ -132,7 +161,7 @@ impl Identity {
     }
 
     fn save(&self, data: &Path) -> Result<()> {
-        let file = data.join(FILE);
+        let file = data.join(IDENTITY_FILE);
         let text = serde_json::to_vec_pretty(self).expect("an identity is plain JSON");
         write_durably(&file, &text).with_context(|| format!("cannot write {}", file.display()))
     }

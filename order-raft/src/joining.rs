@@ -76,19 +76,29 @@ pub async fn wait(
         .merge(tls.only(|who| who == ProcessIdentity::Operator, bootstrap))
         .with_state(Arc::clone(&waiting));
     let admin = health.clone().merge(joining);
+    serve_without_raft(listeners, tls, health.fallback(not_joined), admin.fallback(not_joined), &joined).await?;
+    let identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    Ok(Some(identity).filter(|identity| identity.cluster_id.is_some()))
+}
+
+/// Serves these routes on the service and the admin listener until `done`, and turns peers away.
+pub(crate) async fn serve_without_raft(
+    listeners: &Listeners,
+    tls: &Tls,
+    service: Router,
+    admin: Router,
+    done: &CancellationToken,
+) -> Result<()> {
     let serving =
-        try_join_all([(&listeners.service, health), (&listeners.admin, admin)].map(async |(listener, routes)| {
-            let routes = edge(routes.fallback(not_joined));
-            serve(tls.internal(clone_listener(listener)?), routes, HttpLimits::default(), joined.clone())
+        try_join_all([(&listeners.service, service), (&listeners.admin, admin)].map(async |(listener, routes)| {
+            serve(tls.internal(clone_listener(listener)?), edge(routes), HttpLimits::default(), done.clone())
                 .await
                 .context("a listener failed")
         }));
     tokio::select! {
-        served = serving => drop(served?),
-        () = close_peer_connections(&listeners.peers) => {}
+        served = serving => served.map(drop),
+        () = close_peer_connections(&listeners.peers) => Ok(()),
     }
-    let identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    Ok(Some(identity).filter(|identity| identity.cluster_id.is_some()))
 }
 
 /// Clones the socket, so that it stays open for the replica after joining.
@@ -108,7 +118,12 @@ async fn close_peer_connections(peers: &TcpListener) {
 
 async fn health(State(waiting): Shared) -> JsonAnswer<Data<Health>> {
     let id = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner).replica_id;
-    let health = Health {
+    JsonAnswer(Data { data: empty_health(id) })
+}
+
+/// The health of a replica that does not run Raft.
+pub(crate) fn empty_health(id: ReplicaId) -> Health {
+    Health {
         id,
         role: Role::Joining,
         leader: None,
@@ -122,8 +137,8 @@ async fn health(State(waiting): Shared) -> JsonAnswer<Data<Health>> {
         accepts_terms: Some(false),
         cluster_id: None,
         voters: Vec::new(),
-    };
-    JsonAnswer(Data { data: health })
+        problems: Vec::new(),
+    }
 }
 
 async fn not_joined() -> ApiFailure {

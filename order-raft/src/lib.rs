@@ -5,6 +5,7 @@
 //! catalog, and [`gate`] releases the answer.
 
 pub mod admin;
+pub mod audit;
 pub mod backup;
 pub mod bootstrap;
 mod command_line;
@@ -32,6 +33,7 @@ pub mod publish;
 pub mod publish_task;
 pub mod raft_types;
 pub mod release;
+mod repair;
 pub mod replica_status;
 pub mod state_machine;
 

@@ -9,7 +9,7 @@ use std::{
 use bazaar_domain::{ReplicaId, api::Role};
 use bazaar_service::{metric_table, process::note_disk};
 
-use crate::{admin::Admin, node::Node};
+use crate::{admin::Admin, node::Node, repair};
 
 metric_table! {
     /// The metrics of an order replica.
@@ -17,7 +17,11 @@ metric_table! {
         IS_LEADER: gauge_named "bazaar_order_is_leader" "1 if this replica is the leader, else 0.";
         LEADER_ID: gauge_named "bazaar_order_leader_id" "The leader that this replica knows; 0 if none.";
         ROLE: gauge_named "bazaar_order_role" ["role"] "1 for the replica's current role, 0 for the others: leader, follower, candidate, learner.";
-        READY: gauge_named "bazaar_order_ready" "1 if the replica leads with a quorum, or follows a leader that it hears from; else 0.";
+        READY: gauge_named "bazaar_order_ready" "1 if the replica leads with a quorum, or keeps up with a leader; else 0.";
+        DAMAGED: gauge_named "bazaar_order_damaged" "1 while the replica has damaged data and waits for its repair, else 0.";
+        DAMAGED_COPIES: gauge_named "bazaar_order_damaged_copies" "Folders in the data directory with the files of earlier repairs.";
+        DIVERGED: gauge_named "bazaar_order_diverged" "1 if the replica's orders differ from those of another replica, else 0.";
+        PROBLEMS: gauge_named "bazaar_order_problems" "Number of problems in the replica's health: stalled disks and followers, unreachable replicas, different orders.";
         TERM: gauge_named "bazaar_order_term" "The current Raft term.";
         LAST_INDEX: gauge_named "bazaar_order_last_log_index" "The last index in the replica's log.";
         COMMITTED_INDEX: gauge_named "bazaar_order_committed_index" "The highest log index that the replica knows to be committed.";
@@ -82,6 +86,7 @@ fn update_status(admin: &Admin) {
     COMMITTED_INDEX.gauge().set(health.committed.unwrap_or(0) as f64);
     SNAPSHOT_INDEX.gauge().set(status.snapshot.map_or(0, |id| id.index) as f64);
     VOTERS.gauge().set(status.voters.len() as f64);
+    PROBLEMS.gauge().set(health.problems.len() as f64);
     ORDERS.gauge().set(health.orders as f64);
     let leads = status.role == Role::Leader;
     RELEASED_INDEX.gauge().set(if leads { admin.gate.released() as f64 } else { 0.0 });
@@ -117,5 +122,6 @@ fn update_files(admin: &Admin) {
     if let Ok(bytes) = admin.state.file_bytes() {
         STATE_BYTES.gauge().set(bytes as f64);
     }
+    DAMAGED_COPIES.gauge().set(repair::copies(&admin.data) as f64);
     SNAPSHOT_AGE.gauge().set(admin.state.snapshot_age().map_or(f64::NAN, |age| age.as_secs_f64()));
 }

@@ -2,6 +2,7 @@
 //!
 //! Its submodules start and stop it, change its members, and transfer its leadership. Only they know its fields.
 
+mod auditor;
 mod handover;
 mod maintenance;
 mod members;
@@ -28,11 +29,13 @@ use tokio::sync::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    audit::{Audit, STALL_MAX},
     events::{Events, describe},
     followers::Followers,
     frontends::Frontends,
     gate::{Gate, LeadershipLost},
     intake_task::{Submission, overloaded},
+    log_store::LogStore,
     network::{PeerLiveness, PeerNetwork, Reachability},
     raft_types::{RaftId, RaftMetrics, TypeConfig},
     replica_status::ReplicaStatus,
@@ -52,10 +55,14 @@ const INLINE_READS_MAX: usize = 64;
 pub struct Node {
     raft_id: RaftId,
     cluster_id: String,
+    /// A repair created this incarnation.
+    rejoins: bool,
     config: Arc<ClusterConfig>,
     raft: OrderRaft,
     /// The applied state.
     state: Arc<State>,
+    log: LogStore,
+    audit: Arc<Audit>,
     gate: Arc<Gate>,
     events: Arc<Events>,
     liveness: Arc<PeerLiveness>,
@@ -254,7 +261,7 @@ impl Node {
         let now = Instant::now();
         let ready = match status.role {
             Role::Leader => self.admit().is_ok(),
-            Role::Follower | Role::Learner => self.hears_leader(),
+            Role::Follower | Role::Learner => self.why_not_following().is_none(),
             Role::Candidate | Role::Joining => false,
         };
         Health {
@@ -271,6 +278,22 @@ impl Node {
             accepts_terms: Some(self.state.accepts_terms()),
             cluster_id: Some(self.cluster_id.clone()),
             voters: status.voters,
+            problems: self.problems(),
+        }
+    }
+
+    /// Why this replica is not a follower on which the cluster can rely; `None` if it is one.
+    pub(crate) fn why_not_following(&self) -> Option<String> {
+        if !self.hears_leader() {
+            Some(self.why_no_leader())
+        } else if self.log.unsynced_for() > STALL_MAX {
+            Some("its disk does not complete writes".into())
+        } else if !self.audit.keeps_up() {
+            Some("it lacks entries that the leader has committed; if this lasts, check its disk and network".into())
+        } else if self.rejoins && self.status().role == Role::Learner {
+            Some("it is being repaired, and has no vote yet".into())
+        } else {
+            None
         }
     }
 

@@ -132,6 +132,7 @@ async fn health(State(leader): State<Arc<FakeLeader>>) -> Json<Data<Health>> {
             applied: None,
             orders: 0,
             accepts_terms: Some(true),
+            problems: Vec::new(),
             cluster_id,
             voters: Vec::new(),
         },

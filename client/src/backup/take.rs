@@ -320,6 +320,7 @@ mod tests {
             applied: Some(applied),
             orders: 5,
             accepts_terms: Some(true),
+            problems: Vec::new(),
             cluster_id: None,
             voters: Vec::new(),
         }

@@ -12,7 +12,11 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{ReplicaId, api::Role, config::ClusterConfig};
+use bazaar_domain::{
+    ReplicaId,
+    api::{Health, Role},
+    config::ClusterConfig,
+};
 use clap::Args;
 use futures::future::{select_ok, try_join_all};
 use rustix::process::Signal;
@@ -40,6 +44,8 @@ pub(crate) const DATA_DEFAULT: &str = "data";
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to look for a leader. After a failure there is none for a moment.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A damaged replica that has not begun its repair after this time needs the operator.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const PAUSE: Duration = Duration::from_millis(20);
 
 /// A subcommand of `bazaar cluster` that acts on one process.
@@ -225,14 +231,14 @@ impl LocalCluster {
     /// Waits until all of these are ready. The caller must not hold the lock: some processes become ready only after another
     /// command has started others.
     pub(crate) async fn wait_ready(&self, names: &[Name], config: &ClusterConfig) -> Result<()> {
-        let deadline = Instant::now() + READY_TIMEOUT;
+        let started = Instant::now();
         let mut waiting = names.to_vec();
         loop {
-            let reasons = try_join_all(waiting.iter().map(|name| self.why_not_ready(*name, config))).await?;
+            let reasons = try_join_all(waiting.iter().map(|name| self.why_not_ready(*name, config, started))).await?;
             let not_ready: Vec<(Name, String)> =
                 waiting.into_iter().zip(reasons).filter_map(|(name, why)| Some((name, why?))).collect();
             let Some((name, why)) = not_ready.first() else { return Ok(()) };
-            if Instant::now() >= deadline {
+            if started.elapsed() >= READY_TIMEOUT {
                 let (limit, log) = (READY_TIMEOUT.as_secs(), self.folder.log_file(*name));
                 let why = format!("{name} is not ready after {limit} s ({why}); see {}", log.display());
                 bail!(CliError::new(Exit::Unavailable, why));
@@ -243,7 +249,7 @@ impl LocalCluster {
     }
 
     /// Returns `None` if the process is ready, and an error if waiting does not help.
-    async fn why_not_ready(&self, name: Name, config: &ClusterConfig) -> Result<Option<String>> {
+    async fn why_not_ready(&self, name: Name, config: &ClusterConfig, started: Instant) -> Result<Option<String>> {
         let Some(process) = self.folder.running(name)? else {
             // Another command may be restarting it.
             if self.folder.is_locked()? || self.folder.running(name)?.is_some() {
@@ -268,6 +274,14 @@ impl LocalCluster {
                 "{name} has a new data directory and does not vote; run 'bazaar members add {id}', or 'bazaar members \
                  replace {id}' if it was a member before"
             ));
+            return Ok(None);
+        }
+        // The others must keep running, or the operator could not replace it.
+        if let Name::Replica(id) = name
+            && started.elapsed() >= REPAIR_TIMEOUT
+            && health(&self.context, config, id).await.is_some_and(|health| health.is_damaged())
+        {
+            print_note(&format!("{name} does not vote: {failure}"));
             return Ok(None);
         }
         // Only a process that answers has started. Without a majority of the replicas, it cannot become ready.
@@ -312,9 +326,11 @@ fn must_be_configured(name: Name, config: &ClusterConfig, frontends: u16) -> Res
 
 /// Whether a replica has an empty data directory and waits to become a member.
 pub(crate) async fn is_joining(context: &Context, config: &ClusterConfig, id: ReplicaId) -> bool {
-    let Ok(replica) = config.replica(id) else { return false };
-    let health = Replica::new(replica, context.frontend.caller()).health().await;
-    health.is_ok_and(|health| health.role == Role::Joining)
+    health(context, config, id).await.is_some_and(|health| health.has_no_data())
+}
+
+async fn health(context: &Context, config: &ClusterConfig, id: ReplicaId) -> Option<Health> {
+    Replica::new(config.replica(id).ok()?, context.frontend.caller()).health().await.ok()
 }
 
 /// Waits for a leader and returns it.

@@ -239,7 +239,7 @@ pub enum Role {
     /// Replicates the log without a vote.
     Learner,
     Candidate,
-    /// Has an empty data directory and waits until an operator adds it to a cluster.
+    /// Does not run Raft: its data directory is empty, or `problems` says why the replica cannot use it.
     Joining,
 }
 
@@ -255,7 +255,7 @@ pub struct Health {
     pub leader: Option<ReplicaId>,
     /// The current Raft term.
     pub term: u64,
-    /// Whether the leader accepts trades, or a follower has a leader.
+    /// Whether the leader accepts trades, or a follower keeps up with a leader.
     pub ready: bool,
     /// On the leader: the age of the newest message that a quorum has acknowledged, in milliseconds.
     #[schema(required)]
@@ -281,6 +281,36 @@ pub struct Health {
     /// The addresses of the voting members that this replica knows. They may be newer than the configuration file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub voters: Vec<ServiceAddress>,
+    /// What this replica knows to be wrong with itself or with other replicas.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<ReplicaProblem>,
+}
+
+impl Health {
+    /// Whether the replica has a new data directory, and waits until an operator adds it to a cluster.
+    pub fn has_no_data(&self) -> bool {
+        self.role == Role::Joining && self.problems.is_empty()
+    }
+
+    /// Whether the replica has data that it cannot trust.
+    pub fn is_damaged(&self) -> bool {
+        self.role == Role::Joining && !self.problems.is_empty()
+    }
+
+    /// The role in one word, or `damaged`.
+    pub fn role_name(&self) -> String {
+        if self.is_damaged() { "damaged".into() } else { format!("{:?}", self.role).to_lowercase() }
+    }
+}
+
+/// Why the cluster cannot rely on a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReplicaProblem {
+    /// The id of that replica.
+    #[schema(value_type = u64, minimum = 1)]
+    pub id: ReplicaId,
+    /// The problem as a sentence for people.
+    pub problem: String,
 }
 
 /// The service address of a replica.

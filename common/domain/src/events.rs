@@ -30,6 +30,8 @@ pub struct Event {
 pub enum EventDetails {
     /// The replica started; `starts` counts the starts with this data directory.
     Started { starts: u64 },
+    /// The replica moved its damaged files into this folder, and rejoins the cluster without them.
+    SetAside { folder: String, reason: String },
     /// The replica is shutting down.
     Stopping,
     /// An election timeout passed, and the replica stood for election.
@@ -112,7 +114,7 @@ impl Event {
 impl EventDetails {
     fn kind(&self) -> &'static str {
         match self {
-            Self::Started { .. } | Self::Stopping => "process",
+            Self::Started { .. } | Self::SetAside { .. } | Self::Stopping => "process",
             Self::StoodForElection | Self::LeaderLost { .. } | Self::Elected | Self::Ready => "election",
             Self::SteppedDown { .. } => "step_down",
             Self::LeaderChanged { .. } | Self::NoLeader { .. } => "leader",
@@ -139,6 +141,9 @@ impl fmt::Display for EventDetails {
         match self {
             Self::Started { starts: 1 } => write!(f, "started with a new data directory"),
             Self::Started { starts } => write!(f, "started (start {starts} with this data directory)"),
+            Self::SetAside { folder, reason } => {
+                write!(f, "moved its damaged files to {folder}, and rejoins: {reason}")
+            }
             Self::Stopping => write!(f, "stopping"),
             Self::StoodForElection => write!(f, "stands for election"),
             Self::LeaderLost { leader, exited: true } => {

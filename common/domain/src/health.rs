@@ -1,6 +1,9 @@
 //! Assesses the health of a cluster from the reports of its processes.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -124,9 +127,9 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         let reason = format!("replica {} leads term {} but does not accept trades yet", leader.id, leader.term);
         return unavailable(Blocker::Leader, reason, &problems);
     }
-    let follows = |health: &Health| health.leader == Some(leader.id) && lag(health, leader) <= LAG_ENTRIES_MAX;
-    let working = voters.iter().filter(|health| health.id == leader.id || follows(health)).count();
-    problems.extend(reports.iter().filter_map(|report| not_following(report, leader)));
+    let unreliable = unreliable(&reports, leader);
+    let working = voters.iter().filter(|health| !unreliable.contains_key(&health.id)).count();
+    problems.extend(unreliable.into_values());
     problems.extend(catalog.map(|reason| format!("catalog: {reason}")));
     problems.extend(frontends.iter().filter_map(|frontend| Some(format!("{}: {}", frontend.name, frontend.problem?))));
     if !frontends.iter().any(|frontend| frontend.takes_trades) {
@@ -173,7 +176,7 @@ fn unavailable(blocker: Blocker, reason: String, problems: &[String]) -> Cluster
 }
 
 fn is_joining(report: &ReplicaReport) -> bool {
-    report.health.as_ref().is_ok_and(|health| health.role == Role::Joining)
+    report.health.as_ref().is_ok_and(Health::has_no_data)
 }
 
 /// The number of committed entries that the replica has not applied.
@@ -191,28 +194,61 @@ fn unreachable(report: &ReplicaReport) -> Option<String> {
 
 fn not_voting(report: &ReplicaReport) -> Option<String> {
     let health = report.health.as_ref().ok()?;
-    (!is_voter(&health)).then(|| format!("replica {} does not vote ({})", report.id, role(health)))
-}
-
-fn not_following(report: &ReplicaReport, leader: &Health) -> Option<String> {
-    let health = report.health.as_ref().ok()?;
-    if health.id == leader.id {
+    if is_voter(&health) {
         return None;
     }
-    if health.role != Role::Follower || health.leader != Some(leader.id) {
-        return Some(format!("replica {} does not follow replica {} ({})", report.id, leader.id, role(health)));
-    }
-    let lag = lag(health, leader);
-    (lag > LAG_ENTRIES_MAX).then(|| format!("replica {} is catching up ({lag} log entries behind)", report.id))
+    reported(health, health.id)
+        .or_else(|| Some(format!("replica {} does not vote ({})", report.id, health.role_name())))
 }
 
-fn role(health: &Health) -> String {
-    format!("{:?}", health.role).to_lowercase()
+/// The replicas that answer, but could not keep the cluster running if another one were lost, each with the reason.
+fn unreliable(reports: &[&ReplicaReport], leader: &Health) -> BTreeMap<ReplicaId, String> {
+    let healths: Vec<&Health> = reports.iter().filter_map(|report| report.health.as_ref().ok()).collect();
+    let mut found = BTreeMap::new();
+    for health in &healths {
+        let problem = reported(health, health.id).or_else(|| not_following(health, leader));
+        found.extend(problem.map(|problem| (health.id, problem)));
+    }
+    // Followers that cannot reach each other could not elect a new leader. Only reliable ones are heard, because a
+    // replica that is cut off blames all the others.
+    for witness in &healths {
+        if found.contains_key(&witness.id) {
+            continue;
+        }
+        for health in &healths {
+            if let Some(problem) = reported(witness, health.id) {
+                found.entry(health.id).or_insert(problem);
+            }
+        }
+    }
+    found
+}
+
+/// The first problem that `witness` knows of a replica.
+fn reported(witness: &Health, id: ReplicaId) -> Option<String> {
+    witness.problems.iter().find(|found| found.id == id).map(|found| found.problem.clone())
+}
+
+fn not_following(health: &Health, leader: &Health) -> Option<String> {
+    let (id, lag) = (health.id, lag(health, leader));
+    if id == leader.id {
+        None
+    } else if health.role != Role::Follower || health.leader != Some(leader.id) {
+        Some(format!("replica {id} does not follow replica {} ({})", leader.id, health.role_name()))
+    } else if lag > LAG_ENTRIES_MAX {
+        Some(format!("replica {id} is catching up ({lag} log entries behind)"))
+    } else if let Some(problem) = reported(leader, id) {
+        Some(problem)
+    } else if !health.ready {
+        Some(format!("replica {id} does not keep up with the leader"))
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::api::ServiceAddress;
+    use crate::api::{ReplicaProblem, ServiceAddress};
 
     use super::*;
 
@@ -229,6 +265,7 @@ mod tests {
             applied: Some(40),
             orders: 9,
             accepts_terms: Some(true),
+            problems: Vec::new(),
             cluster_id: None,
             voters: Vec::new(),
         };
@@ -392,6 +429,39 @@ mod tests {
         let expected = "cannot lose another replica; replica 1 is catching up (7897 log entries behind)";
         assert!(found.sentence.ends_with(expected), "{}", found.sentence);
         assert_eq!(with(8_928 - LAG_ENTRIES_MAX).state, State::Healthy);
+    }
+
+    fn blaming(mut report: ReplicaReport, ids: &[ReplicaId]) -> ReplicaReport {
+        let problems = ids.iter().map(|&id| ReplicaProblem { id, problem: format!("{} blames {id}", report.id) });
+        report.health.as_mut().unwrap().problems = problems.collect();
+        report
+    }
+
+    #[test]
+    fn a_replica_with_a_problem_is_not_a_spare_whoever_reports_it() {
+        for (witness, id) in (1..=3).flat_map(|witness| (1..=3).map(move |id| (witness, id))) {
+            let all = [follower(1), follower(2), leader()];
+            let all = all.map(|report| if report.id == witness { blaming(report, &[id]) } else { report });
+            let expected =
+                format!("Degraded: replica 3 leads term 7; cannot lose another replica; {witness} blames {id}");
+            assert_eq!(assess(&all, None, &ready()).sentence, expected);
+        }
+        let mut stuck = follower(1);
+        stuck.health.as_mut().unwrap().ready = false;
+        assert_eq!(assess(&[stuck, follower(2), leader()], None, &ready()).state, State::Degraded);
+    }
+
+    #[test]
+    fn a_replica_that_is_cut_off_does_not_discredit_the_others() {
+        let five =
+            [blaming(follower(1), &[2, 3, 4, 5]), follower(2), blaming(leader(), &[1]), follower(4), follower(5)];
+        assert!(assess(&five, None, &ready()).sentence.ends_with("can lose 1 more replica; 3 blames 1"));
+    }
+
+    #[test]
+    fn damaged_replicas_are_not_taken_for_a_new_cluster() {
+        let damaged = [1, 2, 3].map(|id| blaming(replica(id, Role::Joining, None), &[id]));
+        assert_eq!(assess(&damaged, None, &ready()).blocker, Some(Blocker::Quorum));
     }
 
     #[test]

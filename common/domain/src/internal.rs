@@ -191,6 +191,28 @@ pub struct JoinReply {
     pub incarnation: u64,
 }
 
+/// A replica with damaged data to the leader, `POST /admin/rejoin` on its admin listener. It names the sender.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RejoinRequest {
+    /// Asks whether the cluster has a quorum without the sender. Changes nothing.
+    Confirm(ReplicaId),
+    /// Asks to replace the voter with this number by the incarnation that now runs at its addresses.
+    Replace(ReplicaId),
+}
+
+impl RejoinRequest {
+    pub fn replica(self) -> ReplicaId {
+        let (Self::Confirm(id) | Self::Replace(id)) = self;
+        id
+    }
+}
+
+/// The leader's answer to [`RejoinRequest`]. The replica may have lost the cluster's id with its files.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejoinReply {
+    pub cluster_id: String,
+}
+
 /// The leader's grant (R1, R2).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseGrant {

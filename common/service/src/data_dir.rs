@@ -45,12 +45,23 @@ impl DataDir {
         if marker.exists() {
             check_marker(path, &marker, kind, format)?;
         } else {
-            let content = format!("{kind} format {format}\n");
-            write_durably(&marker, content.as_bytes())
-                .with_context(|| format!("cannot write to the data directory {shown}"))?;
+            Self::write_marker(path, kind, format)?;
         }
         restrict_permissions(path);
         Ok(Self { path: path.to_owned(), _lock: lock })
+    }
+
+    /// Durably marks a folder as the data directory of this kind of process.
+    pub fn write_marker(path: &Path, kind: &str, format: u32) -> Result<()> {
+        write_durably(&path.join(MARKER), format!("{kind} format {format}\n").as_bytes())
+            .with_context(|| format!("cannot write to the data directory {}", path.display()))
+    }
+
+    /// Whether a folder has a readable marker of this kind of process, with any format.
+    pub fn is_marked(path: &Path, kind: &str) -> bool {
+        let marker = fs::read_to_string(path.join(MARKER)).unwrap_or_default();
+        let format = marker.strip_prefix(&format!("{kind} format ")).and_then(|rest| rest.strip_suffix('\n'));
+        format.is_some_and(|number| number.parse::<u32>().is_ok())
     }
 
     /// Checks whether [`Self::open`] would accept the directory. Changes nothing and ignores the lock.

@@ -3,8 +3,9 @@
 use std::{
     future::Future,
     io::{IsTerminal, Write},
+    os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
-    process::ExitCode,
+    process::{Command, ExitCode},
     time::Duration,
 };
 
@@ -173,6 +174,14 @@ pub fn exit_now(error: &anyhow::Error, code: i32) -> ! {
     print_error(error);
     LOGS.flush();
     std::process::exit(code)
+}
+
+/// Starts the program again with the same arguments and process id, from any thread. Returns only if that fails.
+pub fn restart_now() -> std::io::Error {
+    LOGS.flush();
+    let mut arguments = std::env::args_os();
+    // Not `current_exe`, which names a deleted file after the program was upgraded.
+    Command::new(arguments.next().unwrap_or_default()).args(arguments).exec()
 }
 
 /// Aggregates the samples of histograms, which would otherwise fill the memory until the next `GET /metrics`.

@@ -214,7 +214,13 @@ impl LeaderProbe {
             }
             Err(error) => Err(error.to_string()),
         };
-        self.results.insert(probe.replica, result.as_ref().map(|health| Some(health.role)).map_err(Clone::clone));
+        let role = match &result {
+            // It cannot be part of a quorum, and must not pass for a replica of a cluster that was never initialized.
+            Ok(health) if health.is_damaged() => Err("damaged data".to_owned()),
+            Ok(health) => Ok(Some(health.role)),
+            Err(error) => Err(error.clone()),
+        };
+        self.results.insert(probe.replica, role);
         match result.as_ref().ok().and_then(|health| health.cluster_id.clone()) {
             Some(cluster) => self.clusters.insert(probe.replica, cluster),
             None => self.clusters.remove(&probe.replica),

@@ -185,6 +185,7 @@ fn health(id: ReplicaId, role: Role, leads: Option<ReplicaId>, term: u64) -> Res
         applied: Some(9),
         orders: 3,
         accepts_terms: Some(true),
+        problems: Vec::new(),
         cluster_id: None,
         voters: Vec::new(),
     })

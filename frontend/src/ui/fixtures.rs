@@ -34,6 +34,7 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         applied: Some(40),
         orders: 38,
         accepts_terms: Some(true),
+        problems: Vec::new(),
         cluster_id: None,
         voters: Vec::new(),
     };

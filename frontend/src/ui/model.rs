@@ -89,7 +89,7 @@ impl ReplicaState {
     /// The role in lower case, or `down`.
     pub(crate) fn role(&self) -> String {
         match &self.health {
-            Ok(health) => format!("{:?}", health.role).to_lowercase(),
+            Ok(health) => health.role_name(),
             Err(_) => "down".into(),
         }
     }

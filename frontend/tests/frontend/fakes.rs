@@ -354,6 +354,7 @@ async fn health(State((id, shared)): State<Replica>) -> axum::Json<Data<Health>>
             applied: Some(world.log_index),
             orders: world.orders.len() as u64,
             accepts_terms: world.accepts_terms,
+            problems: Vec::new(),
             cluster_id: Some(world.cluster_id.clone()),
             voters: Vec::new(),
         },

@@ -103,6 +103,7 @@ pub(crate) fn data_file_seeds() -> Vec<Vec<u8>> {
     let members = [1, REPLICA].map(member).to_vec();
     let bootstrap_plan = Some(BootstrapPlan { cluster_id: cluster_id(), members });
     let joined = Identity {
+        rejoins: false,
         cluster_id: Some(cluster_id()),
         replica_id: REPLICA,
         incarnation: 0xabcd,

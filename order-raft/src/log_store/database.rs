@@ -14,6 +14,7 @@ use rocksdb::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
+use super::SYNC_MARK_FILE;
 use crate::{
     disk::{self, with_advice},
     raft_types::Entry,
@@ -30,6 +31,8 @@ pub(super) const VOTE: &[u8] = b"vote";
 pub(super) const COMMITTED: &[u8] = b"committed";
 /// The last purged log id.
 pub(super) const PURGED: &[u8] = b"purged";
+/// Exists once the log has a sync mark. It tells a deleted mark from a log of a version without one.
+pub(super) const HAS_SYNC_MARK: &[u8] = b"has-sync-mark";
 
 const WRITE_BUFFER_BYTES: usize = 16 * 1024 * 1024;
 /// Includes the memtables that are being flushed.
@@ -59,7 +62,12 @@ impl Database {
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
         let families =
             [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
-        let db = DB::open_cf_descriptors(&database_options(), path, families)
+        let mut options = database_options();
+        if !path.with_file_name(SYNC_MARK_FILE).exists() {
+            // Nothing would notice lost records, so allow only an incomplete last one.
+            options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
+        }
+        let db = DB::open_cf_descriptors(&options, path, families)
             .map_err(|error| anyhow!("cannot open the Raft log in {}: {}", path.display(), with_advice(&error)))?;
         Ok(Self { db, path: path.to_owned() })
     }
@@ -235,7 +243,7 @@ fn unreadable(path: &Path, what: &str, error: &DecodeError) -> io::Error {
 
 /// The error for a log whose records contradict each other.
 pub(super) fn damaged(path: &Path, what: &str) -> io::Error {
-    let text = format!("the Raft log in {} is damaged: {what}; {}", path.display(), disk::REPLACE);
+    let text = format!("the Raft log in {} is damaged: {what}; {}", path.display(), disk::DAMAGED);
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
@@ -245,8 +253,9 @@ fn database_options() -> Options {
     options.create_missing_column_families(true);
     // The flusher decides when the write-ahead log is synced.
     options.set_manual_wal_flush(true);
-    // A crash may leave an incomplete last record. Any other damage is an error.
-    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
+    // The log ends before the first unreadable record, because a power failure can leave any bytes after the last sync.
+    // The sync mark decides whether the rest was acknowledged.
+    options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_max_background_jobs(BACKGROUND_JOBS_MAX);
     options.set_max_open_files(open_files::percent(12).min(OPEN_FILES_MAX) as i32);
     // By default RocksDB starts 15 threads to open files, and aborts the process if it cannot.

@@ -2,7 +2,7 @@
 //!
 //! A write is readable at once. A flusher thread makes many writes durable with one fsync. Votes and entries are
 //! acknowledged only after their fsync, and the first failed write, fsync or read ends the process (see
-//! [`LogStore::open`]).
+//! [`LogStore::open`]). A sync mark beside the database shows at the next start whether anything durable is gone.
 
 mod database;
 mod flusher;
@@ -10,6 +10,7 @@ mod flusher;
 pub(crate) mod fuzzed;
 mod recent;
 pub mod stopped;
+mod sync_mark;
 #[cfg(test)]
 pub(crate) mod test_entries;
 #[cfg(test)]
@@ -22,7 +23,7 @@ use std::{
     ops::{Bound, RangeBounds},
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use futures::{Stream, TryStreamExt, stream};
@@ -33,12 +34,17 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+pub(crate) use self::sync_mark::SYNC_MARK_FILE;
 use self::{
-    database::{COMMITTED, Changes, Database, OWNER, PURGED, VOTE, damaged},
+    database::{COMMITTED, Changes, Database, HAS_SYNC_MARK, OWNER, PURGED, VOTE, damaged},
     flusher::{Fatal, Flusher},
     recent::RecentEntries,
+    sync_mark::{SyncMark, SyncMarkFile},
 };
-use crate::raft_types::{Entry, LogId, RaftId, TypeConfig, Vote};
+use crate::{
+    disk,
+    raft_types::{Entry, LogId, RaftId, TypeConfig, Vote},
+};
 
 /// Limit on the encoded entries in a message to a follower and in one step of apply. A single larger entry is allowed.
 pub const MESSAGE_ENTRIES_BYTES_MAX: usize = 1024 * 1024;
@@ -89,6 +95,8 @@ struct State {
     recent: RecentEntries,
     /// The last committed log id, if it is not written yet. The next append writes it, or the last sync.
     committed: Option<LogId>,
+    /// The sync mark after the next sync. It is raised after a write, and lowered before one.
+    mark: SyncMark,
 }
 
 impl State {
@@ -106,11 +114,13 @@ pub struct LogStore {
     state: Arc<Mutex<State>>,
     fatal: Arc<Fatal>,
     flusher: Arc<Flusher>,
+    mark_file: Arc<SyncMarkFile>,
     db: Arc<Database>,
 }
 
 impl LogStore {
-    /// Opens the log in the directory `path`, or creates it. Checks its first and last entries.
+    /// Opens the log in the directory `path`, or creates it. Fails if it has lost entries or a vote that were
+    /// synced. The sync mark is a file in the parent directory.
     ///
     /// `on_fatal` is called once, with the error and the advice, when a write, fsync or read fails. It must end the
     /// process, because the content of the disk is then unknown. All later operations on the log fail.
@@ -124,13 +134,22 @@ impl LogStore {
         on_fatal: impl Fn(String) + Send + Sync + 'static,
         sync: impl Fn(&Database) -> Result<(), String> + Send + 'static,
     ) -> anyhow::Result<Self> {
+        if SyncMark::read(path)?.is_some() {
+            // Opening a damaged log for writing would delete everything after the damage.
+            check_complete(&Database::open_read_only(path)?)?;
+        }
         let db = Arc::new(Database::open(path)?);
+        let mark = check_complete(&db)?;
         let positions = find_positions(&db)?;
         let fatal = Arc::new(Fatal::new(on_fatal));
-        let state = State { positions, recent: RecentEntries::default(), committed: None };
+        // Opening the database has made all that it found durable.
+        let mark_file = Arc::new(SyncMarkFile::create(path, mark, Arc::clone(&fatal))?);
+        let state = State { positions, recent: RecentEntries::default(), committed: None, mark };
         let state = Arc::new(Mutex::new(state));
-        let (synced, unwritten) = (Arc::clone(&db), Arc::clone(&state));
+        let (synced, unwritten, file) = (Arc::clone(&db), Arc::clone(&state), Arc::clone(&mark_file));
         let flusher = Flusher::start(Arc::clone(&fatal), move |is_last| {
+            // Before the sync, which need not cover what is written while it runs.
+            let mark = lock(&unwritten).mark;
             let written = if is_last {
                 let mut changes = Changes::default();
                 lock(&unwritten).take_committed(&synced, &mut changes);
@@ -139,9 +158,34 @@ impl LogStore {
                 Ok(())
             };
             let result = written.and_then(|()| sync(&synced));
+            let result = result.and_then(|()| file.write(mark, is_last).map_err(|error| disk::io_with_advice(&error)));
             result.map_err(|message| format!("cannot sync the Raft log in {}: {message}", synced.path().display()))
         })?;
-        Ok(Self { state, fatal, flusher: Arc::new(flusher), db })
+        let log = Self { state, fatal, flusher: Arc::new(flusher), mark_file, db };
+        log.put_meta(HAS_SYNC_MARK, &())?;
+        Ok(log)
+    }
+
+    /// The owner of the log in the directory `path`; `None` if it cannot be read. Changes no file.
+    pub(crate) fn owner_in(path: &Path) -> Option<LogOwner> {
+        Database::open_read_only(path).ok()?.meta_record(OWNER).ok()?
+    }
+
+    /// The time since the disk last completed a sync. A working disk does so about once a second, even without trades.
+    pub fn unsynced_for(&self) -> Duration {
+        self.mark_file.unsynced_for()
+    }
+
+    /// Prepares for a write after which the log ends at `last`. If that is before the sync mark, the mark must go back
+    /// first and durably; otherwise a crash after the write would look like damage.
+    async fn lower_mark(&self, last: Option<LogId>) -> io::Result<()> {
+        let mark = self.state().mark;
+        let lowered = SyncMark { last, ..mark };
+        if mark.missing_from(&lowered).is_none() {
+            return Ok(());
+        }
+        self.state().mark = lowered;
+        self.flushed().await
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -167,7 +211,7 @@ impl LogStore {
         }
         // Log ids must increase, so the first leader needs a later term than `last`. A vote in the term of `last`
         // ensures that.
-        self.put_meta(VOTE, &Vote::new(last.leader_id.term, owner.id))?;
+        self.save_vote(&Vote::new(last.leader_id.term, owner.id)).await?;
         self.purge(last).await?;
         self.claim(owner).await
     }
@@ -195,7 +239,8 @@ impl LogStore {
         self.flushed().await
     }
 
-    async fn flushed(&self) -> io::Result<()> {
+    /// Waits until all earlier writes are durable.
+    pub(crate) async fn flushed(&self) -> io::Result<()> {
         let (sender, receiver) = oneshot::channel();
         self.flusher.submit(Box::new(move |result| {
             // Fails if the caller no longer waits.
@@ -300,6 +345,22 @@ fn find_positions(db: &Database) -> io::Result<LogPositions> {
     Ok(LogPositions { first, last, purged })
 }
 
+/// Checks that the log has everything up to its sync mark. Returns where it ends.
+fn check_complete(db: &Database) -> io::Result<SyncMark> {
+    let positions = find_positions(db)?;
+    let vote: Option<Vote> = db.meta_record(VOTE)?;
+    let found =
+        SyncMark { term: vote.map_or(0, |vote| vote.leader_id.term), last: positions.last.or(positions.purged) };
+    let missing = match SyncMark::read(db.path())? {
+        Some(mark) => mark.missing_from(&found),
+        None => db.meta_record(HAS_SYNC_MARK)?.map(|()| format!("the file '{SYNC_MARK_FILE}' beside it is missing")),
+    };
+    match missing {
+        Some(what) => Err(damaged(db.path(), &what)),
+        None => Ok(found),
+    }
+}
+
 impl Debug for LogStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("LogStore").field("positions", &self.positions()).finish_non_exhaustive()
@@ -355,6 +416,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.put_meta(VOTE, vote)?;
+        self.state().mark.term = vote.leader_id.term;
         self.flushed().await
     }
 
@@ -396,6 +458,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for (bytes, entry) in sized {
             state.positions.first.get_or_insert(entry.log_id.index);
             state.positions.last = Some(entry.log_id);
+            state.mark.last = Some(entry.log_id);
             state.recent.push(entry, bytes);
         }
         drop(state);
@@ -406,12 +469,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     /// Removes the entries after `last_kept`; `None` removes all.
     async fn truncate_after(&mut self, last_kept: Option<LogId>) -> Result<(), io::Error> {
-        let mut state = self.state();
         let start = last_kept.map_or(0, |id| id.index + 1);
-        let LogPositions { first: Some(first), last: Some(last), .. } = state.positions else { return Ok(()) };
+        let LogPositions { first: Some(first), last: Some(last), purged } = self.positions() else { return Ok(()) };
         if start > last.index {
             return Ok(());
         }
+        self.lower_mark(last_kept.max(purged)).await?;
+        let mut state = self.state();
         let mut changes = Changes::default();
         self.db.delete_entries(&mut changes, start.max(first), last.index + 1);
         self.write(changes)?;
@@ -427,11 +491,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Removes the entries up to and including `purged`, which may be after the end of the log if a snapshot was
     /// installed.
     async fn purge(&mut self, purged: LogId) -> Result<(), io::Error> {
-        let mut state = self.state();
-        let positions = state.positions;
+        let positions = self.positions();
         if positions.purged.is_some_and(|before| before.index >= purged.index) {
             return Ok(());
         }
+        if positions.last.is_some_and(|last| last.index <= purged.index && last > purged) {
+            // A snapshot replaces uncommitted entries of a later term. The mark must fit the log before and after that.
+            self.lower_mark(positions.purged).await?;
+        }
+        let mut state = self.state();
         let mut changes = Changes::default();
         self.db.put_meta(&mut changes, PURGED, &purged);
         if let Some(first) = positions.first.filter(|first| *first <= purged.index) {
@@ -444,6 +512,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.positions.first = positions.first.max(Some(purged.index + 1));
         } else {
             (state.positions.first, state.positions.last) = (None, None);
+            state.mark.last = Some(purged);
         }
         drop(state);
         self.delete_purged_files(purged.index + 1);

@@ -11,8 +11,12 @@ use super::{
 };
 use crate::raft_types::LogCommand;
 
+fn path(folder: &TempDir) -> std::path::PathBuf {
+    folder.path().join("raft")
+}
+
 fn open(folder: &TempDir) -> LogStore {
-    LogStore::open(folder.path(), |message| panic!("fatal: {message}")).unwrap()
+    LogStore::open(&path(folder), |message| panic!("fatal: {message}")).unwrap()
 }
 
 async fn append(log: &mut LogStore, entries: impl IntoIterator<Item = Entry, IntoIter: Send> + Send) {
@@ -196,7 +200,7 @@ async fn the_error_for_a_missing_entry_names_the_log_and_the_index() {
     assert_eq!(indexes(&log.try_get_log_entries(5..8).await.unwrap()), [5, 6, 7]);
     let error = log.try_get_log_entries(2..8).await.unwrap_err().to_string();
     assert!(error.contains("entry 4 is missing"), "{error}");
-    assert!(error.contains(folder.path().to_str().unwrap()), "{error}");
+    assert!(error.contains(&path(&folder).to_str().unwrap()), "{error}");
     assert_eq!(*fatal.lock().unwrap(), [error]);
 }
 
@@ -204,7 +208,7 @@ async fn the_error_for_a_missing_entry_names_the_log_and_the_index() {
 fn open_collecting_errors(folder: &TempDir) -> (LogStore, Arc<Mutex<Vec<String>>>) {
     let fatal = Arc::new(Mutex::new(Vec::new()));
     let errors = Arc::clone(&fatal);
-    let log = LogStore::open(folder.path(), move |message| errors.lock().unwrap().push(message)).unwrap();
+    let log = LogStore::open(&path(folder), move |message| errors.lock().unwrap().push(message)).unwrap();
     (log, fatal)
 }
 
@@ -216,14 +220,14 @@ async fn reading_a_damaged_file_is_fatal_and_the_error_says_what_to_do() {
     drop(log);
     // Opening the log again moves the entries from the write-ahead log to an SST file.
     drop(open(&folder));
-    let file = largest_sst(folder.path());
+    let file = largest_sst(&path(&folder));
     let mut bytes = std::fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&file, bytes).unwrap();
     let (mut log, fatal) = open_collecting_errors(&folder);
     let error = log.try_get_log_entries(0..200).await.unwrap_err().to_string();
-    assert!(error.contains("Corruption") && error.ends_with(crate::disk::REPLACE), "{error}");
+    assert!(error.contains("Corruption") && error.ends_with(crate::disk::DAMAGED), "{error}");
     assert_eq!(fatal.lock().unwrap().len(), 1);
     log.append([blank(1, 200)], IOFlushed::noop()).await.unwrap_err();
 }
@@ -241,12 +245,12 @@ async fn a_log_without_its_first_entry_does_not_open() {
     append(&mut log, (0..10).map(|index| blank(1, index))).await;
     drop(log);
     remove_entry(&folder, 0);
-    let error = LogStore::open(folder.path(), |_| {}).unwrap_err().to_string();
+    let error = LogStore::open(&path(&folder), |_| {}).unwrap_err().to_string();
     assert!(error.contains("it begins with entry 1 instead of 0"), "{error}");
 }
 
 fn remove_entry(folder: &TempDir, index: u64) {
-    let db = database::Database::open(folder.path()).unwrap();
+    let db = database::Database::open(&path(folder)).unwrap();
     let mut changes = database::Changes::default();
     db.delete_entries(&mut changes, index, index + 1);
     db.write(changes).unwrap();
@@ -264,7 +268,7 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
         *fatal.lock().unwrap() = text;
     };
     let failing = || Err("no space left on device".to_owned());
-    let mut log = LogStore::open_with_sync(folder.path(), on_fatal, move |_| failing()).unwrap();
+    let mut log = LogStore::open_with_sync(&path(&folder), on_fatal, move |_| failing()).unwrap();
 
     let (sender, receiver) = TypeConfig::oneshot();
     log.append([blank(1, 0)], IOFlushed::signal(sender)).await.unwrap();
@@ -274,4 +278,80 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
     log.save_committed(None).await.unwrap_err();
     assert_eq!(calls.load(Ordering::SeqCst), 1);
     assert!(message.lock().unwrap().contains("no space left on device"));
+}
+
+fn write_ahead_log(folder: &TempDir) -> std::path::PathBuf {
+    let files = std::fs::read_dir(path(folder)).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).max().unwrap()
+}
+
+#[tokio::test]
+async fn damage_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is() {
+    for ends_with_vote in [false, true] {
+        let folder = TempDir::new().unwrap();
+        let mut log = open(&folder);
+        append(&mut log, [blank(1, 0)]).await;
+        append(&mut log, [blank(1, 1)]).await;
+        if ends_with_vote {
+            log.save_vote(&Vote::new(2, RaftId::initial(2))).await.unwrap();
+        }
+        let file = write_ahead_log(&folder);
+        let intact = std::fs::read(&file).unwrap();
+        drop(log);
+        for position in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[position] ^= 0x10;
+            for bytes in [&flipped, &intact[..position]] {
+                std::fs::write(&file, bytes).unwrap();
+                let error = LogStore::open(&path(&folder), |_| {}).unwrap_err().to_string();
+                assert!(disk::is_untrusted(&error), "byte {position}: {error}");
+                assert_eq!(std::fs::read(&file).unwrap(), bytes);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_power_failure_may_leave_anything_after_the_last_sync() {
+    let tears: [fn(&mut Vec<u8>, usize); 4] = [
+        |bytes, synced| bytes.truncate(synced + 20),
+        |bytes, synced| bytes[synced..].fill(0),
+        |bytes, synced| bytes[synced + 512..synced + 1_024].fill(0),
+        |bytes, synced| bytes[synced..].fill(0x5a),
+    ];
+    for tear in tears {
+        let folder = TempDir::new().unwrap();
+        let mut log = open(&folder);
+        append(&mut log, [blank(1, 0)]).await;
+        let (file, mark) = (write_ahead_log(&folder), folder.path().join(SYNC_MARK_FILE));
+        let (synced, old_mark) = (std::fs::read(&file).unwrap().len(), std::fs::read(&mark).unwrap());
+        append(&mut log, [normal(1, 1, 40_000)]).await;
+        append(&mut log, [blank(1, 2)]).await;
+        drop(log);
+        let mut bytes = std::fs::read(&file).unwrap();
+        tear(&mut bytes, synced);
+        std::fs::write(file, bytes).unwrap();
+        std::fs::write(mark, old_mark).unwrap();
+        assert_eq!(indexes(&all(&mut open(&folder)).await), [0]);
+    }
+}
+
+#[tokio::test]
+async fn the_sync_mark_fits_the_log_before_and_after_entries_are_removed() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, [blank(1, 0), blank(5, 1), blank(5, 2)]).await;
+    log.truncate_after(Some(log_id(5, 1))).await.unwrap();
+    check_complete(&log.db).unwrap();
+    log.purge(log_id(3, 7)).await.unwrap();
+    check_complete(&log.db).unwrap();
+}
+
+#[test]
+fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
+    let folder = TempDir::new().unwrap();
+    drop(database::Database::open(&path(&folder)).unwrap());
+    drop(open(&folder));
+    std::fs::remove_file(folder.path().join(SYNC_MARK_FILE)).unwrap();
+    assert!(disk::is_untrusted(&LogStore::open(&path(&folder), |_| {}).unwrap_err().to_string()));
 }

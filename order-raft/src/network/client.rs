@@ -34,6 +34,7 @@ use super::{
 use crate::{
     raft_types::{LogId, Member, RaftId, TypeConfig, Vote},
     snapshot_dir::SnapshotDir,
+    state_machine::Summary,
 };
 
 /// Most appends in flight to one follower.
@@ -150,6 +151,26 @@ impl PeerNetwork {
         async move { link.call(Call::OfferToLead, limit).await.map(drop).map_err(|error| error.to_string()) }
     }
 
+    /// Asks another replica for a summary of its state. `is_first` tells it that this process has just started.
+    ///
+    /// Returns `None` if the peer accepts the connection and closes it, as a version without this call does.
+    pub fn ask_summary(
+        &mut self,
+        target: RaftId,
+        member: &Member,
+        is_first: bool,
+        limit: Duration,
+    ) -> impl Future<Output = Result<Option<Summary>, String>> + use<> {
+        let link = self.link(target, member, Purpose::Election);
+        async move {
+            match link.call(Call::Summary { is_first }, limit).await {
+                Ok(Answer::Summary(summary)) => Ok(Some(*summary)),
+                Ok(_) | Err(CallError::Broken(_)) => Ok(None),
+                Err(error) => Err(error.to_string()),
+            }
+        }
+    }
+
     fn client(&mut self, target: RaftId, member: &Member, purpose: Purpose) -> PeerClient {
         PeerClient {
             id: self.id,
@@ -244,7 +265,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     {
         let limit = self.append_limit(&option);
         let route = Route { from: self.id, to: self.appends.target(), action: RPCTypes::AppendEntries };
-        let link = Arc::clone(&self.appends);
+        let (link, purpose) = (Arc::clone(&self.appends), self.purpose);
         Box::pin(async move {
             // After a failure, Raft pauses by delaying the first request. So connect only when that request is here.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
@@ -252,7 +273,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let answers = stream::once(future::ready(first))
                 .chain(with_entries(input))
                 .then(move |request| start_append(Arc::clone(&connection), request))
-                .map(move |append| append.answer(limit, route))
+                .map(move |append| append.answer(limit, route, purpose))
                 .buffered(PIPELINE_APPENDS_MAX);
             let stream: BoxStream<'s, AppendItem> = Box::pin(until_incomplete(Box::pin(answers)));
             Ok(stream)
@@ -366,6 +387,7 @@ fn with_entries(
 
 /// An append in the pipeline.
 struct Append {
+    connection: Arc<Connection>,
     previous: Option<LogId>,
     last: Option<LogId>,
     /// When it was sent; `None` without entries.
@@ -377,16 +399,26 @@ async fn start_append(connection: Arc<Connection>, request: AppendEntriesRequest
     let previous = request.prev_log_id;
     let last = request.entries.last().map(|entry| entry.log_id).or(previous);
     let sent = (!request.entries.is_empty()).then(Instant::now);
-    Append { previous, last, sent, call: connection.start(Call::Append(request)).await }
+    Append { previous, last, sent, call: connection.start(Call::Append(request)).await, connection }
 }
 
 impl Append {
     /// Waits for the answer. The flag tells whether the peer accepted all entries, so that the next append can follow.
-    async fn answer(self, limit: Duration, route: Route) -> (AppendItem, bool) {
+    async fn answer(self, limit: Duration, route: Route, purpose: Purpose) -> (AppendItem, bool) {
         let answer = match self.call {
             Ok(call) => call.answer(limit).await,
             Err(error) => Err(error),
         };
+        // A heartbeat names the last entry that the follower has acknowledged. So a conflict means that the follower's
+        // log went backwards, and that it must not vote. Raft gets an error, or it would count the follower for its quorum.
+        if purpose == Purpose::Heartbeat
+            && let (Ok(Answer::Append(AppendEntriesResponse::Conflict)), Some(entry)) = (&answer, self.previous)
+        {
+            // If this message is lost, the next heartbeat repeats it.
+            let _ = self.connection.start(Call::Forgotten(entry)).await;
+            let text = format!("replica {} has lost log entry {}", route.to.replica, entry.index);
+            return (Err(route.rpc_error(CallError::Unreachable(text))), false);
+        }
         match answer {
             Ok(Answer::Append(response)) => {
                 if let Some(sent) = self.sent {

@@ -17,6 +17,7 @@ use tokio_util::codec::{Decoder, Encoder, Framed, LengthDelimitedCodec};
 use crate::{
     raft_types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
     snapshot_dir::SnapshotFile,
+    state_machine::Summary,
 };
 
 /// Largest frame after the handshake.
@@ -76,6 +77,13 @@ pub(super) enum Call {
     LeaderLost(Vote),
     /// Tells the leader that a frontend reaches the sender but not the leader.
     OfferToLead,
+    /// Tells a follower that it lacks this entry, although it has acknowledged it to the sender.
+    Forgotten(LogId),
+    /// Asks for a summary of the peer's state.
+    Summary {
+        /// This is the first question since the sender started.
+        is_first: bool,
+    },
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -102,7 +110,9 @@ pub(super) enum Answer {
     SnapshotTaken,
     SnapshotInstalled(SnapshotResponse<TypeConfig>),
     LeaderLost(LeaderLost),
-    OfferNoted,
+    /// For calls that have no result.
+    Noted,
+    Summary(Box<Summary>),
 }
 
 /// A voter's answer about a leader that may have failed.

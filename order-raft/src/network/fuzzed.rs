@@ -140,6 +140,8 @@ fn calls() -> Vec<Call> {
         Call::SnapshotEnd,
         Call::LeaderLost(vote()),
         Call::OfferToLead,
+        Call::Forgotten(log_id(2, 7)),
+        Call::Summary { is_first: true },
     ]
 }
 
@@ -155,7 +157,8 @@ fn answers() -> Vec<Result<Answer, String>> {
         Ok(Answer::SnapshotTaken),
         Ok(Answer::SnapshotInstalled(SnapshotResponse::new(vote()))),
         Ok(Answer::LeaderLost(LeaderLost { agrees: true, last_log_id: Some(log_id(2, 7)) })),
-        Ok(Answer::OfferNoted),
+        Ok(Answer::Noted),
+        Ok(Answer::Summary(Box::default())),
         Err("the replica is stopping".into()),
     ]
 }

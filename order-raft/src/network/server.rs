@@ -32,13 +32,15 @@ use super::{
     snapshot_send::SNAPSHOT_IDLE_TIMEOUT,
 };
 use crate::{
+    audit::Audit,
+    disk::DAMAGED,
     frontends::Frontends,
     problems::Problems,
     raft_types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
     snapshot_dir::SnapshotDir,
 };
 
-/// Each peer needs about four connections.
+/// Each peer needs about five connections.
 const PEER_CONNECTIONS_MAX: usize = 64;
 /// Most concurrent calls per connection.
 const CALLS_IN_FLIGHT_MAX: usize = 64;
@@ -139,6 +141,7 @@ pub struct PeerServerConfig<P> {
     /// This replica.
     pub peer: P,
     pub liveness: Arc<PeerLiveness>,
+    pub audit: Arc<Audit>,
     pub frontends: Arc<Frontends>,
     /// The folder for received snapshots. It must be on the file system of the state that they replace.
     pub incoming: PathBuf,
@@ -150,6 +153,7 @@ struct Server<P> {
     identity: PeerIdentity,
     peer: P,
     liveness: Arc<PeerLiveness>,
+    audit: Arc<Audit>,
     frontends: Arc<Frontends>,
     incoming: IncomingRoot,
     on_snapshot: OnSnapshot,
@@ -165,11 +169,12 @@ pub async fn serve_peers<P: RaftPeer>(
     config: PeerServerConfig<P>,
     shutdown: CancellationToken,
 ) {
-    let PeerServerConfig { peer, liveness, frontends, incoming, on_snapshot } = config;
+    let PeerServerConfig { peer, liveness, audit, frontends, incoming, on_snapshot } = config;
     let incoming = IncomingRoot::new(incoming);
     clear(incoming.clone()).await;
     let (refusals, warnings) = (Problems::default(), RateLimit::new(1, WARN_INTERVAL));
-    let server = Arc::new(Server { identity, peer, liveness, frontends, incoming, on_snapshot, refusals, warnings });
+    let server =
+        Arc::new(Server { identity, peer, liveness, audit, frontends, incoming, on_snapshot, refusals, warnings });
     let slots = Arc::new(Semaphore::new(PEER_CONNECTIONS_MAX));
     let connections = TaskTracker::new();
     loop {
@@ -300,6 +305,9 @@ impl<P: RaftPeer> Server<P> {
         match call {
             Call::Append(request) => {
                 self.liveness.heard_leader(from);
+                if let Some(committed) = request.leader_commit {
+                    self.audit.heard_commit(committed.index);
+                }
                 Ok(Answer::Append(self.peer.append(request).await?))
             }
             Call::Vote(request) => Ok(Answer::Vote(self.peer.vote(request).await?)),
@@ -312,7 +320,22 @@ impl<P: RaftPeer> Server<P> {
             }
             Call::OfferToLead => {
                 self.frontends.offered(from);
-                Ok(Answer::OfferNoted)
+                Ok(Answer::Noted)
+            }
+            Call::Forgotten(entry) => {
+                let (index, leader) = (entry.index, from.replica);
+                self.audit.state.fail(&format!(
+                    "its log lacks entry {index}, which it has acknowledged to replica {leader}: the data directory is an \
+                     old copy, or the disk has lost writes; {DAMAGED}"
+                ));
+                Ok(Answer::Noted)
+            }
+            Call::Summary { is_first } => {
+                // The peer did not answer because it was down. Do not report that as a broken link.
+                if is_first && let Some(peer) = self.audit.peers().get_mut(&from) {
+                    peer.unanswered_since = None;
+                }
+                Ok(Answer::Summary(Box::new(self.audit.state.summary())))
             }
             Call::SnapshotBegin(_) | Call::SnapshotChunk(_) | Call::SnapshotEnd => {
                 bail!("snapshots need a separate connection")

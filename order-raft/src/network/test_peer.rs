@@ -26,10 +26,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{PeerClient, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, RaftPeer, serve_peers};
 use crate::{
+    audit::Audit,
     frontends::Frontends,
     log_store::test_entries::{blank, log_id},
     raft_types::{LogId, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
     snapshot_dir::SnapshotDir,
+    state_machine::State,
 };
 
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -126,6 +128,8 @@ pub(super) struct TestServer {
     pub(super) address: SocketAddr,
     pub(super) incoming: TempDir,
     pub(super) liveness: Arc<PeerLiveness>,
+    pub(super) state: Arc<State>,
+    _data: TempDir,
     shutdown: CancellationToken,
     task: JoinHandle<()>,
 }
@@ -141,7 +145,10 @@ impl TestServer {
         let (incoming, shutdown) = (TempDir::new().unwrap(), CancellationToken::new());
         let identity = PeerIdentity { cluster_id: CLUSTER.into(), id: SERVER_ID };
         let liveness = Arc::new(PeerLiveness::new(WAIT_MAX));
+        let data = TempDir::new().unwrap();
+        let state = State::open(data.path()).unwrap();
         let config = PeerServerConfig {
+            audit: Arc::new(Audit::new(Arc::clone(&state))),
             peer,
             liveness: Arc::clone(&liveness),
             frontends: Arc::new(Frontends::new(WAIT_MAX)),
@@ -149,7 +156,7 @@ impl TestServer {
             on_snapshot: Arc::new(|_, _| {}),
         };
         let serving = serve_peers(listener.into(), identity, config, shutdown.clone());
-        Self { address, incoming, liveness, shutdown, task: tokio::spawn(serving) }
+        Self { address, incoming, liveness, state, _data: data, shutdown, task: tokio::spawn(serving) }
     }
 
     /// Closes all connections and the port.

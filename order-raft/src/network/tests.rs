@@ -552,3 +552,14 @@ async fn incomplete_snapshots_are_deleted_at_the_start() {
     super::snapshot_receive::IncomingRoot::new(folder.path().to_owned()).clear().unwrap();
     assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
 }
+
+#[tokio::test]
+async fn a_follower_that_rejects_a_heartbeat_stops_and_does_not_confirm_the_leader() {
+    let server = TestServer::start(TestPeer { conflict_at: Some(0), ..TestPeer::answering() }).await;
+    let mut client = network(CLUSTER).new_heartbeat_client(SERVER_ID, &server.member()).await;
+    let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..append(8) };
+    let mut answers = client.stream_append(futures::stream::iter([heartbeat]), option()).await.unwrap();
+    answers.next().await.unwrap().unwrap_err();
+    let fault = tokio::time::timeout(WAIT_MAX, server.state.failed()).await.unwrap();
+    assert!(fault.contains("lacks entry 7") && crate::disk::is_untrusted(&fault), "{fault}");
+}

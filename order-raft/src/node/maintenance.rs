@@ -14,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 use super::{Node, handover::missing};
 use crate::{
     followers::{Contact, Followers},
-    log_store::LogStore,
     preference::Preference,
     raft_types::{RaftId, RaftMetrics},
 };
@@ -28,12 +27,12 @@ const TICKS_PER_LOG_SIZE_CHECK: u64 = 200;
 const LEADERLESS_TICKS: u64 = 40;
 
 /// Runs the periodic work until `shutdown`.
-pub(super) async fn run(node: Arc<Node>, log: LogStore, shutdown: CancellationToken) {
+pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     // Cancel the work in progress too: without a quorum, a membership change could wait forever.
-    shutdown.run_until_cancelled(run_ticks(&node, &log)).await;
+    shutdown.run_until_cancelled(run_ticks(&node)).await;
 }
 
-async fn run_ticks(node: &Node, log: &LogStore) -> ! {
+async fn run_ticks(node: &Node) -> ! {
     let mut ticks = tokio::time::interval(TICK_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut preference = Preference::default();
@@ -42,7 +41,7 @@ async fn run_ticks(node: &Node, log: &LogStore) -> ! {
         ticks.tick().await;
         let report = node.raft.metrics().borrow_watched().clone();
         if tick.is_multiple_of(TICKS_PER_LOG_SIZE_CHECK) {
-            limit_log_size(node, log, &report).await;
+            limit_log_size(node, &report).await;
         }
         if report.state.is_leader() {
             update_followers(node, &report);
@@ -104,12 +103,12 @@ fn log_action(bytes: u64, bytes_max: u64, (first, last): (u64, u64), snapshot: O
     }
 }
 
-async fn limit_log_size(node: &Node, log: &LogStore, report: &RaftMetrics) {
-    let bytes = match log.file_bytes() {
+async fn limit_log_size(node: &Node, report: &RaftMetrics) {
+    let bytes = match node.log.file_bytes() {
         Ok(bytes) => bytes,
         Err(error) => return tracing::warn!(%error, "cannot read the size of the log"),
     };
-    let positions = log.positions();
+    let positions = node.log.positions();
     let (Some(first), Some(last)) = (positions.first, positions.last) else { return };
     let snapshot = report.snapshot.map(|last| last.index);
     // A trigger fails only when Raft has stopped, and then the process exits anyway.

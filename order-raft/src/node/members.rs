@@ -12,7 +12,7 @@ use bazaar_domain::{
     ApiError, ErrorKind, ReplicaId,
     api::{MemberChange, MemberView, Members},
     events::EventDetails,
-    internal::{JoinReply, JoinRequest},
+    internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
 };
 use bazaar_service::CallError;
 use futures::future::join_all;
@@ -23,7 +23,12 @@ use openraft::{
 use tokio::net::TcpStream;
 
 use super::{Node, handover::missing};
-use crate::raft_types::{Member, RaftId, RaftMetrics, TypeConfig};
+use crate::{
+    audit::STALL_MAX,
+    problems::Problems,
+    raft_types::{Member, RaftId, RaftMetrics, TypeConfig},
+    repair,
+};
 
 /// A learner that lacks more log entries than this is not promoted, because commits could have to wait for it.
 const PROMOTE_LAG_ENTRIES_MAX: u64 = 1_000;
@@ -77,6 +82,57 @@ impl Node {
         }
         let is_behind = missing(report, member).is_none_or(|lag| lag > PROMOTE_LAG_ENTRIES_MAX);
         self.reachability.refusal(member).filter(|_| report.state.is_leader() && is_behind)
+    }
+
+    /// Reports a member that has lacked a log entry for too long or does not answer heartbeats, if this replica leads.
+    pub(super) fn why_stalled(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
+        let matched = report.replication.as_ref()?.get(&member)?.map(|id| id.index);
+        let followers = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        if followers.lacks_for(matched, Instant::now()) > STALL_MAX {
+            Some(format!("replica {} has not stored what the leader sent it", member.replica))
+        } else if followers.is_silent(member) && !self.answered_recently(report, member) {
+            Some(format!("replica {} does not answer the leader in time", member.replica))
+        } else {
+            None
+        }
+    }
+
+    /// The leader's part in the repair of another replica, see [`repair`].
+    ///
+    /// # Errors
+    /// As [`Self::change_members`]. The replica repeats its request until it succeeds.
+    pub(crate) async fn readmit(self: &Arc<Self>, request: RejoinRequest) -> Result<RejoinReply, ApiError> {
+        // A read needs a quorum, to which a damaged replica cannot contribute.
+        self.read(&[]).await?;
+        let (id, report) = (request.replica(), self.raft_metrics());
+        // A repair changes neither who the members are nor their addresses. That remains the operator's decision.
+        let voter = report.membership_config.voter_ids().find(|voter| voter.replica == id);
+        let Some(member) = voter.and_then(|voter| report.membership_config.membership().get_node(&voter)) else {
+            return Err(conflict(format!(
+                "replica {id} is not a voter; start it with an empty data directory and run: bazaar members add {id}"
+            )));
+        };
+        if let RejoinRequest::Replace(_) = request {
+            let Member { peers, service, admin } = member.clone();
+            self.change_members(MemberChange::Add { id, service, peers, admin }).await?;
+            self.change_members(MemberChange::Promote { id }).await?;
+        }
+        Ok(RejoinReply { cluster_id: self.cluster_id.clone() })
+    }
+
+    /// The last step of a repair: asks the leader for the place of this replica's earlier incarnation, until it has it.
+    pub(super) async fn rejoin(&self) {
+        let obstacles = Problems::default();
+        // The applied membership, because a new leader can still undo a later one.
+        while !self.state.summary().position.membership.voter_ids().any(|voter| voter == self.raft_id) {
+            if let Err(obstacle) =
+                repair::ask_leader(&self.caller, &self.config, RejoinRequest::Replace(self.id())).await
+                && obstacles.note((), &obstacle.to_string())
+            {
+                tracing::info!("{obstacle}");
+            }
+            tokio::time::sleep(repair::ASK_EVERY).await;
+        }
     }
 
     /// Runs one step and returns once it is committed. The step continues if the caller gives up.

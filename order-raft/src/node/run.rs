@@ -15,7 +15,6 @@ use bazaar_service::{
     http::edge,
     metrics::{self, DATA},
     serve, serve_internal,
-    start::exit_now,
     tls::Identity as ProcessIdentity,
 };
 use openraft::{Config, SnapshotPolicy};
@@ -26,23 +25,25 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Node, handover::Handover, maintenance, upgrade};
+use super::{Node, auditor, handover::Handover, maintenance, upgrade};
 use crate::{
     admin::{self, Admin},
+    audit::Audit,
     bootstrap,
     detector::Detector,
-    disk::REPLACE,
+    disk::{self, DAMAGED},
     events::Events,
     frontends::Frontends,
     gate::Gate,
     http,
-    identity::{Identity, LOG_FOLDER},
+    identity::{IDENTITY_FILE, Identity, LOG_FOLDER},
     intake_task, joining,
-    log_store::{LogOwner, LogStore},
+    log_store::{LogOwner, LogStore, SYNC_MARK_FILE},
     metrics::METRICS,
     network::{OnSnapshot, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, Reachability, serve_peers},
     publish_task::PublishTask,
     raft_types::{Member, RaftId},
+    repair::{self, Damaged},
     state_machine::{State, adapter::StateMachine, store::StateDb},
 };
 
@@ -52,8 +53,8 @@ const SUBMISSIONS_MAX: usize = 4_096;
 const PURGE_ENTRIES_MAX: u64 = 4_096;
 pub(crate) const DATA_KIND: &str = "order-replica";
 pub(crate) const DATA_FORMAT: u32 = 2;
-/// Exit code after a disk failure.
-const DISK_FAILED: i32 = 70;
+/// How long the other replicas of a new cluster leave the first election to the one with the highest id.
+const FIRST_ELECTION_WAIT: Duration = Duration::from_secs(5);
 
 /// A replica's bound listeners.
 #[derive(Debug)]
@@ -87,21 +88,39 @@ pub async fn run(
     metrics::begin(&[METRICS, DATA]);
     let tls = Tls::load(config.tls.as_ref(), ProcessIdentity::Replica(options.id))?;
     let auth = Auth::load(config.auth.as_ref())?;
-    let data = DataDir::open(&options.data, DATA_KIND, DATA_FORMAT)?;
-    let mut identity = Identity::establish(data.path(), options.id, options.bootstrap.as_deref())?;
-    if identity.cluster_id.is_none() {
-        let joined = joining::wait(&listeners, &tls, &auth, identity, data.path().to_owned(), &shutdown).await?;
-        let Some(joined) = joined else { return Ok(()) };
-        identity = joined;
-    }
+    let data = lock_directory(&options.data)?;
+    let stores = loop {
+        let reason = match repair::recorded_reason(data.path())? {
+            Some(reason) => reason,
+            None => match open_stores(&listeners, &tls, &auth, &options, &shutdown).await {
+                Ok(Some(stores)) => break stores,
+                Ok(None) => return Ok(()),
+                Err(error) if disk::is_untrusted(&format!("{error:#}")) => format!("{error:#}"),
+                Err(error) => return Err(error),
+            },
+        };
+        let damaged = Damaged { id: options.id, data: data.path(), config: &config, tls: &tls, reason: &reason };
+        damaged.repair(&listeners, &shutdown).await?;
+        if shutdown.is_cancelled() {
+            return Ok(());
+        }
+    };
+    // From here on Raft runs, so damage needs a restart.
+    let stop_if_damaged = |error: &anyhow::Error| {
+        let fault = format!("{error:#}");
+        if disk::is_untrusted(&fault) {
+            repair::stop_after_fault(data.path(), &fault, &shutdown);
+        }
+    };
     // Stop the listeners first and the work behind them last, so that open requests get their answers.
     let (listen, work) = (CancellationToken::new(), CancellationToken::new());
-    let (node, log, mut tasks) = start(config, data.path(), identity, &work, listeners.peers, &tls).await?;
+    let (node, mut tasks) =
+        start(config, data.path(), stores, &work, listeners.peers, &tls).await.inspect_err(stop_if_damaged)?;
     tracing::info!(id = node.id(), cluster = node.cluster_id, "replica started");
     let admin = Admin {
         node: Arc::clone(&node),
         state: Arc::clone(&node.state),
-        log,
+        log: node.log.clone(),
         gate: Arc::clone(&node.gate),
         events: Arc::clone(&node.events),
         data: data.path().to_owned(),
@@ -124,16 +143,63 @@ pub async fn run(
     let result = tokio::select! {
         biased;
         // First, because this error is clearer than the one that Raft reports when an apply fails.
-        fault = node.state.failed() => Err(anyhow::anyhow!("storage failed: {fault}")),
+        fault = node.state.failed() => Err(anyhow::anyhow!(fault)),
         result = node.follow_raft(work.clone()) => result,
         (result, ()) = async { tokio::join!(serving, stopping) } => result,
         // A replica without one of its tasks looks healthy but does nothing. Exit, so that another replica can lead.
         Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a background task stopped unexpectedly: {ended:?}")),
     };
+    let result = result.inspect_err(stop_if_damaged);
     work.cancel();
     while tasks.join_next().await.is_some() {}
     let stopped = node.raft.shutdown().await.context("cannot stop Raft");
     result.and(stopped)
+}
+
+/// Opens the data directory, and writes its marker again if that is unreadable. The marker holds nothing that the
+/// replica must remember.
+fn lock_directory(data: &Path) -> Result<DataDir> {
+    if has_lost_marker(data) {
+        tracing::warn!("the file BAZAAR in {} is damaged or missing; writing it again", data.display());
+        DataDir::write_marker(data, DATA_KIND, DATA_FORMAT)?;
+    }
+    DataDir::open(data, DATA_KIND, DATA_FORMAT)
+}
+
+/// Whether the directory has the files of a replica, but no marker that says so.
+pub(crate) fn has_lost_marker(data: &Path) -> bool {
+    [IDENTITY_FILE, SYNC_MARK_FILE].iter().all(|file| data.join(file).exists()) && !DataDir::is_marked(data, DATA_KIND)
+}
+
+/// The content of a data directory that has passed the checks at the start.
+struct Stores {
+    identity: Identity,
+    log: LogStore,
+    state: Arc<State>,
+}
+
+/// With a new directory, waits until the replica joins a cluster; returns `None` if `shutdown` comes first.
+async fn open_stores(
+    listeners: &Listeners,
+    tls: &Tls,
+    auth: &Auth,
+    options: &Options,
+    shutdown: &CancellationToken,
+) -> Result<Option<Stores>> {
+    let data = options.data.as_path();
+    let mut identity = Identity::establish(data, options.id, options.bootstrap.as_deref())?;
+    if identity.cluster_id.is_none() {
+        let joined = joining::wait(listeners, tls, auth, identity, data.to_owned(), shutdown).await?;
+        let Some(joined) = joined else { return Ok(None) };
+        identity = joined;
+    }
+    let (folder, shutdown) = (data.to_owned(), shutdown.clone());
+    let log =
+        LogStore::open(&data.join(LOG_FOLDER), move |fault| repair::stop_after_fault(&folder, &fault, &shutdown))?;
+    claim_log(&log, &mut identity, data).await?;
+    let state = State::open(data)?;
+    check_state_reaches_log(&state, &log, data)?;
+    Ok(Some(Stores { identity, log, state }))
 }
 
 type Tasks = JoinSet<()>;
@@ -141,18 +207,16 @@ type Tasks = JoinSet<()>;
 async fn start(
     config: Arc<ClusterConfig>,
     data: &Path,
-    mut identity: Identity,
+    stores: Stores,
     work: &CancellationToken,
     peers: TcpListener,
     tls: &Tls,
-) -> Result<(Arc<Node>, LogStore, Tasks)> {
+) -> Result<(Arc<Node>, Tasks)> {
+    let Stores { identity, mut log, state } = stores;
     let clock = Clock::start();
     let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
     let raft_id = identity.raft_id();
-    let log = open_log(data)?;
-    claim_log(&log, &mut identity, &cluster_id, data).await?;
-    let state = State::open(data)?;
-    check_state_reaches_log(&state, &log, data)?;
+    let is_new = bootstrap::begin_log(&mut log, &identity, &config).await.context("cannot bootstrap the cluster")?;
     let append_timeout = Duration::from_millis(config.raft.election_max_ms);
     let events = Arc::new(Events::open(data));
     let on_snapshot = note_snapshots(Arc::clone(&events));
@@ -163,18 +227,12 @@ async fn start(
             .with_reachability(&reachability)
     };
     let network = new_network().with_snapshot_check(StateDb::verify).with_on_snapshot(Arc::clone(&on_snapshot));
-    let raft_config = Arc::new(raft_config(&config, &cluster_id).validate()?);
+    let raft_config = Arc::new(Config { enable_elect: !is_new, ..raft_config(&config, &cluster_id) }.validate()?);
     let raft = openraft::Raft::new(raft_id, raft_config, network, log.clone(), StateMachine::new(Arc::clone(&state)))
         .await
         .context("cannot start Raft")?;
     // Not earlier: after a crash, Raft first applies the newest entries again, and the members may be in one of them.
     check_members_configured(&state, &config, &identity, data)?;
-    if let Some(members) = bootstrap::first_members(&identity, &config)
-        && !raft.is_initialized().await?
-    {
-        // All members write the same first entry, so it does not matter which one starts the cluster.
-        raft.initialize(members).await.context("cannot bootstrap the cluster")?;
-    }
     let liveness = Arc::new(PeerLiveness::new(Duration::from_millis(config.raft.leader_silence_ms)));
     let check_interval = Duration::from_millis(config.frontend.health_check_interval_ms);
     let frontends = Arc::new(Frontends::new(check_interval));
@@ -184,6 +242,9 @@ async fn start(
         raft_id,
         cluster_id: cluster_id.clone(),
         config: Arc::clone(&config),
+        rejoins: identity.rejoins,
+        log,
+        audit: Arc::new(Audit::new(Arc::clone(&state))),
         raft: raft.clone(),
         state: Arc::clone(&state),
         gate: Arc::clone(&gate),
@@ -213,10 +274,15 @@ async fn start(
     let mut tasks = JoinSet::new();
     tasks.spawn(intake_task::run(raft.clone(), Arc::clone(&node.state), gate, submitted, work.clone()));
     tasks.spawn(upgrade::run(Arc::clone(&node), work.clone()));
-    tasks.spawn(maintenance::run(Arc::clone(&node), log.clone(), work.clone()));
+    tasks.spawn(maintenance::run(Arc::clone(&node), work.clone()));
+    // With its own dialers, so that its attempts to reach a replica that is down never delay an election.
+    tasks.spawn(auditor::run(Arc::clone(&node), new_network().with_reachability(&Arc::default()), work.clone()));
+    // Not among the tasks, because it ends while the replica runs.
+    tokio::spawn(work.clone().run_until_cancelled_owned(take_place(Arc::clone(&node), is_new)));
     tasks.spawn(publish.run(work.clone()));
     let peer_server = PeerServerConfig {
         peer: raft.clone(),
+        audit: Arc::clone(&node.audit),
         liveness: Arc::clone(&liveness),
         frontends,
         incoming: data.join("incoming"),
@@ -224,7 +290,25 @@ async fn start(
     };
     tasks.spawn(Detector::new(raft, liveness, new_network(), events).run(work.clone()));
     tasks.spawn(serve_peers(tls.internal(peers), PeerIdentity { cluster_id, id: raft_id }, peer_server, work.clone()));
-    Ok((node, log, tasks))
+    Ok((node, tasks))
+}
+
+/// What a replica does once after its start: it rejoins after a repair, or takes part in the first election of a new
+/// cluster.
+async fn take_place(node: Arc<Node>, is_new: bool) {
+    if node.rejoins {
+        node.rejoin().await;
+    } else if is_new {
+        // Frontends check the highest id first, so that replica gets the first chance. The others vote meanwhile.
+        if node.config.replicas.iter().all(|replica| replica.id <= node.id()) {
+            // This fails only if Raft has stopped. If the others are not up yet, the election timer tries again.
+            let _ = node.raft.trigger().elect(true).await;
+        } else {
+            let wait = node.raft.wait(Some(FIRST_ELECTION_WAIT));
+            let _ = wait.metrics(|metrics| metrics.current_leader.is_some(), "the first leader").await;
+        }
+        node.raft.runtime_config().elect(true);
+    }
 }
 
 fn note_snapshots(events: Arc<Events>) -> OnSnapshot {
@@ -233,20 +317,21 @@ fn note_snapshots(events: Arc<Events>) -> OnSnapshot {
 
 /// Checks that the log belongs to this replica. A replica that lost its log must not vote, because it no longer knows
 /// its earlier votes and acknowledgements.
-async fn claim_log(log: &LogStore, identity: &mut Identity, cluster_id: &str, data: &Path) -> Result<()> {
-    let own = LogOwner { cluster_id: cluster_id.to_owned(), id: identity.raft_id() };
+async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Result<()> {
+    let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
+    let own = LogOwner { cluster_id: cluster_id.clone(), id: identity.raft_id() };
     match log.owner()? {
         Some(owner) if owner == own => {}
         Some(owner) => bail!(
             "the log in {} belongs to replica {} of cluster {}, but identity.json names replica {} of cluster \
-             {cluster_id}; restore the files that belong together, or {REPLACE}",
+             {cluster_id}; {DAMAGED}",
             data.display(),
             owner.id,
             owner.cluster_id,
             own.id
         ),
         None if identity.has_log => bail!(
-            "the log in {} is new, but this replica had one before: its votes are lost, and it must not vote; {REPLACE}",
+            "the log in {} is new, but this replica had one before: its votes are lost, and it must not vote; {DAMAGED}",
             data.display()
         ),
         None => log.claim(&own).await?,
@@ -263,7 +348,7 @@ fn check_state_reaches_log(state: &State, log: &LogStore, data: &Path) -> Result
     match state.reaches() {
         Some(reached) if reached >= purged => Ok(()),
         reached => bail!(
-            "the state in {} is incomplete: it ends at log index {}, but the log starts after index {purged}; {REPLACE}",
+            "the state in {} is incomplete: it ends at log index {}, but the log starts after index {purged}; {DAMAGED}",
             data.display(),
             reached.unwrap_or(0),
         ),
@@ -285,12 +370,6 @@ fn check_members_configured(state: &State, config: &ClusterConfig, identity: &Id
         identity.cluster_id.as_deref().unwrap_or("none"),
         members.join(", ")
     )
-}
-
-fn open_log(data: &Path) -> Result<LogStore> {
-    LogStore::open(&data.join(LOG_FOLDER), |fault: String| {
-        exit_now(&anyhow::anyhow!("storage failed: {fault}"), DISK_FAILED);
-    })
 }
 
 pub(crate) fn initial_members(config: &ClusterConfig) -> BTreeMap<RaftId, Member> {

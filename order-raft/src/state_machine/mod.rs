@@ -28,6 +28,7 @@ use bazaar_domain::{
     order::{Decision, Outcome},
 };
 use openraft::EntryPayload;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use self::{
@@ -45,6 +46,13 @@ use crate::{
 const IN_USE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Larger writes take less time for each row, but trades wait for them.
 const UNWRITTEN_OUTCOMES_MAX: usize = 512;
+
+/// A replica's state at one log entry, in the form in which replicas compare it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    pub position: Position,
+    pub totals: Totals,
+}
 
 #[derive(Debug)]
 pub struct State {
@@ -117,6 +125,16 @@ impl State {
         let mut faults = self.faults.subscribe();
         let first = faults.wait_for(Option::is_some).await.ok().and_then(|fault| fault.clone());
         first.unwrap_or_else(|| "the state database is closed".to_owned())
+    }
+
+    /// Stops the replica for a fault that the database cannot see itself.
+    pub fn fail(&self, fault: &str) {
+        store::record(&self.faults, fault);
+    }
+
+    pub fn summary(&self) -> Summary {
+        let inner = self.inner();
+        Summary { position: inner.position.clone(), totals: inner.state.totals }
     }
 
     /// The index of the last log entry that the state or its newest checkpoint contains.
@@ -270,8 +288,8 @@ impl State {
             applier.changes = unwritten.take().unwrap_or_default();
             for entry in entries {
                 // After an error, the unwritten changes are lost. The fault prevents reads without them.
-                let (decisions, recent) = apply_entry(&mut applier, position, entry)
-                    .inspect_err(|StoreFault(text)| store::record(&self.faults, text))?;
+                let (decisions, recent) =
+                    apply_entry(&mut applier, position, entry).inspect_err(|StoreFault(text)| self.fail(text))?;
                 published.extend(recent);
                 answers.push(AppliedCommand { decisions });
             }
@@ -323,7 +341,7 @@ impl State {
     /// Stops the replica because it cannot create a checkpoint of an installed snapshot.
     fn stop_after_install(&self, error: &anyhow::Error) -> anyhow::Error {
         let text = format!("{error:#}; after a restart, the replica continues from the received snapshot");
-        store::record(&self.faults, &text);
+        self.fail(&text);
         anyhow::Error::msg(text)
     }
 

@@ -15,7 +15,7 @@ use bazaar_service::data_dir::write_durably;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::store::{Faults, Position, StateDb};
-use crate::{disk::REPLACE, raft_types::LogId, snapshot_dir::SnapshotDir};
+use crate::{disk::DAMAGED, raft_types::LogId, snapshot_dir::SnapshotDir};
 
 const CURRENT: &str = "CURRENT";
 /// The newest checkpoint, and the previous one, which may still be being sent to a follower.
@@ -76,7 +76,7 @@ impl Generations {
         let current = this.current()?;
         // All other generations are deleted below, so a damaged name must not delete the state itself.
         if !found.is_empty() && !found.contains(&current) {
-            bail!("{} names {}, which does not exist; {REPLACE}", this.current_file().display(), current.display());
+            bail!("{} names {}, which does not exist; {DAMAGED}", this.current_file().display(), current.display());
         }
         for folder in found {
             if folder != current {
@@ -95,9 +95,11 @@ impl Generations {
                 tracing::warn!(folder = %folder.display(), "deleting an incomplete checkpoint");
                 remove(&folder)?;
             } else {
-                // A damaged checkpoint is kept for the operator to examine. The replica does not need it.
-                let position = StateDb::position_in(&folder)
-                    .map_err(|error| anyhow!("{error:#}; remove this folder and start the replica again"))?;
+                let position = StateDb::position_in(&folder)?;
+                // With a truncated manifest, a checkpoint opens as an earlier state.
+                if !folder.ends_with(checkpoint_name(position.last_applied)) {
+                    bail!("the checkpoint {} ends at another entry than its name says; {DAMAGED}", folder.display());
+                }
                 found.push((position, folder));
             }
         }
@@ -219,11 +221,11 @@ pub fn bootstrap_from(root: &Path, checkpoint: &SnapshotDir) -> Result<()> {
 /// The directory of the generation in use, in a replica's directory `state`.
 pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let file = state.join(CURRENT);
-    let name = fs::read(&file).map_err(|error| anyhow!("cannot read {}: {error}; {REPLACE}", file.display()))?;
+    let name = fs::read(&file).map_err(|error| anyhow!("cannot read {}: {error}; {DAMAGED}", file.display()))?;
     // Reject paths that only end in a generation's name.
     let is_name = |name: &str| generation_number(Path::new(name)).is_some_and(|number| name == generation_name(number));
     let name = String::from_utf8(name).ok().filter(|name| is_name(name));
-    let name = name.with_context(|| format!("{} is damaged; {REPLACE}", file.display()))?;
+    let name = name.with_context(|| format!("{} is damaged; {DAMAGED}", file.display()))?;
     Ok(state.join(name))
 }
 

@@ -42,7 +42,7 @@ pub(super) const TOTALS_KEY: &[u8] = b"totals";
 /// Exists if an entry with a time was applied.
 const TIMES_KEY: &[u8] = b"times";
 const DIGEST_KEY_PREFIX: &[u8] = b"digest/";
-const FAMILIES: [&str; 4] = [ORDERS, OUTCOMES, STOCKS, META];
+pub(crate) const FAMILIES: [&str; 4] = [ORDERS, OUTCOMES, STOCKS, META];
 
 pub(super) const WRITE_BUFFER_BYTES: usize = 32 << 20;
 const WRITE_BUFFERS_MAX: i32 = 3;
@@ -51,8 +51,8 @@ const WRITE_BUFFERS_MAX: i32 = 3;
 const NEW_FILES_MAX: i32 = 8;
 const FIRST_LEVEL_BYTES: u64 = 512 << 20;
 const OPEN_FILES_MAX: usize = 256;
-/// Size of one write when rows are copied.
-const COPY_BYTES: usize = 1 << 20;
+/// Size of one step when rows are copied or scrubbed.
+const STEP_BYTES: usize = 1 << 20;
 /// Holds the filters and indexes of about 40 million orders. With more orders, some are read from the files again.
 const BLOCK_CACHE_BYTES: usize = 128 << 20;
 /// With smaller partitions, finding the right one takes longer. With larger ones, a lookup that misses the cache does.
@@ -100,9 +100,10 @@ impl StateDb {
     /// Reads the position of a checkpoint without changing it.
     pub fn position_in(path: &Path) -> Result<Position> {
         let position = || -> Result<Position> {
-            let db = open_to_read(path)?;
+            let explained = |error| anyhow!(with_advice(&error));
+            let db = open_to_read(path).map_err(explained)?;
             let meta = db.cf_handle(META).context("it is not a state database")?;
-            let bytes = db.get_pinned_cf(meta, POSITION_KEY)?;
+            let bytes = db.get_pinned_cf(meta, POSITION_KEY).map_err(explained)?;
             Ok(bytes.map(|bytes| codec::decode(&bytes)).transpose()?.unwrap_or_default())
         };
         position().with_context(|| format!("cannot read the checkpoint {}", path.display()))
@@ -298,7 +299,7 @@ impl StateDb {
             for row in snapshot.iterator_cf(self.family(name), IteratorMode::Start) {
                 let (key, value) = row?;
                 batch.put_cf(family, key, value);
-                if batch.size_in_bytes() > COPY_BYTES {
+                if batch.size_in_bytes() > STEP_BYTES {
                     copy.write_without_wal(std::mem::take(&mut batch))?;
                 }
             }
@@ -306,6 +307,25 @@ impl StateDb {
             copy.flush_cf(family)?;
         }
         Ok(())
+    }
+
+    /// Reads about 1 MiB of a column family, from the key `from` on, which verifies the checksums of those blocks. Returns
+    /// the key at which to continue; `None` at the end.
+    pub fn scrub(&self, family: &str, from: &[u8]) -> Result<Option<Vec<u8>>, StoreFault> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        let mut rows = self.db().raw_iterator_cf_opt(self.family(family), options);
+        rows.seek(from);
+        let mut bytes = 0;
+        while let Some((key, value)) = rows.item() {
+            if bytes > STEP_BYTES {
+                return Ok(Some(key.to_vec()));
+            }
+            bytes += key.len() + value.len();
+            rows.next();
+        }
+        rows.status().map_err(|error| self.failed(family, &error))?;
+        Ok(None)
     }
 
     /// Every stored key and value. Replicas with the same state have the same rows.

@@ -324,7 +324,7 @@ fn verify_detects_a_damaged_checkpoint() {
     bytes[among_the_rows] ^= 1;
     std::fs::write(&largest, bytes).unwrap();
     let damage = StateDb::verify(&path).unwrap_err();
-    assert!(damage.contains("is damaged") && damage.ends_with(crate::disk::REPLACE), "{damage}");
+    assert!(damage.contains("is damaged") && damage.ends_with(crate::disk::DAMAGED), "{damage}");
     std::fs::remove_dir_all(&path).unwrap();
     StateDb::verify(&path).unwrap();
 }
@@ -375,7 +375,7 @@ fn a_damaged_file_current_does_not_delete_the_state() {
     for name in ["generation-2", "gener\u{1}tion-1", "", "generation-", "./generation-1", "generation-1/", path] {
         std::fs::write(&current, name).unwrap();
         let refused = State::open(folder.path()).unwrap_err().to_string();
-        assert!(refused.ends_with(crate::disk::REPLACE) && refused.contains("CURRENT"), "{refused}");
+        assert!(refused.ends_with(crate::disk::DAMAGED) && refused.contains("CURRENT"), "{refused}");
     }
     std::fs::write(&current, "generation-1").unwrap();
     assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
@@ -520,4 +520,33 @@ mod openraft_suite {
     async fn the_storage_passes_openrafts_test_suite() {
         Suite::test_all(Builder).await.unwrap();
     }
+}
+
+#[test]
+fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
+    let with_buys = |quantities: &[u64]| {
+        let (folder, state) = open();
+        apply(&state, 1, &listed());
+        for (index, quantity) in (2..).zip(quantities) {
+            apply(&state, index, &Command::Trades(vec![trade(&format!("k{index}"), "A", Side::Buy, *quantity)]));
+        }
+        (state, folder)
+    };
+    // A buy of 999 is rejected.
+    let own = with_buys(&[1, 2, 999]);
+    let differs = |other: &Summary| crate::audit::differs(&own.0.summary(), &own.0.db().unwrap(), other).unwrap();
+    for (quantities, expected) in [
+        (&[][..], Some(false)),
+        (&[1], Some(false)),
+        (&[1, 2, 999], Some(false)),
+        (&[1, 2, 999, 4], None),
+        (&[7], Some(true)),
+        (&[1, 999], Some(true)),
+        (&[1, 2, 3], Some(true)),
+    ] {
+        assert_eq!(differs(&with_buys(quantities).0.summary()), expected, "{quantities:?}");
+    }
+    let mut later_term = with_buys(&[1]).0.summary();
+    later_term.position.last_applied = Some(crate::fuzzed::log_id(2, 2));
+    assert_eq!(differs(&later_term), Some(true));
 }

@@ -299,6 +299,7 @@ impl Replica {
             applied: Some(self.state.last.index),
             orders: self.state.totals().orders,
             accepts_terms: Some(true),
+            problems: Vec::new(),
             cluster_id: Some(CLUSTER.into()),
             voters: Vec::new(),
         }

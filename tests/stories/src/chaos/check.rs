@@ -21,6 +21,8 @@ pub enum Check {
     Orders,
     /// The cluster did not recover from a fault in time.
     Recovery,
+    /// Trades stopped without a replica, although the status said that the cluster could lose one.
+    Status,
     /// A replica kept running after a failed sync.
     FailedSync,
     /// A process exited by itself, or with an error after SIGTERM.
@@ -55,6 +57,7 @@ impl fmt::Display for Check {
             Self::Quantities => "quantities",
             Self::Orders => "orders on the replicas",
             Self::Recovery => "recovery",
+            Self::Status => "promise of the status",
             Self::FailedSync => "exit after a failed sync",
             Self::Exits => "exit of processes",
             Self::Panics => "panics",

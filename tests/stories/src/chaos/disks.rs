@@ -8,7 +8,6 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use reqwest::StatusCode;
 use tokio::time::sleep;
 
 use super::{Chaos, Check, SMALL_DISK_REPLICA, expect_recovery, happened};
@@ -29,13 +28,9 @@ const SLOW_BEFORE_CUT: Duration = Duration::from_secs(1);
 const SLOW_BEFORE_CUT_MS: u64 = 250;
 /// How long all syncs fail just before a power failure, and how long they then succeed.
 const FAILING_BEFORE_CUT: Duration = Duration::from_millis(300);
-/// How long a replica runs with damaged data before it is replaced.
-const DAMAGED_FOR: Duration = Duration::from_secs(1);
 /// How often a replica with damaged or old data is polled.
 const POLLS_MAX: u32 = 3_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long a replica runs with an old data directory before it is checked.
-const OLD_FOR: Duration = Duration::from_secs(2);
 
 impl Chaos {
     pub(super) async fn fill_disk(&mut self) -> Result<String> {
@@ -164,33 +159,31 @@ impl Chaos {
         let (place, bit) = (self.rng.below(file.metadata()?.len()), self.rng.below(8));
         flip(&file, place, 1 << bit)?;
         self.cluster.launch(name, false)?;
-        let is_running = self.becomes_ready(name).await?;
-        if is_running {
-            sleep(DAMAGED_FOR).await;
-            self.check_digest(id).await?;
-        }
-        // The data may still be damaged, even if the replica did not notice.
+        let after = if self.becomes_ready(name).await? {
+            self.check_repair(id).await?
+        } else {
+            // The only damage that needs an operator: it can look like the data of another version.
+            ensure!(file.ends_with("BAZAAR"), Check::Exits.failed(format!("{name} did not repair {}", file.display())));
+            "the replica refused to start"
+        };
+        // Damage to a file that is not in use may be left, and the next fault must not add to it.
         self.replace(id).await?;
         let file = file.strip_prefix(self.cluster.folder())?.display().to_string();
-        let after = if is_running { "not noticed or repaired" } else { "the replica refused to start" };
         Ok(format!("bit {bit} of byte {place} of {file}: {after}"))
     }
 
-    /// Compares the orders of a replica with those of the leader. The replica may exit instead.
-    async fn check_digest(&mut self, id: u64) -> Result<()> {
-        let health = format!("{}/health", self.cluster.url_of(Name::Replica(id)));
-        let Ok((_, health)) = self.cluster.get(&health).await else { return Ok(()) };
-        let orders = health["data"]["orders"].as_u64().context("the health has no orders")?;
-        let url = |id| format!("{}/admin/digest?number={orders}", self.cluster.admin_url(id));
-        let Ok((StatusCode::OK, own)) = self.cluster.get(&url(id)).await else { return Ok(()) };
-        let (_, leader) = self.cluster.get(&url(self.leader().await?)).await?;
-        let digests = [&own, &leader].map(|answer| answer["data"]["digest"].as_str());
-        let differ = || {
-            Check::Orders
-                .failed(format!("replica {id} and the leader have different digests at order {orders}: {digests:?}"))
-        };
-        ensure!(digests[0].is_some() && digests[0] == digests[1], differ());
-        Ok(())
+    /// Checks that a replica becomes a spare again without an operator. Returns a text for the report.
+    async fn check_repair(&mut self, id: u64) -> Result<&'static str> {
+        expect_recovery(&self.traffic, self.cluster.wait_scrubbed(id)).await?;
+        expect_recovery(&self.traffic, self.cluster.wait_status("can lose")).await?;
+        self.check_spare().await?;
+        self.wait_started().await?;
+        let copy = self.cluster.data(Name::Replica(id)).join("damaged-1");
+        if !copy.exists() {
+            return Ok("needed no repair");
+        }
+        fs::remove_dir_all(copy)?;
+        Ok("repaired itself")
     }
 
     /// Returns true when a replica is ready, and false when it has exited with an error.
@@ -238,33 +231,18 @@ impl Chaos {
         let old = data.with_extension("old");
         self.cluster.kill(name);
         copy_folder(&data, &old)?;
-        self.replace(id).await?;
+        if self.rng.one_in(2) {
+            self.replace(id).await?;
+        } else {
+            expect_recovery(&self.traffic, self.cluster.restart(name)).await?;
+        }
         self.traffic.wait_trades().await?;
         self.cluster.kill(name);
         empty_folder(&data)?;
         copy_folder(&old.join("."), &data)?;
         fs::remove_dir_all(old)?;
         self.cluster.launch(name, false)?;
-        sleep(OLD_FOR).await;
-        let result = self.check_old_replica(name).await?;
-        self.replace(id).await?;
-        Ok(format!("replica {id} {result}"))
-    }
-
-    /// Checks that a replica with an old data directory exits with an error or is not ready.
-    async fn check_old_replica(&mut self, name: Name) -> Result<&'static str> {
-        let ready = format!("{}/readyz", self.cluster.url_of(name));
-        for _ in 0..POLLS_MAX {
-            if self.has_failed(name).await? {
-                return Ok("refused to start");
-            }
-            if let Ok(answer) = self.cluster.client().get(&ready).send().await {
-                ensure!(!answer.status().is_success(), "{name} is ready, although its data directory was replaced");
-                return Ok("was not ready");
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        bail!("{name} neither answered nor exited")
+        Ok(format!("replica {id} {}", self.check_repair(id).await?))
     }
 }
 

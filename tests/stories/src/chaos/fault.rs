@@ -72,7 +72,7 @@ faults! {
     PowerLossAll = "power-loss-all",
     /// Flips a bit in a file of a stopped replica.
     FlippedBit = "flipped-bit",
-    /// Starts a replaced replica with its old data directory.
+    /// Starts a replica with an old copy of its data directory, sometimes from before it was replaced.
     OldDirectory = "old-directory",
     /// Deletes a replica's data directory and replaces the replica.
     Wiped = "wiped",

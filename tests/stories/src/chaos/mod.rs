@@ -16,6 +16,7 @@ mod processes;
 mod recovery;
 mod report;
 mod rng;
+mod spare;
 
 use std::{collections::BTreeSet, fs, mem, path::Path, time::Instant};
 

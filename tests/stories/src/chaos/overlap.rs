@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::Chaos;
 use crate::Name;
 
-/// One of this many faults is accompanied by a second one.
+/// One of this many faults is accompanied by a second one. Of the others, as many test the promise of the status.
 const ONE_IN: u64 = 3;
 
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +32,9 @@ impl Chaos {
     pub(super) async fn sustain(&mut self, time: Duration) -> Result<()> {
         let Some(SecondFault { victim, is_killed }) = self.second_fault.take() else {
             sleep(time).await;
+            if self.rng.one_in(ONE_IN) {
+                self.check_spare().await?;
+            }
             return Ok(());
         };
         sleep(time / 3).await;

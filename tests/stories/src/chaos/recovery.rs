@@ -13,7 +13,7 @@ use crate::{Name, wait_until};
 
 /// Limits for a new leader and for a new trade at every frontend.
 const LEADER_MAX: Duration = Duration::from_secs(5);
-const TRADE_MAX: Duration = Duration::from_secs(10);
+pub(super) const TRADE_MAX: Duration = Duration::from_secs(10);
 
 /// Time until there was a leader, and until every frontend had accepted a new trade. It starts when processes are restarted,
 /// links are restored, or a replica's data is deleted.

@@ -1,16 +1,56 @@
 //! HTTP requests and client commands.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::{api::Data, events::EventDetails, raft_view::RaftView};
+use bazaar_domain::{
+    api::{Data, Health},
+    events::EventDetails,
+    raft_view::RaftView,
+};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
 use super::{Cluster, Name, REPLICAS, wait_success};
-use crate::{openapi, process::Process, wait_until};
+use crate::{openapi, process::Process, wait::WAIT_MAX, wait_until};
+
+/// Pause between two runs of `bazaar status`, which are processes.
+const STATUS_PAUSE: Duration = Duration::from_millis(100);
 
 impl Cluster {
+    /// A replica's `GET /health`.
+    pub async fn health(&self, id: u64) -> Result<Health> {
+        let (_, body) = self.get(&format!("{}/health", self.url_of(Name::Replica(id)))).await?;
+        Ok(serde_json::from_value::<Data<Health>>(body)?.data)
+    }
+
+    /// The output of `bazaar status`, whatever its exit code. Its sentences are not wrapped.
+    pub async fn status(&self) -> Result<String> {
+        let mut process = self.start_bazaar("status", &["status", "--wide"])?;
+        process.wait(WAIT_MAX).await?;
+        Ok(process.output())
+    }
+
+    /// Waits until the output of `bazaar status` contains a text, and returns it.
+    pub async fn wait_status(&self, text: &str) -> Result<String> {
+        let found = wait_until(format!("the status says '{text}'"), || async {
+            tokio::time::sleep(STATUS_PAUSE).await;
+            self.status().await.ok().filter(|status| status.contains(text))
+        });
+        match found.await {
+            Ok(status) => Ok(status),
+            Err(error) => Err(error.context(self.status().await?)),
+        }
+    }
+
+    /// Waits until a replica has read all its files without finding damage. It may be repaired on the way.
+    pub async fn wait_scrubbed(&self, id: u64) -> Result<()> {
+        wait_until(format!("replica {id} has checked its files"), || async {
+            self.process(Name::Replica(id)).ok()?.output().contains("their checksums are correct").then_some(())
+        })
+        .await
+    }
+
     /// A replica's `GET /admin/raft`.
     pub async fn raft(&self, id: u64) -> Result<RaftView> {
         let (_, body) = self.get(&format!("{}/admin/raft", self.admin_url(id))).await?;

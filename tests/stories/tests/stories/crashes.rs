@@ -199,18 +199,3 @@ async fn a_rolling_restart_under_load_fails_no_request() -> Result<()> {
     clients.signal("TERM")?;
     finish(&cluster, clients, &records).await
 }
-
-#[tokio::test]
-async fn a_replica_whose_log_was_deleted_refuses_to_start() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let leader = cluster.leader().await?;
-    let emptied = REPLICAS.into_iter().find(|id| *id != leader).context("there is no follower")?;
-    cluster.kill(Name::Replica(emptied));
-    let log = cluster.data(Name::Replica(emptied)).join("raft");
-    std::fs::remove_dir_all(&log)?;
-    std::fs::create_dir(&log)?;
-    let refused =
-        cluster.restart(Name::Replica(emptied)).await.expect_err("the replica started without its log").to_string();
-    ensure!(refused.contains("it must not vote"), "{refused}");
-    Ok(())
-}

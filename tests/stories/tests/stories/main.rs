@@ -11,6 +11,7 @@ mod disks;
 mod exactly_once;
 mod failover;
 mod follow;
+mod health;
 mod histories;
 mod internal_calls;
 mod large;

@@ -1,192 +1,189 @@
-//! Damaged files: some are needed at the start, others are noticed later.
+//! Repairs and their limits, damage that is found while a replica runs, and replicas whose orders differ.
 
-use std::{
-    fs,
-    time::{Duration, Instant},
-};
+use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_tests::{Cluster, Name, disk::copy_folder, wait::POLL_INTERVAL};
-
-use super::{
-    REPLACE, SMALL_SNAPSHOTS, check_the_rest, checkpoint, exit_error, flip, has_checkpoint, largest, refusal, trade,
+use bazaar_domain::{Cents, events::EventDetails};
+use bazaar_order_raft::state_machine::{
+    applied_state::Changes,
+    snapshot::current_generation,
+    store::{Faults, StateDb},
 };
+use bazaar_tests::{Cluster, Name, disk::copy_folder};
 
-/// A byte to flip, and the advice that the error message must contain.
-struct Flip {
-    folder: &'static str,
-    begins: &'static str,
-    ends: &'static str,
-    at: fn(usize) -> usize,
-    advice: &'static str,
-}
+use super::{SMALL_SNAPSHOTS, check_the_rest, flip, largest, repaired, trade};
 
-fn middle(bytes: usize) -> usize {
-    bytes / 2
-}
-
-fn near_the_end(bytes: usize) -> usize {
-    bytes - 10
-}
-
-const NEEDED_AT_START: [Flip; 9] = [
-    Flip { folder: "raft", begins: "0", ends: ".sst", at: near_the_end, advice: REPLACE },
-    Flip { folder: "raft", begins: "0", ends: ".log", at: middle, advice: REPLACE },
-    Flip { folder: "raft", begins: "MANIFEST", ends: "", at: middle, advice: REPLACE },
-    Flip { folder: "raft", begins: "CURRENT", ends: "", at: middle, advice: REPLACE },
-    Flip { folder: "state", begins: "0", ends: ".sst", at: near_the_end, advice: REPLACE },
-    Flip { folder: "state", begins: "MANIFEST", ends: "", at: middle, advice: REPLACE },
-    Flip { folder: "", begins: "identity", ends: ".json", at: middle, advice: REPLACE },
-    Flip { folder: "", begins: "BAZAAR", ends: "", at: middle, advice: "expected order-replica format 2" },
-    Flip {
-        folder: "snapshots",
-        begins: "MANIFEST",
-        ends: "",
-        at: middle,
-        advice: "remove this folder and start the replica again",
-    },
-];
-
-#[tokio::test]
-async fn a_replica_refuses_to_start_with_damaged_files() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let id = cluster.follower().await?;
-    let data = cluster.data(Name::Replica(id));
-    trade(&cluster, "200").await?;
-    // Create a checkpoint and .sst files; a restart writes them from the write-ahead log.
-    let snapshot = format!("{}/admin/snapshot", cluster.admin_url(id));
-    cluster.client().post(snapshot).send().await?.error_for_status()?;
-    has_checkpoint(&data).await?;
-    cluster.stop(Name::Replica(id)).await?;
-    cluster.restart(Name::Replica(id)).await?;
-    let records = trade(&cluster, "200").await?;
-    cluster.kill(Name::Replica(id));
-    let kept = data.with_extension("kept");
-    copy_folder(&data, &kept)?;
-    for Flip { folder, begins, ends, at, advice } in NEEDED_AT_START {
-        let file = largest(&data.join(folder), begins, ends)?;
-        flip(&file, at)?;
-        let error = refusal(&mut cluster, id).await?;
-        let shown = file.strip_prefix(&data)?.display();
-        let named = data.join(folder).display().to_string();
-        ensure!(error.contains(named.trim_end_matches('/')), "{shown}: {error}");
-        ensure!(error.contains(advice), "{shown}: {error}");
-        fs::remove_dir_all(&data)?;
-        copy_folder(&kept, &data)?;
-    }
-    flip(&data.join("state").join("CURRENT"), near_the_end_of_a_name)?;
-    let error = refusal(&mut cluster, id).await?;
-    ensure!(error.contains("CURRENT names") && error.contains(REPLACE), "{error}");
-    ensure!(data.join("state").join("generation-1").exists(), "the replica removed its state");
-    check_the_rest(&cluster, &records).await?;
-    cluster.replace(id).await?;
-    cluster.check(Some(&records)).await.map(drop)
-}
-
-/// Turns `generation-1` into `generation-0`, a valid name that does not exist.
-fn near_the_end_of_a_name(bytes: usize) -> usize {
-    bytes - 1
+async fn metrics(cluster: &Cluster, id: u64) -> Result<String> {
+    Ok(cluster.client().get(cluster.metrics_url(Name::Replica(id))).send().await?.text().await?)
 }
 
 #[tokio::test]
-async fn a_damaged_checkpoint_can_be_removed() -> Result<()> {
+async fn without_a_quorum_a_damaged_replica_says_why_it_waits_and_keeps_its_files() -> Result<()> {
     let mut cluster = Cluster::start_with(SMALL_SNAPSHOTS).await?;
-    let id = cluster.follower().await?;
-    let data = cluster.data(Name::Replica(id));
-    let records = trade(&cluster, "200").await?;
-    has_checkpoint(&data).await?;
-    cluster.kill(Name::Replica(id));
-    let folder = checkpoint(&data)?;
-    flip(&folder.join("CURRENT"), middle)?;
-    let error = refusal(&mut cluster, id).await?;
-    ensure!(error.contains(&folder.display().to_string()), "{error}");
-    ensure!(error.contains("remove this folder and start the replica again"), "{error}");
-    fs::remove_dir_all(folder)?;
-    cluster.restart(Name::Replica(id)).await?;
+    let records = trade(&cluster, "100").await?;
+    cluster.transfer(3).await?;
+    // The leader runs on, but cannot confirm its quorum.
+    cluster.kill(Name::Replica(1));
+    cluster.kill(Name::Replica(2));
+    let data = cluster.data(Name::Replica(2));
+    let file = largest(&data.join("raft"), "0", ".log")?;
+    flip(&file, |bytes| bytes / 2)?;
+    let damaged = fs::read(&file)?;
+    cluster.launch(Name::Replica(2), false)?;
+    let status = cluster.wait_status("the repair waits until the other replicas have a leader and a quorum").await?;
+    ensure!(status.contains("Unavailable") && status.contains("replica 2 has damaged data"), "{status}");
+    ensure!(metrics(&cluster, 2).await?.contains("bazaar_order_damaged 1") && fs::read(&file)? == damaged);
+    cluster.restart(Name::Replica(1)).await?;
+    repaired(&cluster, 2, 1).await?;
+    ensure!(fs::read(data.join("damaged-1").join(file.strip_prefix(&data)?))? == damaged, "the old log was changed");
+    ensure!(cluster.events(2).await?.iter().any(|event| matches!(event, EventDetails::SetAside { .. })));
+    ensure!(metrics(&cluster, 2).await?.contains("bazaar_order_damaged_copies 1"));
     cluster.check(Some(&records)).await.map(drop)
 }
 
-/// Rows are at the start of an .sst file. Its indexes, which are read when the file is opened, are at the end.
-fn among_the_rows(bytes: usize) -> usize {
-    bytes / 4
+#[tokio::test]
+async fn after_three_repairs_a_replica_waits_for_the_operator() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let records = trade(&cluster, "20").await?;
+    let data = cluster.data(Name::Replica(1));
+    for number in 1..=4 {
+        cluster.kill(Name::Replica(1));
+        fs::remove_dir_all(data.join("raft"))?;
+        cluster.launch(Name::Replica(1), false)?;
+        if number < 4 {
+            repaired(&cluster, 1, number).await?;
+        }
+    }
+    cluster.wait_status("it was repaired 3 times already").await?;
+    fs::rename(data.join("damaged-2"), cluster.folder().join("archived"))?;
+    repaired(&cluster, 1, 2).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+/// Kills a replica and starts it with the copy of its directory that has the extension `old`.
+fn go_back(cluster: &mut Cluster, name: Name) -> Result<()> {
+    cluster.kill(name);
+    let data = cluster.data(name);
+    fs::remove_dir_all(&data)?;
+    copy_folder(&data.with_extension("old"), &data)?;
+    cluster.launch(name, false)
+}
+
+async fn keep_copy(cluster: &mut Cluster, name: Name) -> Result<()> {
+    cluster.stop(name).await?;
+    copy_folder(&cluster.data(name), &cluster.data(name).with_extension("old"))?;
+    cluster.restart(name).await
 }
 
 #[tokio::test]
-async fn a_leader_that_reads_a_damaged_order_exits_and_no_client_notices() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
+async fn an_old_copy_of_a_whole_directory_is_noticed_and_repaired() -> Result<()> {
+    // Only the leader to which the follower acknowledged the entries knows of them, so a busy machine must not elect
+    // another one.
+    let patient = "raft.election_min_ms = 2000\nraft.election_max_ms = 2500\nraft.leader_silence_ms = 2000";
+    let mut cluster = Cluster::start_with(patient).await?;
     let id = cluster.follower().await?;
-    let data = cluster.data(Name::Replica(id));
+    keep_copy(&mut cluster, Name::Replica(id)).await?;
+    let records = trade(&cluster, "50").await?;
+    cluster.check(Some(&records)).await?;
+    for expected in ["which it has acknowledged", "from before it was replaced"] {
+        go_back(&mut cluster, Name::Replica(id))?;
+        let reason = repaired(&cluster, id, 1).await?;
+        ensure!(reason.contains(expected), "{reason}");
+    }
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_leader_that_reads_a_damaged_order_is_repaired_and_no_client_notices() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "400").await?;
-    cluster.stop(Name::Replica(id)).await?;
-    cluster.restart(Name::Replica(id)).await?;
-    let orders: Vec<serde_json::Value> =
-        fs::read_to_string(&records)?.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
-    cluster.kill(Name::Replica(id));
-    flip(&largest(&data.join("state"), "0", ".sst")?, among_the_rows)?;
-    cluster.restart(Name::Replica(id)).await?;
-    cluster.transfer(id).await?;
-    // Read by number and by key, since either of the two records may be damaged.
-    for order in &orders {
-        let number = &order["number"];
-        let (status, found) = cluster.get(&format!("{}/orders/{number}", cluster.url())).await?;
-        ensure!(status == 200 && found["data"]["number"] == *number, "{order}: {status} {found}");
+    // This writes the orders to files, and empties the caches.
+    cluster.stop(Name::Replica(1)).await?;
+    cluster.restart(Name::Replica(1)).await?;
+    cluster.wait_scrubbed(1).await?;
+    cluster.transfer(1).await?;
+    // Rows are at the start of an .sst file.
+    flip(&largest(&cluster.data(Name::Replica(1)).join("state"), "0", ".sst")?, |bytes| bytes / 4)?;
+    for order in fs::read_to_string(&records)?.lines() {
+        let order: serde_json::Value = serde_json::from_str(order)?;
+        // This reads the outcome and the order, either of which may be damaged.
         let key = order["key"].as_str().context("the order has no key")?;
         let (status, found) = cluster.get(&format!("{}/orders/by-key/{key}", cluster.url())).await?;
-        ensure!(status == 200, "{order}: {status} {found}");
+        ensure!(status == 200 && found["data"]["number"] == order["number"], "{order}: {status} {found}");
     }
-    let error = exit_error(&mut cluster, id, &[1]).await?;
-    ensure!(error.contains("Corruption") && error.contains(&data.display().to_string()), "{error}");
-    ensure!(error.contains(REPLACE), "{error}");
-    trade(&cluster, "50").await?;
-    check_the_rest(&cluster, &records).await?;
-    cluster.replace(id).await?;
+    let reason = repaired(&cluster, 1, 1).await?;
+    ensure!(reason.contains("Corruption"), "{reason}");
     cluster.check(Some(&records)).await.map(drop)
 }
 
 #[tokio::test]
-async fn a_replica_that_reads_a_damaged_log_entry_exits() -> Result<()> {
+async fn damage_that_nobody_reads_is_found_by_the_scrub() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let id = cluster.follower().await?;
-    let data = cluster.data(Name::Replica(id));
-    trade(&cluster, "400").await?;
-    cluster.stop(Name::Replica(id)).await?;
-    cluster.restart(Name::Replica(id)).await?;
-    cluster.kill(Name::Replica(id));
-    flip(&largest(&data.join("raft"), "0", ".sst")?, among_the_rows)?;
-    fs::write(data.with_extension("log"), "")?;
-    cluster.launch(Name::Replica(id), false)?;
-    // Raft may read the damaged entries itself. Otherwise this request does.
-    let log = format!("{}/admin/log?limit=1000", cluster.admin_url(id));
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !cluster.has_exited(Name::Replica(id))? && Instant::now() < deadline {
-        let shown = cluster.get(&log).await;
-        ensure!(!shown.is_ok_and(|(status, _)| status == 200), "the replica returned damaged entries");
-        tokio::time::sleep(POLL_INTERVAL).await;
+    let records = trade(&cluster, "400").await?;
+    for (id, folder) in [(1, "state"), (2, "raft")] {
+        let name = Name::Replica(id);
+        cluster.stop(name).await?;
+        cluster.restart(name).await?;
+        cluster.kill(name);
+        flip(&largest(&cluster.data(name).join(folder), "0", ".sst")?, |bytes| bytes / 3)?;
+        cluster.launch(name, false)?;
+        let reason = repaired(&cluster, id, 1).await?;
+        ensure!(reason.contains("Corruption"), "{reason}");
     }
-    let error = exit_error(&mut cluster, id, &[70]).await?;
-    ensure!(error.contains("Corruption") && error.contains(&data.join("raft").display().to_string()), "{error}");
-    ensure!(error.contains(REPLACE), "{error}");
-    let records = trade(&cluster, "50").await?;
-    check_the_rest(&cluster, &records).await?;
-    cluster.replace(id).await?;
     cluster.check(Some(&records)).await.map(drop)
 }
 
 #[tokio::test]
-async fn an_incomplete_last_record_of_the_log_is_ignored() -> Result<()> {
+async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let id = cluster.follower().await?;
-    // What is synced stays complete, so the log ends with the start of one more record: its header, or a part of that.
-    for begun in [20, 3] {
-        trade(&cluster, "100").await?;
-        cluster.kill(Name::Replica(id));
-        let file = largest(&cluster.data(Name::Replica(id)).join("raft"), "0", ".log")?;
-        let mut bytes = fs::read(&file)?;
-        bytes.extend_from_within(..begun);
-        fs::write(&file, bytes)?;
-        let records = trade(&cluster, "50").await?;
-        cluster.restart(Name::Replica(id)).await?;
-        cluster.check(Some(&records)).await?;
+    let name = Name::Replica(1);
+    cluster.check(None).await?;
+    cluster.stop(name).await?;
+    // A wrong price with correct checksums, as after a bug or a fault in memory.
+    let db = StateDb::open(&current_generation(&cluster.data(name).join("state"))?, Faults::new(None))?;
+    let mut state = db.load()?;
+    for record in state.stocks.values_mut() {
+        record.stock.price = Cents::new(1)?;
     }
+    db.commit(
+        &Changes { stocks: state.stocks.keys().copied().collect(), ..Changes::default() },
+        &state,
+        &db.position()?,
+    )?;
+    drop(db);
+    let records = trade(&cluster, "20").await?;
+    // A restart does not make it forget.
+    for _ in 0..2 {
+        cluster.kill(name);
+        cluster.launch(name, false)?;
+        cluster.wait_status("bazaar cluster replace 1").await?;
+        cluster.wait_status("cannot lose another replica; replica 1 has other orders than the majority").await?;
+    }
+    ensure!(metrics(&cluster, 1).await?.contains("bazaar_order_diverged 1"));
+    ensure!(cluster.process(name)?.output().contains("ERROR replica 1 has other orders"));
+    ensure!(cluster.get(&format!("{}/orders/1", cluster.url_of(name))).await?.0 == 503);
+    cluster.kill(name);
+    check_the_rest(&cluster, &records).await?;
+    cluster.replace(1).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+/// No replica can tell that a whole directory went back in time if the only witness is down. When the witness returns,
+/// it must keep the orders and raise the alarm.
+#[tokio::test]
+async fn a_replica_keeps_orders_that_the_majority_has_forgotten() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let [behind, forgetful, witness] = [1, 2, 3].map(Name::Replica);
+    keep_copy(&mut cluster, forgetful).await?;
+    cluster.transfer(3).await?;
+    cluster.kill(behind);
+    let orders = fs::read_to_string(trade(&cluster, "20").await?)?.lines().count();
+    cluster.stop(witness).await?;
+    go_back(&mut cluster, forgetful)?;
+    cluster.restart(behind).await?;
+    cluster.leader().await?;
+    cluster.launch(witness, false)?;
+    cluster.wait_status(&format!("it has {orders} orders; keep")).await?;
+    ensure!(!cluster.data(witness).join("damaged-1").exists());
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 use anyhow::{Context, Result, ensure};
 use bazaar_tests::{Cluster, Name, cluster::REPLICAS, disk::copy_folder, wait_until};
 
-use super::{REPLACE, SMALL_SNAPSHOTS, check_the_rest, refusal, refusal_of, trade};
+use super::{SMALL_SNAPSHOTS, check_the_rest, refusal, refusal_of, repaired, trade};
 
 /// Waits until a replica has purged log entries, which needs a checkpoint.
 async fn purged(cluster: &Cluster, id: u64) -> Result<()> {
@@ -14,7 +14,7 @@ async fn purged(cluster: &Cluster, id: u64) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_lost_state_or_checkpoint_is_restored_but_not_both() -> Result<()> {
+async fn a_lost_state_or_checkpoint_is_restored_and_losing_both_needs_a_repair() -> Result<()> {
     let mut cluster = Cluster::start_with(SMALL_SNAPSHOTS).await?;
     let id = cluster.follower().await?;
     let data = cluster.data(Name::Replica(id));
@@ -33,11 +33,9 @@ async fn a_lost_state_or_checkpoint_is_restored_but_not_both() -> Result<()> {
     for lost in ["state", "snapshots"] {
         fs::remove_dir_all(data.join(lost))?;
     }
-    let error = refusal(&mut cluster, id).await?;
-    ensure!(error.contains("ends at log index 0, but the log starts after index"), "{error}");
-    ensure!(error.contains(&data.display().to_string()) && error.contains(REPLACE), "{error}");
-    check_the_rest(&cluster, &records).await?;
-    cluster.replace(id).await?;
+    cluster.launch(Name::Replica(id), false)?;
+    let reason = repaired(&cluster, id, 1).await?;
+    ensure!(reason.contains("ends at log index 0, but the log starts after index"), "{reason}");
     cluster.check(Some(&records)).await.map(drop)
 }
 
@@ -53,25 +51,21 @@ async fn a_lost_state_is_restored_from_a_complete_log() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_replica_without_its_log_or_identity_refuses_to_start() -> Result<()> {
+async fn an_identity_that_is_lost_or_contradicts_the_log_needs_a_repair() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let id = cluster.follower().await?;
-    let data = cluster.data(Name::Replica(id));
-    let records = trade(&cluster, "50").await?;
-    cluster.kill(Name::Replica(id));
-    let aside = data.with_extension("aside");
-    for (lost, sentence) in [("identity.json", "identity.json is missing"), ("raft", "it must not vote")] {
-        fs::rename(data.join(lost), &aside)?;
-        let error = refusal(&mut cluster, id).await?;
-        ensure!(error.contains(sentence) && error.contains(&data.display().to_string()), "{error}");
-        ensure!(error.contains(REPLACE), "{error}");
-        // The log is not restored.
-        if lost != "raft" {
-            fs::rename(&aside, data.join(lost))?;
+    let records = trade(&cluster, "20").await?;
+    let file = cluster.data(Name::Replica(2)).join("identity.json");
+    let changes = [Some(("\"replica_id\": 2", "\"replica_id\": 3")), Some(("\"test-cluster\"", "null")), None];
+    for (number, change) in (1..).zip(changes) {
+        cluster.kill(Name::Replica(2));
+        match change {
+            Some((from, to)) => fs::write(&file, fs::read_to_string(&file)?.replace(from, to))?,
+            None => fs::remove_file(&file)?,
         }
+        cluster.launch(Name::Replica(2), false)?;
+        let reason = repaired(&cluster, 2, number).await?;
+        ensure!(reason.contains("identity.json"), "{reason}");
     }
-    check_the_rest(&cluster, &records).await?;
-    cluster.replace(id).await?;
     cluster.check(Some(&records)).await.map(drop)
 }
 

@@ -1,12 +1,14 @@
-//! Disk faults. The affected replica exits, or refuses to start, with one error message that says what is wrong and what to
-//! do. The others accept trades, and no acknowledged order is lost.
+//! Disk faults. A replica with damaged files is repaired. One whose disk fails exits with one error message that says what
+//! is wrong and what to do. The others accept trades, and no acknowledged order is lost.
 
 mod damage;
 mod lost;
+mod table;
 mod writing;
 
 use std::{
     fs,
+    io::Write as _,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -14,7 +16,6 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bazaar_tests::{Cluster, Name, cluster::wait_success, disk::files, wait_until};
 
-const REPLACE: &str = "replace this replica with: bazaar cluster replace N";
 /// Frequent snapshots, with almost no log after them.
 const SMALL_SNAPSHOTS: &str = "raft.snapshot_every_entries = 40\nraft.log_kept_entries = 5";
 
@@ -50,7 +51,8 @@ fn flip(file: &Path, at: fn(usize) -> usize) -> Result<()> {
     let mut bytes = fs::read(file)?;
     let position = at(bytes.len());
     bytes[position] ^= 1;
-    fs::write(file, bytes)?;
+    // In place, because a running replica may be reading the file.
+    fs::File::options().write(true).open(file)?.write_all(&bytes)?;
     Ok(())
 }
 
@@ -64,6 +66,14 @@ fn checkpoint(data: &Path) -> Result<PathBuf> {
 
 async fn has_checkpoint(data: &Path) -> Result<()> {
     wait_until("there is a checkpoint", || async { checkpoint(data).ok() }).await.map(drop)
+}
+
+/// Waits until a replica has moved its files to `damaged-NUMBER` and the cluster is healthy. Returns the recorded reason.
+async fn repaired(cluster: &Cluster, id: u64, number: u32) -> Result<String> {
+    let file = cluster.data(Name::Replica(id)).join(format!("damaged-{number}/DAMAGED"));
+    let reason = wait_until(format!("{} exists", file.display()), || async { fs::read_to_string(&file).ok() }).await?;
+    cluster.wait_status("Healthy").await?;
+    Ok(reason)
 }
 
 /// Starts a replica that must refuse to start; returns its error message.

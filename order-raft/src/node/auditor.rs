@@ -1,0 +1,185 @@
+//! Finds faults that Raft does not notice, or only when it is too late.
+//!
+//! Each replica asks the other voters for a summary of their state, compares it with its own, and reads its own files
+//! in the background. The questions also test the links between followers, which Raft uses only once the leader is
+//! gone.
+
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bazaar_domain::api::ReplicaProblem;
+use bazaar_service::offload;
+use futures::future::join_all;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::Node;
+use crate::{
+    audit::{self, STALL_MAX},
+    disk::{DAMAGED, DIVERGED},
+    metrics,
+    network::PeerNetwork,
+    raft_types::{RaftId, StoredMembership},
+    state_machine::{Summary, applied_state::StoreFault, store::FAMILIES},
+};
+
+const ASK_EVERY: Duration = Duration::from_millis(500);
+/// Pause between two scrubs. The first one begins at the start, because files are often damaged during an outage.
+const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
+/// A scrub reads about 1 MiB after each of these pauses, so that trades hardly notice it.
+const SCRUB_PAUSE: Duration = Duration::from_millis(50);
+
+/// Runs until `shutdown`. The stores stop the replica themselves if a read fails.
+pub(super) async fn run(node: Arc<Node>, mut network: PeerNetwork, shutdown: CancellationToken) {
+    let comparing = async {
+        let mut greeted = BTreeSet::new();
+        while compare_with_voters(&node, &mut network, &mut greeted).await.is_ok() {
+            sleep(ASK_EVERY).await;
+        }
+    };
+    let scrubbing = async {
+        while scrub(&node).await.is_ok() {
+            tracing::info!("read all stored orders and log entries; their checksums are correct");
+            sleep(SCRUB_EVERY).await;
+        }
+    };
+    shutdown.run_until_cancelled(async { tokio::join!(comparing, scrubbing) }).await;
+}
+
+/// `greeted` has the voters that know that this process has started.
+async fn compare_with_voters(
+    node: &Node,
+    network: &mut PeerNetwork,
+    greeted: &mut BTreeSet<RaftId>,
+) -> Result<(), StoreFault> {
+    let membership = node.raft_metrics().membership_config;
+    let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
+    node.audit.peers().retain(|id, _| voters.contains(id));
+    // Raft gives a request for a vote this time. A slower link is useless for an election.
+    let limit = Duration::from_millis(node.config.raft.election_min_ms) * 3 / 4;
+    let mut questions = Vec::new();
+    for (&id, member) in membership.nodes() {
+        // An earlier incarnation of this replica has this replica's address.
+        if voters.contains(&id) && id.replica != node.id() {
+            node.audit.peers().entry(id).or_default().unanswered_since.get_or_insert_with(Instant::now);
+            let question = network.ask_summary(id, member, !greeted.contains(&id), limit);
+            questions.push(async move { (id, question.await) });
+        }
+    }
+    for (id, answer) in join_all(questions).await {
+        let Ok(summary) = answer else { continue };
+        greeted.insert(id);
+        node.audit.peers().entry(id).or_default().unanswered_since = None;
+        let Some(summary) = summary else { continue };
+        if is_replaced(node.raft_id, &membership, &summary.position.membership) {
+            node.state.fail(&format!("its data directory is an old copy, from before it was replaced; {DAMAGED}"));
+        }
+        compare(node, id, summary).await?;
+    }
+    // If two replicas differ, either may be wrong. A replica stops only if it contradicts a majority.
+    let peers = node.audit.peers();
+    let others: Vec<String> =
+        peers.iter().filter(|(_, peer)| peer.differs).map(|(id, _)| id.replica.to_string()).collect();
+    metrics::DIVERGED.gauge().set(f64::from(!others.is_empty()));
+    if others.len() > voters.len() / 2 {
+        let orders = node.state.totals().orders;
+        node.state.fail(&format!("{DIVERGED} (replicas {}); it has {orders} orders", others.join(", ")));
+    }
+    Ok(())
+}
+
+async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), StoreFault> {
+    // Under load, the leader's newest summary is always ahead of a follower. So keep one until it can be compared.
+    let other = node.audit.peers().entry(id).or_default().uncompared.take().unwrap_or(newest);
+    let own = node.state.summary();
+    let differs = if own == other {
+        Some(false)
+    } else {
+        let (db, other) = (node.state.db()?, other.clone());
+        offload(move || audit::differs(&own, &db, &other)).await?
+    };
+    let mut peers = node.audit.peers();
+    let peer = peers.entry(id).or_default();
+    let Some(differs) = differs else {
+        peer.uncompared = Some(other);
+        return Ok(());
+    };
+    if differs && !peer.differs {
+        tracing::error!("the orders of this replica and of replica {} differ", id.replica);
+    }
+    peer.differs = differs;
+    Ok(())
+}
+
+/// Whether a newer, committed membership has another incarnation in the place of the member `id`.
+fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership) -> bool {
+    // A new learner replays memberships from before it was added.
+    let Some(addresses) = own.membership().get_node(&id) else { return false };
+    committed.log_id() > own.log_id()
+        && committed.membership().get_node(&id).is_none()
+        && committed.nodes().any(|(other, member)| other.replica == id.replica && member == addresses)
+}
+
+/// Reads the whole log and state, which verifies their checksums. Otherwise a follower would find damage only when it
+/// leads, and then no quorum may be left to repair it.
+async fn scrub(node: &Node) -> anyhow::Result<()> {
+    let end = node.log.positions().last.map(|id| id.index);
+    let mut after = None;
+    while after < end {
+        pause_scrub(node).await;
+        let log = node.log.clone();
+        let entries = offload(move || log.entries(after, usize::MAX)).await?;
+        let Some(last) = entries.last() else { break };
+        after = Some(last.log_id.index);
+    }
+    for family in FAMILIES {
+        let mut next = Some(Vec::new());
+        while let Some(key) = next {
+            pause_scrub(node).await;
+            let db = node.state.db()?;
+            next = offload(move || db.scrub(family, &key)).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Also waits until the others are a quorum. While the cluster needs this replica's vote, finding a damaged old order
+/// would stop all trades, and nothing could repair it.
+async fn pause_scrub(node: &Node) {
+    loop {
+        sleep(SCRUB_PAUSE).await;
+        let answering = node.audit.peers().values().filter(|peer| peer.unanswered_since.is_none()).count();
+        if answering > node.status().voters.len() / 2 {
+            return;
+        }
+    }
+}
+
+impl Node {
+    /// Why replicas, including this one, cannot be relied on right now.
+    pub(super) fn problems(&self) -> Vec<ReplicaProblem> {
+        let own = self.id();
+        let mut problems = Vec::new();
+        let mut add = |id, problem| problems.push(ReplicaProblem { id, problem });
+        if self.log.unsynced_for() > STALL_MAX {
+            add(own, format!("the disk of replica {own} does not complete writes"));
+        }
+        for (RaftId { replica, .. }, peer) in self.audit.peers().iter() {
+            if peer.differs {
+                add(*replica, format!("replicas {own} and {replica} have different orders"));
+            } else if peer.unanswered_since.is_some_and(|since| since.elapsed() > STALL_MAX) {
+                add(*replica, format!("replica {own} cannot reach replica {replica}"));
+            }
+        }
+        let report = self.raft_metrics();
+        for voter in report.membership_config.voter_ids() {
+            if let Some(problem) = self.why_stalled(&report, voter) {
+                add(voter.replica, problem);
+            }
+        }
+        problems
+    }
+}

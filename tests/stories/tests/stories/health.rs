@@ -1,0 +1,69 @@
+//! The status counts a replica as a spare only if the cluster could really go on with it.
+
+use anyhow::{Result, ensure};
+use bazaar_tests::{Cluster, Name, wait_until};
+use serde_json::json;
+
+#[tokio::test]
+async fn the_highest_id_leads_a_new_cluster_even_if_it_starts_last() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    for id in 1..=3 {
+        cluster.launch(Name::Replica(id), true)?;
+        wait_until("the replica answers", || async { cluster.health(id).await.ok() }).await?;
+    }
+    ensure!(cluster.leader().await? == 3);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_new_cluster_elects_another_leader_if_the_highest_id_stays_away() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    for id in 1..=2 {
+        cluster.launch(Name::Replica(id), true)?;
+    }
+    cluster.leader().await.map(drop)
+}
+
+#[tokio::test]
+async fn a_follower_that_gets_heartbeats_but_no_entries_is_not_a_spare() -> Result<()> {
+    let Some(cluster) = Cluster::start_on_network(1, "").await? else { return Ok(()) };
+    let (id, network) = (cluster.follower().await?, cluster.network()?);
+    if !network.can_filter() {
+        return Ok(());
+    }
+    let small_mtu = "chain input { type filter hook input priority 0; meta length gt 1000 counter drop; }";
+    network.filter(Cluster::host(Name::Replica(id)), small_mtu)?;
+    // One large log entry.
+    let orders: Vec<_> =
+        (0..500).map(|key| json!({"key": format!("k{key}"), "name": "S1", "type": "buy", "quantity": 1})).collect();
+    let batch = cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&json!({ "orders": orders }));
+    batch.send().await?.error_for_status()?;
+    cluster.wait_status(&format!("cannot lose another replica; replica {id} has not stored")).await?;
+    wait_until("the follower is not ready", || async { cluster.health(id).await.ok().filter(|health| !health.ready) })
+        .await?;
+    network.filter(Cluster::host(Name::Replica(id)), "")?;
+    cluster.wait_status("Healthy").await.map(drop)
+}
+
+#[tokio::test]
+async fn followers_that_cannot_reach_each_other_are_no_spares() -> Result<()> {
+    let Some(cluster) = Cluster::start_on_network(1, "").await? else { return Ok(()) };
+    cluster.transfer(3).await?;
+    let [one, other] = [1, 2].map(|id| Cluster::host(Name::Replica(id)));
+    cluster.network()?.partition(&[one], &[other])?;
+    cluster.wait_status("cannot lose another replica").await?;
+    cluster.network()?.heal()?;
+    cluster.wait_status("Healthy").await.map(drop)
+}
+
+#[tokio::test]
+async fn a_disk_that_hangs_is_noticed_without_trades() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    if !cluster.load_shim()? {
+        return Ok(());
+    }
+    cluster.launch_all().await?;
+    let id = cluster.follower().await?;
+    cluster.shim()?.slow_syncs(Name::Replica(id), Some(600_000))?;
+    cluster.wait_status(&format!("cannot lose another replica; the disk of replica {id}")).await.map(drop)
+}
