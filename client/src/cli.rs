@@ -12,8 +12,8 @@ use crate::{
     context::{Context, GlobalArgs},
     crash,
     exit::Exit,
-    failover, init, log, manual, members, orders, query, ready, restore, status, stocks, sweep, terminal, tokens, tour,
-    trade, workload,
+    failover, init, log, manual, members, orders, query, ready, recover, restore, status, stocks, sweep, terminal,
+    tokens, tour, trade, workload,
 };
 
 /// Worker threads of every command except `bench`.
@@ -82,6 +82,8 @@ pub enum Command {
     Backup(backup::BackupArgs),
     /// Create the data directories of a new cluster from a backup.
     Restore(restore::RestoreArgs),
+    /// Create the data directories of a new cluster from those of stopped replicas.
+    Recover(recover::RecoverArgs),
     /// Create, renew or list TLS certificates.
     Certs(certs::CertsArgs),
     /// Create access tokens.
@@ -101,7 +103,7 @@ impl Command {
     fn needs_connection(&self) -> bool {
         match self {
             Self::Cluster(args) => args.needs_connection(),
-            Self::Certs(_) | Self::Tokens(_) | Self::Restore(_) | Self::Config(_) => false,
+            Self::Certs(_) | Self::Tokens(_) | Self::Restore(_) | Self::Recover(_) | Self::Config(_) => false,
             Self::Completions(_) | Self::Man(_) => false,
             _ => true,
         }
@@ -158,6 +160,7 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Log(args) => log::run(&context, args).await,
         Command::Backup(args) => backup::run(&context, args).await,
         Command::Restore(args) => restore::run(&context, args).await,
+        Command::Recover(args) => recover::run(&context, args).await,
         Command::Certs(args) => certs::run(&context, &args),
         Command::Tokens(args) => tokens::run(&context, &args),
         Command::Bench(args) => bench::run(&context, args).await,

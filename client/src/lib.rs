@@ -4,7 +4,8 @@
 //! error if something is wrong.
 //!
 //! A module uses only modules of earlier groups. Among the commands, some run others as a whole: `crash` and `sweep` run
-//! a `workload`, `crash` ends with a `check`, and `cluster` includes `status` and `members replace`.
+//! a `workload`, `crash` ends with a `check`, and `cluster` includes `status` and `members replace`. `recover`
+//! reports like `restore`.
 
 // Output and errors.
 pub mod chart;
@@ -45,6 +46,7 @@ pub mod members;
 pub mod orders;
 pub mod query;
 pub mod ready;
+pub mod recover;
 pub mod restore;
 pub mod status;
 pub mod stocks;

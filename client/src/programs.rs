@@ -18,10 +18,10 @@ pub(crate) fn path_of(program: &str) -> Result<PathBuf> {
     Ok(std::env::current_exe().context("cannot find the path of this program")?.with_file_name(program))
 }
 
-/// Runs a program to its end.
+/// Runs a program to its end. It can read a backup from the standard input of this one.
 pub(crate) async fn run(program: &Path, arguments: &[OsString]) -> Result<Output> {
     let mut command = Command::new(program);
-    command.args(arguments).env_remove(BOOTSTRAP_VARIABLE).stdin(Stdio::null()).kill_on_drop(true);
+    command.args(arguments).env_remove(BOOTSTRAP_VARIABLE).stdin(Stdio::inherit()).kill_on_drop(true);
     match command.output().await {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             bail!("{} not found; install all bazaar programs in the same directory", program.display())

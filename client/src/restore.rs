@@ -1,6 +1,6 @@
 //! `bazaar restore`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use bazaar_service::backup::Restored;
@@ -20,7 +20,7 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct RestoreArgs {
-    /// The backup file.
+    /// The backup file, or - for standard input.
     file: PathBuf,
     /// Directory to create, with a data directory for each replica in the configuration. It must be empty or not exist.
     #[arg(long, value_name = "DIR")]
@@ -36,18 +36,29 @@ struct RestoreReport {
 
 impl Report for RestoreReport {
     fn to_text(&self, _colour: bool) -> String {
-        let Restored { cluster_id, replicas, from_cluster_id, index, orders, digest, .. } = &self.restored;
-        let replicas: Vec<String> = replicas.iter().map(ToString::to_string).collect();
-        let data = self.data.display();
-        format!(
-            "restored {} from cluster {from_cluster_id} (log index {index}, digest {digest})\n\
-             created cluster {cluster_id} in {data}, with replicas {}\n\n\
-             stop the old cluster:   bazaar cluster stop\n\
-             start the new cluster:  bazaar cluster start --data {data}",
-            counted(*orders, "order"),
-            replicas.join(", "),
-        )
+        format!("restored {}\n\n{}", created(&self.restored, &self.data), next_steps(&self.data))
     }
+}
+
+/// What the new cluster holds, and where it is.
+pub(crate) fn created(restored: &Restored, data: &Path) -> String {
+    let Restored { cluster_id, replicas, from_cluster_id, index, orders, digest, .. } = restored;
+    let replicas: Vec<String> = replicas.iter().map(ToString::to_string).collect();
+    format!(
+        "{} from cluster {from_cluster_id} (log index {index}, digest {digest})\n\
+         created cluster {cluster_id} in {}, with replicas {}",
+        counted(*orders, "order"),
+        data.display(),
+        replicas.join(", "),
+    )
+}
+
+pub(crate) fn next_steps(data: &Path) -> String {
+    format!(
+        "stop the old cluster:   bazaar cluster stop\n\
+         start the new cluster:  bazaar cluster start --data {}",
+        data.display()
+    )
 }
 
 pub async fn run(context: &Context, args: RestoreArgs) -> Result<()> {

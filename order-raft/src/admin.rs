@@ -80,6 +80,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Router {
     let replicas = Routes::default()
         .post("/admin/join", describe::join(), join)
         .post("/admin/rejoin", describe::rejoin(), rejoin)
+        .get("/admin/read-index", describe::read_index(), read_index)
         .wrapped(|routes| tls.only(|who| matches!(who, Identity::Replica(_)), routes));
     let routes = changes.merge(dashboard).merge(operator).merge(replicas).with_state(Arc::clone(&admin));
     let routes = routes.merge(health_routes(Arc::clone(&admin.node)));
@@ -222,6 +223,10 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
         Ok(JsonAnswer(Data { data }).into_response())
     });
     response.await.map_err(store_failed)
+}
+
+async fn read_index(State(admin): Shared) -> Answer {
+    data(json!(admin.node.read_index().await?))
 }
 
 async fn snapshot(State(admin): Shared) -> Answer {

@@ -15,7 +15,7 @@ use clap::Parser;
 
 use crate::{
     Listeners, Options,
-    backup::restore::restore,
+    backup::{recover::recover, restore::restore},
     log_store::stopped,
     run,
     run::{DATA_FORMAT, DATA_KIND, has_lost_marker},
@@ -62,12 +62,17 @@ enum Job {
     },
     /// For `bazaar restore`.
     Restore { config: PathBuf, backup: PathBuf, data: PathBuf },
+    /// For `bazaar recover`.
+    Recover { config: PathBuf, data: PathBuf, directories: Vec<PathBuf> },
 }
 
 impl Job {
     fn run(self) -> Result<()> {
         let result = match self {
             Self::ReadLog { after, limit, data } => serde_json::to_string(&stopped::read(&data, after, limit)?),
+            Self::Recover { config, data, directories } => {
+                serde_json::to_string(&recover(&directories, &data, &read_cluster_config(&config)?)?)
+            }
             Self::Restore { config, backup, data } => {
                 serde_json::to_string(&restore(&backup, &data, &read_cluster_config(&config)?)?)
             }

@@ -180,10 +180,21 @@ pub(crate) fn inventory() -> Operation {
 
 pub(crate) fn backup() -> Operation {
     let bytes = text().content_media_type("application/octet-stream");
-    members_only("backup", "operations", "Take a backup of the applied state")
-        .about("Use `bazaar backup`, which verifies it. The format is described in `common/service/src/backup.rs`.")
+    by_leader("backup", "operations", "Take a backup")
+        .about(
+            "The backup contains everything that was acknowledged before the request. A follower asks the leader how \
+             far that is, and answers `overloaded` if it does not catch up in time. Use `bazaar backup`, which \
+             verifies the backup. The format is described in `common/service/src/backup.rs`.",
+        )
         .answers("The backup.", Body::new(crate::backup::serve::MEDIA_TYPE, bytes))
         .fails(&[ErrorKind::Overloaded])
+}
+
+pub(crate) fn read_index() -> Operation {
+    let index = object([("cluster_id", text().into()), ("index", whole(0).into())]);
+    by_leader("read_index", "raft", "The leader's commit index, confirmed by a quorum")
+        .about("A follower applies the log up to this index before it sends a backup.")
+        .answers("The log index.", Body::data_like(index))
 }
 
 pub(crate) fn snapshot() -> Operation {

@@ -45,6 +45,11 @@ pub fn is_untrusted(error: &str) -> bool {
     error.contains(DAMAGED) || error.contains(DIVERGED)
 }
 
+/// An error about damage without [`DAMAGED`], for callers that know better what happens next.
+pub fn without_advice(error: &str) -> String {
+    error.replace(&format!("; {DAMAGED}"), "")
+}
+
 /// Whether a file exists but its content is damaged.
 pub fn is_damage(error: &rocksdb::Error) -> bool {
     error.kind() == ErrorKind::Corruption && !error.as_ref().contains("No such file")

@@ -132,6 +132,11 @@ impl Identity {
         }
     }
 
+    /// The identity in a data directory, if it can be read. Changes nothing.
+    pub fn peek(data: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(data.join(IDENTITY_FILE)).ok()?).ok()
+    }
+
     pub fn raft_id(&self) -> RaftId {
         RaftId { replica: self.replica_id, incarnation: self.incarnation }
     }

@@ -40,7 +40,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    disk::{self, DAMAGED, DIVERGED},
+    disk::{self, DIVERGED},
     events::Events,
     identity::{IDENTITY_FILE, Identity, LOG_FOLDER},
     joining,
@@ -113,10 +113,10 @@ impl Damaged<'_> {
         gauge.set(1.0);
         metrics::DAMAGED_COPIES.gauge().set(copies(self.data) as f64);
         let problem = format!("replica {} {summary}", self.id);
-        tracing::error!("{problem}: {}", self.cause());
+        tracing::error!("{problem}: {}", disk::without_advice(self.reason));
         let health =
             Health { problems: vec![ReplicaProblem { id: self.id, problem }], ..joining::empty_health(self.id) };
-        let (explanation, newest) = watch::channel(self.cause());
+        let (explanation, newest) = watch::channel(disk::without_advice(self.reason));
         let routes = Router::new()
             .route("/health", get(async move || JsonAnswer(Data { data: health.clone() })))
             .merge(liveness_and_metrics())
@@ -133,16 +133,11 @@ impl Damaged<'_> {
         Ok(())
     }
 
-    /// The reason without its advice, because the obstacle says more exactly what happens next.
-    fn cause(&self) -> String {
-        self.reason.replace(&format!("; {DAMAGED}"), "")
-    }
-
     /// Tries until the files are set aside, and publishes what prevents it.
     async fn retry(&self, explanation: &watch::Sender<String>) {
         let caller = self.tls.caller();
         while let Err(obstacle) = self.try_once(&caller).await {
-            let text = format!("{}; {obstacle:#}", self.cause());
+            let text = format!("{}; {obstacle:#}", disk::without_advice(self.reason));
             if explanation.send_replace(text.clone()) != text {
                 tracing::warn!("{obstacle:#}");
             }
@@ -167,7 +162,7 @@ impl Damaged<'_> {
         let RejoinReply { cluster_id } = ask_leader(caller, self.config, RejoinRequest::Confirm(id)).await?;
         set_aside(self.data, &folder, self.reason, id, cluster_id)
             .with_context(|| format!("cannot move the damaged files to {}", folder.display()))?;
-        let event = EventDetails::SetAside { folder: folder.display().to_string(), reason: self.cause() };
+        let event = EventDetails::SetAside { folder: folder.display().to_string(), reason: disk::without_advice(self.reason) };
         Events::open(self.data).note(0, event);
         Ok(())
     }
@@ -199,7 +194,8 @@ pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request:
     bail!(obstacle)
 }
 
-fn copy_folders(data: &Path) -> impl Iterator<Item = PathBuf> {
+/// Where repairs put the files of a data directory.
+pub(crate) fn copy_folders(data: &Path) -> impl Iterator<Item = PathBuf> {
     (1..=REPAIRS_MAX).map(move |number| data.join(format!("damaged-{number}")))
 }
 

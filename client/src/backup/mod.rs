@@ -1,31 +1,43 @@
 //! `bazaar backup`.
 
+mod series;
 mod take;
 
 use std::{
-    fs::File,
-    io::BufReader,
+    io::{self, BufReader, IsTerminal as _},
+    num::NonZeroUsize,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result, ensure};
 use bazaar_domain::ReplicaId;
-use bazaar_service::backup::{Nowhere, Verified, read_archive};
+use bazaar_service::{
+    backup::{Nowhere, STANDARD_STREAM, Verified, open_backup, read_archive},
+    data_dir::make_private,
+};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use time::OffsetDateTime;
 use tokio::task::spawn_blocking;
 
+use self::take::{Draft, take, to_standard_output};
 use crate::{
     Context,
-    output::{Report, table, table_text},
+    exit::{CliError, Exit},
+    output::{Report, counted, table, table_text},
+    terminal::{Format, print_note},
 };
 
 const EXAMPLES: &str = "\
 Examples:
   bazaar backup orders.backup
   bazaar backup orders.backup --replica 2
-  bazaar backup inspect orders.backup";
+  bazaar backup backups --keep 7
+  bazaar backup -                       write it to standard output
+  bazaar backup inspect orders.backup
+
+A backup contains every order and stock change that was acknowledged before the command began. Otherwise the command
+fails. So it needs a leader with a quorum; if that is lost for good, see 'bazaar recover'.";
 
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
@@ -33,12 +45,15 @@ Examples:
 pub struct BackupArgs {
     #[command(subcommand)]
     command: Option<BackupCommand>,
-    /// File to create. It must not exist.
+    /// File to create, which must not exist, or - for standard output.
     #[arg(required = true)]
     file: Option<PathBuf>,
-    /// Number of the replica that makes the backup [default: a follower that is up to date].
+    /// Number of the replica that makes the backup [default: a follower that is up to date, or the leader].
     #[arg(long, value_name = "ID")]
     replica: Option<ReplicaId>,
+    /// Treat FILE as a directory: add a backup that is named after the time, then delete all but the newest N.
+    #[arg(long, value_name = "N")]
+    keep: Option<NonZeroUsize>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -46,7 +61,7 @@ enum BackupCommand {
     /// Verify a backup and show its contents.
     #[command(after_help = "Examples:\n  bazaar backup inspect orders.backup")]
     Inspect {
-        /// The backup file.
+        /// The backup file, or - for standard input.
         file: PathBuf,
     },
 }
@@ -99,18 +114,51 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
             let verified = spawn_blocking(move || inspect(&read)).await??;
             (file, verified)
         }
-        (None, file) => {
-            let file = file.context("missing the file to create")?;
-            let verified = take::take(context, &file, args.replica).await?;
-            (file, verified)
+        (None, Some(file)) if file.as_os_str() == STANDARD_STREAM => {
+            ensure!(args.keep.is_none(), CliError::new(Exit::Usage, "--keep needs a directory, not standard output"));
+            return stream(context, args.replica).await;
         }
+        (None, path) => save(context, &path.context("missing the file to create")?, args.replica, args.keep).await?,
     };
     context.printer.print(&BackupReport::new(file, backup));
     Ok(())
 }
 
+/// Writes a backup to the file `path`, or with `keep` into that directory. Leaves no file behind if that fails.
+async fn save(
+    context: &Context,
+    path: &Path,
+    replica: Option<ReplicaId>,
+    keep: Option<NonZeroUsize>,
+) -> Result<(PathBuf, Verified)> {
+    let Some(keep) = keep else {
+        let draft = Draft::begin(path)?;
+        return Ok((path.to_owned(), take(context, replica, |input| draft.fill(input)).await?));
+    };
+    make_private(path).with_context(|| format!("cannot create the directory {}", path.display()))?;
+    let file = path.join(series::name_at(OffsetDateTime::now_utc()));
+    let draft = Draft::begin_as(&file, path.join(series::PARTIAL))?;
+    let verified = take(context, replica, |input| draft.fill(input)).await?;
+    // Only now, so that backups that fail never cost the good ones.
+    series::prune(path, &file, keep)?;
+    Ok((file, verified))
+}
+
+/// Writes a backup, and nothing else, to standard output.
+async fn stream(context: &Context, replica: Option<ReplicaId>) -> Result<()> {
+    let advice = "a backup is binary data; redirect standard output to a file or a program";
+    ensure!(!io::stdout().is_terminal(), CliError::new(Exit::Usage, advice));
+    let Verified { manifest, bytes, .. } = take(context, replica, to_standard_output).await?;
+    // With JSON output, programs read standard error.
+    if context.printer.format == Format::Table {
+        let orders = counted(manifest.orders, "order");
+        print_note(&format!("backed up {orders} from replica {} ({bytes} bytes)", manifest.replica));
+    }
+    Ok(())
+}
+
 fn inspect(path: &Path) -> Result<Verified> {
-    let file = File::open(path).with_context(|| format!("cannot read backup {}", path.display()))?;
+    let file = open_backup(path).with_context(|| format!("cannot read backup {}", path.display()))?;
     read_archive(BufReader::new(file), &mut Nowhere).with_context(|| format!("invalid backup {}", path.display()))
 }
 

@@ -1,9 +1,13 @@
-//! Downloads a backup from a replica. Verifies it while writing it to a temporary file, and renames that at the end.
+//! Downloads a backup from a replica, and verifies it while writing it.
 
 use std::{
+    cmp::Reverse,
     fs::{self, File, Permissions, TryLockError},
     io::{self, Read, Write},
-    os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    },
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
@@ -16,7 +20,7 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     Caller,
-    backup::{Nowhere, Verified, read_archive},
+    backup::{ArchiveError, Nowhere, Verified, read_archive},
 };
 use bytes::{Buf, Bytes};
 use futures::future::join_all;
@@ -33,10 +37,8 @@ use crate::{
     exit::{CliError, Exit, Failure},
 };
 
-/// How long to look for a replica that is up to date: under load, each lags for moments.
+/// After this time, the replicas are not asked again. Long enough for an election.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for a follower. After that, the leader will do, although it is busier.
-const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Gives up on a replica that sends nothing for this long. The whole transfer may take longer.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
@@ -47,64 +49,69 @@ const PRIVATE: u32 = 0o600;
 
 type Chunk = io::Result<Bytes>;
 
-/// Writes a backup to `file`. Leaves no file behind if that fails.
-pub(super) async fn take(context: &Context, file: &Path, replica: Option<ReplicaId>) -> Result<Verified> {
+/// Requests a backup and passes it to `write`, which may block.
+pub(super) async fn take(
+    context: &Context,
+    replica: Option<ReplicaId>,
+    write: impl FnOnce(Chunks) -> Result<Verified> + Send + 'static,
+) -> Result<Verified> {
     let config = context.cluster()?;
-    let draft = Draft::begin(file)?;
     let caller = context.frontend.caller();
-    let replica = match replica {
-        Some(id) => Replica::new(configured(&config, id)?, caller),
-        None => choose(&config, caller).await?,
+    let (id, response) = match replica {
+        Some(id) => (id, request(&config, caller, id).await?),
+        None => request_any(&config, caller).await?,
     };
-    let response = replica.backup().await;
-    let response = response.with_context(|| format!("cannot get a backup from replica {}", replica.id))?;
-    receive(response, draft).await.with_context(|| format!("the backup from replica {} failed", replica.id))
+    receive(response, write).await.with_context(|| format!("the backup from replica {id} failed"))
 }
 
-async fn choose(config: &ClusterConfig, caller: &Caller) -> Result<Replica> {
+async fn request(config: &ClusterConfig, caller: &Caller, id: ReplicaId) -> Result<Response> {
+    let response = Replica::new(configured(config, id)?, caller).backup().await;
+    response.with_context(|| format!("cannot get a backup from replica {id}"))
+}
+
+/// Asks one replica after the other. Each refuses unless it has everything that was acknowledged.
+async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(ReplicaId, Response)> {
     let replicas = Replica::all(config, caller);
     let started = Instant::now();
     loop {
-        let healths = join_all(replicas.iter().map(Replica::health)).await;
-        let mut healths: Vec<Health> = healths.into_iter().filter_map(Result::ok).collect();
-        let has_follower = healths.iter().any(|health| health.role == Role::Follower && health.ready);
-        if has_follower && started.elapsed() < FOLLOWER_TIMEOUT {
-            healths.retain(|health| health.role != Role::Leader);
+        let answers = join_all(replicas.iter().map(Replica::health)).await;
+        let why = match answers.first() {
+            Some(Err(failure)) if answers.iter().all(Result::is_err) => {
+                format!("no replica answers ({failure}); see 'bazaar status'")
+            }
+            _ => {
+                "a backup needs a leader with a quorum; see 'bazaar status', or 'bazaar recover' if replicas are lost \
+                  for good"
+                    .to_owned()
+            }
+        };
+        let mut error = anyhow::Error::new(CliError::new(Exit::Unavailable, why));
+        for id in candidates(answers.into_iter().flatten().collect()) {
+            match request(config, caller, id).await {
+                Ok(response) => return Ok((id, response)),
+                Err(refused) => error = refused,
+            }
         }
-        if let Some(id) = best(&healths) {
-            return Ok(Replica::new(config.replica(id)?, caller));
-        }
-        if started.elapsed() >= CHOICE_TIMEOUT {
-            let why = match healths.len() {
-                0 => "no replica answers; see 'bazaar status'",
-                _ => "no replica is up to date; choose one with --replica",
-            };
-            bail!(CliError::new(Exit::Unavailable, why));
+        if Exit::of(&error) != Exit::Unavailable || started.elapsed() >= CHOICE_TIMEOUT {
+            return Err(error);
         }
         sleep(PAUSE).await;
     }
 }
 
-/// Of the replicas that have applied all committed entries, prefers one that is ready, then a follower (the leader is
-/// busier), then the highest number.
-fn best(healths: &[Health]) -> Option<ReplicaId> {
-    let is_up_to_date = |health: &&Health| health.role != Role::Joining && health.applied >= health.committed;
-    let rank = |health: &&Health| {
-        let role = match health.role {
-            Role::Follower => 3,
-            Role::Leader => 2,
-            Role::Candidate => 1,
-            Role::Learner | Role::Joining => 0,
-        };
-        (health.ready, role, health.id)
-    };
-    healths.iter().filter(is_up_to_date).max_by_key(rank).map(|health| health.id)
+/// The replicas that are ready: first those that have applied most, but the leader last, because it is busier.
+fn candidates(mut healths: Vec<Health>) -> Vec<ReplicaId> {
+    healths.sort_by_key(|health| (health.role == Role::Leader, Reverse(health.applied)));
+    healths.iter().filter(|health| health.ready).map(|health| health.id).collect()
 }
 
 /// Passes the chunks of the response to the thread that verifies and writes them.
-async fn receive(mut response: Response, draft: Draft) -> Result<Verified> {
+async fn receive(
+    mut response: Response,
+    write: impl FnOnce(Chunks) -> Result<Verified> + Send + 'static,
+) -> Result<Verified> {
     let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
-    let writing = spawn_blocking(move || draft.fill(Chunks { receiver, current: Bytes::new() }));
+    let writing = spawn_blocking(move || write(Chunks { receiver, current: Bytes::new() }));
     loop {
         let chunk = match timeout(SILENCE_MAX, response.chunk()).await {
             Ok(Ok(Some(chunk))) => Ok(chunk),
@@ -123,7 +130,7 @@ async fn receive(mut response: Response, draft: Draft) -> Result<Verified> {
 }
 
 /// Reads received chunks.
-struct Chunks {
+pub(super) struct Chunks {
     receiver: mpsc::Receiver<Chunk>,
     current: Bytes,
 }
@@ -151,14 +158,32 @@ impl<R: Read> Read for Tee<'_, R> {
         let read = self.input.read(buffer)?;
         self.output
             .write_all(&buffer[..read])
-            .map_err(|error| io::Error::new(error.kind(), format!("cannot write the file: {error}")))?;
+            .map_err(|error| io::Error::new(error.kind(), format!("cannot write the backup: {error}")))?;
         Ok(read)
     }
 }
 
+fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
+    read_archive(Tee { input, output }, &mut Nowhere).map_err(|error| match error {
+        // No file is read here. The error says whether receiving or writing failed.
+        ArchiveError::Unreadable(error) => error.into(),
+        error => error.into(),
+    })
+}
+
+/// Verifies the backup and writes it to standard output. Unlike with other output, a closed pipe is an error. Blocks.
+pub(super) fn to_standard_output(input: Chunks) -> Result<Verified> {
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned().context("cannot use standard output")?);
+    let verified = copy_verified(input, &output)?;
+    if output.metadata().is_ok_and(|found| found.is_file()) {
+        output.sync_all().context("cannot sync standard output")?;
+    }
+    Ok(verified)
+}
+
 /// The unfinished backup. Removed when dropped, unless it was renamed to its final name.
 #[derive(Debug)]
-struct Draft {
+pub(super) struct Draft {
     partial: PathBuf,
     file: PathBuf,
     output: File,
@@ -166,12 +191,16 @@ struct Draft {
 }
 
 impl Draft {
-    fn begin(file: &Path) -> Result<Self> {
+    pub(super) fn begin(file: &Path) -> Result<Self> {
         must_not_exist(file)?;
         let Some(name) = file.file_name() else { bail!("{} is not a file name", file.display()) };
         let mut name = name.to_owned();
         name.push(".partial");
-        let partial = file.with_file_name(name);
+        Self::begin_as(file, file.with_file_name(name))
+    }
+
+    /// `partial` is the name of the backup until it is complete.
+    pub(super) fn begin_as(file: &Path, partial: PathBuf) -> Result<Self> {
         let shown = partial.display();
         // Overwrites the rest of an interrupted backup, but not one that is being written.
         let output = File::options().create(true).write(true).truncate(false).mode(PRIVATE).open(&partial);
@@ -190,8 +219,8 @@ impl Draft {
     }
 
     /// Verifies, writes, syncs and renames the backup. Blocks.
-    fn fill(mut self, input: impl Read) -> Result<Verified> {
-        let verified = read_archive(Tee { input, output: &self.output }, &mut Nowhere)?;
+    pub(super) fn fill(mut self, input: impl Read) -> Result<Verified> {
+        let verified = copy_verified(input, &self.output)?;
         let shown = self.file.display();
         self.output.sync_all().with_context(|| format!("cannot sync {shown}"))?;
         must_not_exist(&self.file)?;
@@ -222,12 +251,9 @@ fn must_not_exist(file: &Path) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    };
+    use std::sync::{Arc, Mutex};
 
-    use axum::{Router, body::Body, routing::get};
+    use axum::{Router, body::Body, http::StatusCode, routing::get};
     use bazaar_domain::{Address, api::Data, config::ReplicaConfig};
     use bazaar_service::{
         backup::{Archive, Manifest},
@@ -289,11 +315,15 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("backup");
         let archive = archive();
+        let write = || {
+            let draft = Draft::begin(&file).unwrap();
+            move |input: Chunks| draft.fill(input)
+        };
         let half = Bytes::copy_from_slice(&archive[..archive.len() / 2]);
         let mut flipped = archive.clone();
         flipped[archive.len() / 2] ^= 1;
         for (chunks, aborts) in [(vec![half.clone()], true), (vec![half], false), (vec![flipped.into()], false)] {
-            receive(response(chunks, aborts).await, Draft::begin(&file).unwrap()).await.unwrap_err();
+            receive(response(chunks, aborts).await, write()).await.unwrap_err();
             assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
         }
         // The file of an interrupted backup may have another mode.
@@ -301,7 +331,7 @@ mod tests {
         fs::write(&left, "half").unwrap();
         fs::set_permissions(&left, Permissions::from_mode(0o644)).unwrap();
         let chunks = archive.chunks(70_000).map(Bytes::copy_from_slice).collect();
-        receive(response(chunks, false).await, Draft::begin(&file).unwrap()).await.unwrap();
+        receive(response(chunks, false).await, write()).await.unwrap();
         assert_eq!(fs::read(&file).unwrap(), archive);
         assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, PRIVATE);
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
@@ -327,35 +357,31 @@ mod tests {
     }
 
     #[test]
-    fn the_highest_follower_that_is_up_to_date_is_chosen_else_the_leader() {
-        let leader = health(3, Role::Leader, true, 10);
-        let [one, two] = [1, 2].map(|id| health(id, Role::Follower, true, 10));
-        assert_eq!(best(&[one.clone(), two.clone(), leader.clone()]), Some(2));
-        let behind = health(2, Role::Follower, true, 9);
-        assert_eq!(best(&[one, behind.clone(), leader.clone()]), Some(1));
-        assert_eq!(best(&[behind.clone(), leader]), Some(3));
-        assert_eq!(best(&[behind]), None);
-        let alone = health(1, Role::Candidate, false, 10);
-        assert_eq!(best(&[alone, health(2, Role::Joining, false, 10)]), Some(1));
+    fn ready_followers_are_asked_before_the_leader_and_the_most_advanced_first() {
+        let follower = |id, ready, applied| health(id, Role::Follower, ready, applied);
+        let leader = health(3, Role::Leader, true, 11);
+        assert_eq!(
+            candidates(vec![leader, follower(1, true, 9), follower(2, true, 10), follower(4, false, 10)]),
+            [2, 1, 3]
+        );
     }
 
     #[tokio::test]
-    async fn a_follower_that_catches_up_soon_is_preferred_to_the_leader() {
-        let applied = Arc::new(AtomicU64::new(8));
-        let follower = move || {
-            let health = health(1, Role::Follower, true, applied.fetch_add(1, Ordering::SeqCst));
-            std::future::ready(axum::Json(Data { data: health }))
+    async fn the_leader_is_asked_if_the_followers_refuse() {
+        let routes = |id, role, status: StatusCode| {
+            let health = move || std::future::ready(axum::Json(Data { data: health(id, role, true, 10) }));
+            Router::new().route("/health", get(health)).route("/admin/backup", get(status))
         };
-        let leader = || std::future::ready(axum::Json(Data { data: health(3, Role::Leader, true, 10) }));
-        let follower = serve(Router::new().route("/health", get(follower))).await;
-        let leader = serve(Router::new().route("/health", get(leader))).await;
+        let follower = serve(routes(1, Role::Follower, StatusCode::SERVICE_UNAVAILABLE)).await;
+        let leader = serve(routes(3, Role::Leader, StatusCode::OK)).await;
         let unused = "127.0.0.1:0";
         let replica = |id, service| {
             format!("[[replica]]\nid = {id}\nservice = \"{service}\"\npeers = \"{unused}\"\nadmin = \"{unused}\"\n")
         };
         let text = format!("[catalog]\nservice = \"{unused}\"\n{}{}", replica(1, follower), replica(3, leader));
-        let config = ClusterConfig::parse(&text).unwrap();
-        assert_eq!(choose(&config, &Caller::new()).await.unwrap().id, 1);
+        let mut config = ClusterConfig::parse(&text).unwrap();
+        config.replicas.iter_mut().for_each(|replica| replica.admin = replica.service.clone());
+        assert_eq!(request_any(&config, &Caller::new()).await.unwrap().0, 3);
     }
 
     #[test]

@@ -12,17 +12,21 @@
 mod tests;
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     fs::File,
     io::{self, Cursor, Read, Write},
+    os::fd::AsFd as _,
+    path::Path,
 };
 
-use bazaar_domain::ReplicaId;
+use bazaar_domain::{ReplicaId, Timestamp, raft_view::LogPosition};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest};
 
 pub const MAGIC: [u8; 8] = *b"BAZAARBK";
+/// In place of a file name: standard input or standard output.
+pub const STANDARD_STREAM: &str = "-";
 const FORMAT: u32 = 1;
 /// Enough for a snapshot with the maximum number of files.
 const MANIFEST_BYTES_MAX: u32 = 64 * 1024 * 1024;
@@ -65,12 +69,43 @@ pub struct Verified {
 pub struct Restored {
     pub cluster_id: String,
     pub replicas: Vec<ReplicaId>,
-    /// This field and the next ones are from the backup's [`Manifest`].
+    /// This field and the next ones describe the old cluster, as in a [`Manifest`].
     pub from_cluster_id: String,
     pub term: u64,
     pub index: u64,
     pub orders: u64,
     pub digest: String,
+}
+
+/// A new cluster with the data of stopped replicas.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recovered {
+    #[serde(flatten)]
+    pub restored: Restored,
+    /// Whether it is certain to have everything that was acknowledged.
+    pub complete: bool,
+    /// The newest log first.
+    pub sources: Vec<RecoverySource>,
+    /// States, log entries and folders that were not used, each with the reason.
+    pub skipped: Vec<String>,
+    /// The voters of the old cluster of which no intact log was read.
+    pub unread_voters: BTreeSet<ReplicaId>,
+    /// The newest entry of which the sources know, if the recovery did not reach it.
+    pub lost_through: Option<LogPosition>,
+    /// The number of orders that a source knew to be committed.
+    pub committed_orders: u64,
+    pub last_order_time: Option<Timestamp>,
+}
+
+/// A data directory that a recovery has read.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoverySource {
+    pub directory: String,
+    pub replica: Option<ReplicaId>,
+    /// The last entry that can be read.
+    pub log_end: Option<LogPosition>,
+    /// Why the log may have been longer.
+    pub damage: Option<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -199,6 +234,15 @@ fn header(manifest: &Manifest) -> io::Result<Vec<u8>> {
     let crc32 = crc32fast::hash(&header);
     header.extend_from_slice(&crc32.to_be_bytes());
     Ok(header)
+}
+
+/// Opens a backup file, or standard input for [`STANDARD_STREAM`].
+pub fn open_backup(path: &Path) -> io::Result<File> {
+    if path.as_os_str() == STANDARD_STREAM {
+        Ok(io::stdin().as_fd().try_clone_to_owned()?.into())
+    } else {
+        File::open(path)
+    }
 }
 
 /// Reads and verifies a backup, and writes its files to `sink`. If this fails, the written files must not be used.

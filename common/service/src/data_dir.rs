@@ -25,7 +25,7 @@ const PRIVATE: u32 = 0o700;
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    _lock: File,
+    _lock: Option<File>,
 }
 
 impl DataDir {
@@ -48,20 +48,13 @@ impl DataDir {
             Self::write_marker(path, kind, format)?;
         }
         restrict_permissions(path);
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        Ok(Self { path: path.to_owned(), _lock: Some(lock) })
     }
 
     /// Durably marks a folder as the data directory of this kind of process.
     pub fn write_marker(path: &Path, kind: &str, format: u32) -> Result<()> {
         write_durably(&path.join(MARKER), format!("{kind} format {format}\n").as_bytes())
             .with_context(|| format!("cannot write to the data directory {}", path.display()))
-    }
-
-    /// Whether a folder has a readable marker of this kind of process, with any format.
-    pub fn is_marked(path: &Path, kind: &str) -> bool {
-        let marker = fs::read_to_string(path.join(MARKER)).unwrap_or_default();
-        let format = marker.strip_prefix(&format!("{kind} format ")).and_then(|rest| rest.strip_suffix('\n'));
-        format.is_some_and(|number| number.parse::<u32>().is_ok())
     }
 
     /// Checks whether [`Self::open`] would accept the directory. Changes nothing and ignores the lock.
@@ -85,10 +78,24 @@ impl DataDir {
             bail!("{shown} is not a data directory{}", contained_replicas(path));
         }
         check_marker(path, &marker, kind, format)?;
-        let lock = File::open(path.join(LOCK)).with_context(|| format!("cannot read the lock of {shown}"))?;
+        Self::lock_stopped(path)
+    }
+
+    /// Like [`Self::open_stopped`], but without a look at the marker, which may be damaged.
+    pub fn lock_stopped(path: &Path) -> Result<Self> {
+        let shown = path.display();
+        let lock = match File::open(path.join(LOCK)) {
+            // A copy may lack this file. A running process would have created it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return Ok(Self { path: path.to_owned(), _lock: None });
+            }
+            lock => lock.with_context(|| format!("cannot read the lock of {shown}"))?,
+        };
         match lock.try_lock_shared() {
-            Ok(()) => Ok(Self { path: path.to_owned(), _lock: lock }),
-            Err(TryLockError::WouldBlock) => bail!("the data directory {shown} is in use by a running process"),
+            Ok(()) => Ok(Self { path: path.to_owned(), _lock: Some(lock) }),
+            Err(TryLockError::WouldBlock) => {
+                bail!("the data directory {shown} is in use by a running process; stop it first")
+            }
             Err(TryLockError::Error(error)) => Err(error).with_context(|| format!("cannot lock {shown}")),
         }
     }
@@ -96,6 +103,13 @@ impl DataDir {
     pub fn path(&self) -> &Path {
         &self.path
     }
+}
+
+/// Whether the directory has an intact marker of this kind of process, with any format.
+pub fn has_marker(path: &Path, kind: &str) -> bool {
+    let marker = fs::read_to_string(path.join(MARKER)).unwrap_or_default();
+    let format = marker.strip_prefix(&format!("{kind} format ")).and_then(|rest| rest.strip_suffix('\n'));
+    format.is_some_and(|format| format.parse::<u32>().is_ok())
 }
 
 /// Creates a folder that only its owner can use, whatever the umask.

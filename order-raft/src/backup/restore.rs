@@ -1,4 +1,4 @@
-//! Creates the data directories of a new cluster from a backup.
+//! Creates the data directories of a new cluster from a backup. A recovery ends with the same steps ([`Draft`]).
 //!
 //! They are created in a subdirectory and moved into place at the end, so that the target can be a mounted disk.
 
@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_domain::{ReplicaId, config::ClusterConfig};
 use bazaar_service::{
-    backup::{Manifest, Restored, read_archive},
+    backup::{Manifest, Restored, open_backup, read_archive},
     data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, DataDir, is_from_file_system, make_private},
     process::require_room,
 };
@@ -32,48 +32,23 @@ use crate::{
 const DRAFT_FOLDER: &str = "restore.partial";
 
 /// Creates `data` with the data directories of a new cluster, whose members are the replicas of `config`. `data` must
-/// be missing or empty; if this fails, it is unchanged. Blocks.
+/// be missing or empty; if this fails, it is unchanged. The backup `-` is standard input. Blocks.
 pub fn restore(backup: &Path, data: &Path, config: &ClusterConfig) -> Result<Restored> {
     let shown = backup.display();
-    let input = File::open(backup).with_context(|| format!("cannot read the backup {shown}"))?;
+    let input = open_backup(backup).with_context(|| format!("cannot read the backup {shown}"))?;
     let bytes = input.metadata().with_context(|| format!("cannot read the backup {shown}"))?.len();
     let draft = Draft::begin(data)?;
-    // The backup is unpacked first, and then copied for each replica.
-    let copies = config.replicas.len() as u64 + 1;
-    require_room(data, bytes.saturating_mul(copies))
-        .with_context(|| format!("cannot restore the backup {shown} to {}", data.display()))?;
-    let root = draft.path.as_path();
-    let unpacked = SnapshotDir { path: root.join("unpacked") };
+    draft.require_room(bytes, config)?;
+    let unpacked = draft.state();
     fs::create_dir(&unpacked.path).with_context(|| format!("cannot create {}", unpacked.path.display()))?;
     let verified = read_archive(BufReader::new(input), &mut unpacked.clone())
         .with_context(|| format!("cannot restore the backup {shown}"))?;
-    let last_applied =
-        check_content(&unpacked, &verified.manifest).with_context(|| format!("cannot restore the backup {shown}"))?;
-    let position = Position { last_applied: Some(last_applied), membership: initial_membership(config, last_applied) };
-    StateDb::open(&unpacked.path, Faults::new(None))?.bootstrap_at(&position)?;
-    let cluster_id = new_cluster_id();
-    for replica in &config.replicas {
-        make_replica(root, replica.id, &cluster_id, last_applied, &unpacked)
-            .with_context(|| format!("cannot create the data directory of replica {}", replica.id))?;
-    }
-    fs::remove_dir_all(&unpacked.path).with_context(|| format!("cannot delete {}", unpacked.path.display()))?;
-    let write = |file, content: &str| {
-        let path = root.join(file);
-        fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))
-    };
-    write(CLUSTER_ID_FILE, &format!("{cluster_id}\n"))?;
-    write(BOOTSTRAPPED_FILE, "")?;
-    let replicas: Vec<ReplicaId> = config.replicas.iter().map(|replica| replica.id).collect();
-    let folders = replicas.iter().map(|replica| replica_folder(*replica));
-    // Move these two files last: without them, an incomplete restore is not used as a cluster.
-    let names: Vec<String> = folders.chain([CLUSTER_ID_FILE, BOOTSTRAPPED_FILE].map(str::to_owned)).collect();
-    draft.finish(&names)?;
-    let Manifest { cluster_id: from_cluster_id, term, index, orders, digest, .. } = verified.manifest;
-    Ok(Restored { cluster_id, replicas, from_cluster_id, term, index, orders, digest })
+    check_content(&unpacked, &verified.manifest).with_context(|| format!("cannot restore the backup {shown}"))?;
+    draft.create_cluster(verified.manifest.cluster_id, config)
 }
 
 /// Checks that the files match the manifest, including the digest over all orders.
-fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Result<LogId> {
+fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Result<()> {
     ensure!(
         manifest.data_format == DATA_FORMAT,
         "its data format is {}, but this version needs format {DATA_FORMAT}",
@@ -97,7 +72,7 @@ fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Result<LogId> {
         manifest.orders,
         manifest.digest
     );
-    Ok(last_applied)
+    Ok(())
 }
 
 /// The membership of the new cluster, as if the last entry of the backup had set it. The new log begins after that
@@ -132,7 +107,7 @@ fn make_replica(
 }
 
 /// The directory in which the restore works. It is deleted on drop, but remains after a crash.
-struct Draft {
+pub(super) struct Draft {
     data: PathBuf,
     path: PathBuf,
     /// `data` did not exist before.
@@ -140,7 +115,7 @@ struct Draft {
 }
 
 impl Draft {
-    fn begin(data: &Path) -> Result<Self> {
+    pub(super) fn begin(data: &Path) -> Result<Self> {
         let (shown, path) = (data.display(), data.join(DRAFT_FOLDER));
         let is_new = match fs::read_dir(data) {
             Ok(entries) => {
@@ -160,6 +135,50 @@ impl Draft {
         make_private(data).with_context(|| format!("cannot create {shown}"))?;
         fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
         Ok(Self { data: data.to_owned(), path, is_new })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Where the caller puts the state database of the new cluster.
+    pub(super) fn state(&self) -> SnapshotDir {
+        SnapshotDir { path: self.path.join("unpacked") }
+    }
+
+    /// Checks that the disk has room for a state of this size, and for a copy for each replica.
+    pub(super) fn require_room(&self, state_bytes: u64, config: &ClusterConfig) -> Result<()> {
+        require_room(&self.data, state_bytes.saturating_mul(config.replicas.len() as u64 + 1))
+            .with_context(|| format!("cannot write the new cluster to {}", self.data.display()))
+    }
+
+    /// Gives each replica of `config` a copy of [`Self::state`], under a new cluster id.
+    pub(super) fn create_cluster(self, from_cluster_id: String, config: &ClusterConfig) -> Result<Restored> {
+        let state = self.state();
+        let db = StateDb::open(&state.path, Faults::new(None))?;
+        let last = db.position()?.last_applied.context("the state has no log position")?;
+        let totals = db.totals()?;
+        db.bootstrap_at(&Position { last_applied: Some(last), membership: initial_membership(config, last) })?;
+        drop(db);
+        let cluster_id = new_cluster_id();
+        for replica in &config.replicas {
+            make_replica(&self.path, replica.id, &cluster_id, last, &state)
+                .with_context(|| format!("cannot create the data directory of replica {}", replica.id))?;
+        }
+        fs::remove_dir_all(&state.path).with_context(|| format!("cannot delete {}", state.path.display()))?;
+        let write = |file, content: &str| {
+            let path = self.path.join(file);
+            fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))
+        };
+        write(CLUSTER_ID_FILE, &format!("{cluster_id}\n"))?;
+        write(BOOTSTRAPPED_FILE, "")?;
+        let replicas: Vec<ReplicaId> = config.replicas.iter().map(|replica| replica.id).collect();
+        let folders = replicas.iter().map(|replica| replica_folder(*replica));
+        // Move these two files last: without them, an incomplete restore is not used as a cluster.
+        let names: Vec<String> = folders.chain([CLUSTER_ID_FILE, BOOTSTRAPPED_FILE].map(str::to_owned)).collect();
+        self.finish(&names)?;
+        let (term, index, digest) = (last.leader_id.term, last.index, totals.digest.to_string());
+        Ok(Restored { cluster_id, replicas, from_cluster_id, term, index, orders: totals.orders, digest })
     }
 
     /// Makes everything durable, then moves it into place in the given order.

@@ -48,7 +48,9 @@ struct Outgoing {
     checkpoint: TemporaryCheckpoint,
 }
 
+/// The backup contains everything that was acknowledged before the request.
 pub(crate) async fn backup(State(admin): State<Arc<Admin>>) -> Result<Response, ApiFailure> {
+    admin.node.catch_up().await?;
     let prepared = spawn_blocking(move || prepare(&admin)).await;
     let outgoing = prepared.unwrap_or_else(|error| Err(failed(&error.into())))?;
     let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
@@ -66,25 +68,19 @@ fn prepare(admin: &Admin) -> Result<Outgoing, ApiFailure> {
         ApiFailure::new(ErrorKind::Overloaded, "another backup of this replica is in progress; try again later")
     })?;
     let manifest = manifest_of(&admin.node, &checkpoint.dir).map_err(|error| failed(&error))?;
-    let manifest = manifest.ok_or_else(|| {
-        ApiFailure::new(
-            ErrorKind::NoLeader,
-            "this replica has not applied any log entry yet; use another replica or try again later",
-        )
-    })?;
     tracing::info!(index = manifest.index, orders = manifest.orders, "sending a backup");
     let archive = Archive::new(&manifest, checkpoint.dir.clone()).map_err(|error| failed(&error.into()))?;
     Ok(Outgoing { archive, checkpoint })
 }
 
 /// Reads position and totals from the checkpoint, because the replica may have applied more entries since.
-fn manifest_of(node: &Node, checkpoint: &SnapshotDir) -> Result<Option<Manifest>> {
+fn manifest_of(node: &Node, checkpoint: &SnapshotDir) -> Result<Manifest> {
     let db = StateDb::open_read_only(&checkpoint.path)?;
     let (Position { last_applied, .. }, totals) = (db.position()?, db.totals()?);
     drop(db);
-    let Some(last_applied) = last_applied else { return Ok(None) };
+    let last_applied = last_applied.context("the checkpoint has no log position")?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Ok(Some(Manifest {
+    Ok(Manifest {
         cluster_id: node.cluster_id().to_owned(),
         replica: node.id(),
         term: last_applied.leader_id.term,
@@ -94,7 +90,7 @@ fn manifest_of(node: &Node, checkpoint: &SnapshotDir) -> Result<Option<Manifest>
         taken_unix_s: now.as_secs(),
         data_format: DATA_FORMAT,
         files: checkpoint.files().context("cannot read the checkpoint")?,
-    }))
+    })
 }
 
 /// Sends the backup in chunks. An error closes the connection. If the client stalls, the backup ends without its
@@ -115,8 +111,8 @@ async fn send(mut outgoing: Outgoing, chunks: mpsc::Sender<Chunk>) {
             break;
         }
     }
-    // Deleting the files may block.
-    spawn_blocking(move || drop(outgoing.checkpoint));
+    // Deleting the files may block. The response ends only afterwards, so that the client can take another backup at once.
+    let _ = spawn_blocking(move || drop(outgoing.checkpoint)).await;
 }
 
 /// Returns `None` at the end.

@@ -99,7 +99,7 @@ impl Backup {
     }
 }
 
-fn config() -> ClusterConfig {
+pub(super) fn config() -> ClusterConfig {
     ClusterConfig::parse(CONFIG).unwrap()
 }
 
@@ -121,7 +121,7 @@ fn trade(db: &StateDb) {
     }
 }
 
-fn without_position(db: &StateDb) -> Vec<Row> {
+pub(super) fn without_position(db: &StateDb) -> Vec<Row> {
     let mut rows = db.dump().unwrap();
     let before = rows.len();
     rows.retain(|(key, _)| key != b"position");

@@ -63,10 +63,7 @@ impl Database {
         let families =
             [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
         let mut options = database_options();
-        if !path.with_file_name(SYNC_MARK_FILE).exists() {
-            // Nothing would notice lost records, so allow only an incomplete last one.
-            options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
-        }
+options.set_wal_recovery_mode(recovery_mode(path));
         let db = DB::open_cf_descriptors(&options, path, families)
             .map_err(|error| anyhow!("cannot open the Raft log in {}: {}", path.display(), with_advice(&error)))?;
         Ok(Self { db, path: path.to_owned() })
@@ -74,9 +71,15 @@ impl Database {
 
     /// Opens a database that no process uses, without changing a file.
     pub(super) fn open_read_only(path: &Path) -> anyhow::Result<Self> {
+        Self::open_read_only_with(path, recovery_mode(path))
+    }
+
+    /// Like [`Self::open_read_only`]; `mode` says which damage of the write-ahead log is accepted.
+    pub(super) fn open_read_only_with(path: &Path, mode: DBRecoveryMode) -> anyhow::Result<Self> {
         let families =
             [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
         let mut options = database_options();
+        options.set_wal_recovery_mode(mode);
         options.create_if_missing(false);
         options.create_missing_column_families(false);
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
@@ -247,15 +250,23 @@ pub(super) fn damaged(path: &Path, what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
+fn recovery_mode(path: &Path) -> DBRecoveryMode {
+    if path.with_file_name(SYNC_MARK_FILE).exists() {
+        // The log ends before the first unreadable record, because a power failure can leave any bytes after the last
+        // sync. The sync mark decides whether the rest was acknowledged.
+        DBRecoveryMode::PointInTime
+    } else {
+        // Nothing would notice lost records, so only an incomplete last one is allowed.
+        DBRecoveryMode::TolerateCorruptedTailRecords
+    }
+}
+
 fn database_options() -> Options {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     // The flusher decides when the write-ahead log is synced.
     options.set_manual_wal_flush(true);
-    // The log ends before the first unreadable record, because a power failure can leave any bytes after the last sync.
-    // The sync mark decides whether the rest was acknowledged.
-    options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
     options.set_max_background_jobs(BACKGROUND_JOBS_MAX);
     options.set_max_open_files(open_files::percent(12).min(OPEN_FILES_MAX) as i32);
     // By default RocksDB starts 15 threads to open files, and aborts the process if it cannot.

@@ -9,6 +9,7 @@ mod flusher;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzzed;
 mod recent;
+pub(crate) mod salvaged;
 pub mod stopped;
 mod sync_mark;
 #[cfg(test)]

@@ -102,8 +102,8 @@ impl Node {
     /// # Errors
     /// As [`Self::change_members`]. The replica repeats its request until it succeeds.
     pub(crate) async fn readmit(self: &Arc<Self>, request: RejoinRequest) -> Result<RejoinReply, ApiError> {
-        // A read needs a quorum, to which a damaged replica cannot contribute.
-        self.read(&[]).await?;
+        // This needs a quorum, to which a damaged replica cannot contribute.
+        self.read_index().await?;
         let (id, report) = (request.replica(), self.raft_metrics());
         // A repair changes neither who the members are nor their addresses. That remains the operator's decision.
         let voter = report.membership_config.voter_ids().find(|voter| voter.replica == id);

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use bazaar_domain::{ReplicaId, config::ClusterConfig, events::EventDetails};
 use bazaar_service::{
     Auth, Clock, HttpLimits, Tls,
-    data_dir::DataDir,
+    data_dir::{DataDir, has_marker},
     http::edge,
     metrics::{self, DATA},
     serve, serve_internal,
@@ -168,7 +168,7 @@ fn lock_directory(data: &Path) -> Result<DataDir> {
 
 /// Whether the directory has the files of a replica, but no marker that says so.
 pub(crate) fn has_lost_marker(data: &Path) -> bool {
-    [IDENTITY_FILE, SYNC_MARK_FILE].iter().all(|file| data.join(file).exists()) && !DataDir::is_marked(data, DATA_KIND)
+    [IDENTITY_FILE, SYNC_MARK_FILE].iter().all(|file| data.join(file).exists()) && !has_marker(data, DATA_KIND)
 }
 
 /// The content of a data directory that has passed the checks at the start.
@@ -365,7 +365,7 @@ fn check_members_configured(state: &State, config: &ClusterConfig, identity: &Id
     }
     bail!(
         "the data directory {} belongs to cluster {}, but none of that cluster's replicas ({}) is in the configuration; \
-         use that cluster's configuration or another data directory",
+         use that cluster's configuration or another data directory, or 'bazaar recover' if all addresses have changed",
         data.display(),
         identity.cluster_id.as_deref().unwrap_or("none"),
         members.join(", ")

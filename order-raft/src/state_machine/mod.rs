@@ -1,4 +1,4 @@
-//! The replicated state. Only openraft's adapter ([`adapter::StateMachine`]) writes it.
+//! The replicated state. In a running replica, only openraft's adapter ([`adapter::StateMachine`]) writes it.
 
 pub mod adapter;
 pub mod applied_state;
@@ -276,7 +276,7 @@ impl State {
     }
 
     /// Applies committed entries in order. Returns the answer for the proposer of each entry. Errors are fatal.
-    fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, StoreFault> {
+    pub(crate) fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, StoreFault> {
         let db = self.current_db();
         let mut answers = Vec::with_capacity(entries.len());
         let mut published = Vec::with_capacity(entries.len());

@@ -218,6 +218,13 @@ pub fn bootstrap_from(root: &Path, checkpoint: &SnapshotDir) -> Result<()> {
     Ok(())
 }
 
+/// All generations and complete checkpoints in the data directory `root`, as far as they can be listed. Does not need
+/// `CURRENT`, which may be damaged.
+pub fn stored_states(root: &Path) -> Vec<PathBuf> {
+    let [generations, checkpoints] = ["state", "snapshots"].map(|name| folders(&root.join(name)).unwrap_or_default());
+    generations.into_iter().chain(checkpoints.into_iter().filter(|folder| !is_incomplete(folder))).collect()
+}
+
 /// The directory of the generation in use, in a replica's directory `state`.
 pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let file = state.join(CURRENT);

@@ -115,6 +115,19 @@ impl StateDb {
         Ok(Self { db: Some(db), path: path.to_owned(), retired: false.into(), faults: Faults::new(None) })
     }
 
+    /// Like [`Self::open_read_only`], but fails unless every row can be read and the orders match their digest.
+    pub fn open_intact(path: &Path) -> Result<Self> {
+        let db = Self::open_read_only(path)?;
+        for family in [OUTCOMES, STOCKS, META] {
+            for row in db.db().iterator_cf(db.family(family), IteratorMode::Start) {
+                row.map_err(|error| db.failed(family, &error))?;
+            }
+        }
+        let matches = db.compute_totals()? == db.totals()?;
+        anyhow::ensure!(matches, "the orders in {} do not match their digest", path.display());
+        Ok(db)
+    }
+
     /// Reads all of a checkpoint to verify its checksums. Ignores all errors except damage, because the checkpoint may
     /// have been deleted in the meantime.
     pub fn verify(path: &Path) -> Result<(), String> {
@@ -290,7 +303,7 @@ impl StateDb {
     }
 
     /// Copies the database row by row, because its files cannot be copied while it is in use.
-    pub(super) fn copy_rows(&self, path: &Path) -> Result<(), rocksdb::Error> {
+    pub(crate) fn copy_rows(&self, path: &Path) -> Result<(), rocksdb::Error> {
         let snapshot = self.db().snapshot();
         let copy = open_writable(path)?;
         for name in FAMILIES {

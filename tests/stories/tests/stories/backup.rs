@@ -1,4 +1,4 @@
-//! `bazaar backup` and `bazaar restore`.
+//! `bazaar backup`, `bazaar restore` and `bazaar recover`.
 
 use std::{fs, path::Path, process::Command};
 
@@ -7,11 +7,12 @@ use bazaar_tests::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS, wait_success},
     process::binary,
-    wait_until,
+    project, wait_until,
 };
-use serde_json::Value;
+use serde_json::{Value, json};
+use tempfile::TempDir;
 
-use crate::stream::Followed;
+use crate::{local_cluster::run, stream::Followed, tls::tokens_file};
 
 /// Used before the backup and again after it.
 const OLD_KEY: &str = "before-the-backup";
@@ -244,5 +245,143 @@ async fn backup_overwrites_no_file_and_restore_rejects_damaged_backups() -> Resu
 
     let error = refusal(&cluster, &["restore", backup, "--data", text(cluster.folder())?])?;
     ensure!(error.contains("is not empty"), "{error}");
+    Ok(())
+}
+
+/// Checks that a replica refuses a backup, if it is asked directly and with `--replica`.
+async fn refuses_backup(cluster: &Cluster, id: u64) -> Result<()> {
+    let status = cluster.client().get(format!("{}/admin/backup", cluster.admin_url(id))).send().await?.status();
+    ensure!(matches!(status.as_u16(), 429 | 503), "replica {id} answered {status}");
+    refusal(cluster, &["backup", "-", "--replica", &id.to_string()]).map(drop)
+}
+
+#[tokio::test]
+async fn a_follower_that_hears_its_leader_but_gets_no_entries_gives_no_backup() -> Result<()> {
+    let Some(mut cluster) = Cluster::start_on_network(1, "").await? else { return Ok(()) };
+    if !cluster.network()?.can_filter() {
+        return Ok(());
+    }
+    let stale = cluster.follower().await?;
+    cluster.stop(Name::Replica(stale)).await?;
+    let buy = |number| json!({ "key": format!("key-{number}"), "name": "S1", "type": "buy", "quantity": 1 });
+    let batch = json!({ "orders": (0..500).map(buy).collect::<Vec<_>>() });
+    cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&batch).send().await?.error_for_status()?;
+    let only_small = "chain in { type filter hook input priority 0; meta length gt 1000 drop; }";
+    cluster.network()?.filter(Cluster::host(Name::Replica(stale)), only_small)?;
+    cluster.launch(Name::Replica(stale), false)?;
+    cluster.wait_role(stale, "follower").await?;
+    refuses_backup(&cluster, stale).await?;
+    let taken = report(&cluster, "backup", &["backup", text(&cluster.folder().join("orders.backup"))?]).await?;
+    ensure!(taken["orders"] == 500, "{taken}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_deposed_leader_and_replicas_without_a_quorum_give_no_backup() -> Result<()> {
+    let Some(mut cluster) = Cluster::start_on_network(1, "").await? else { return Ok(()) };
+    let deposed = cluster.leader().await?;
+    cluster.network()?.isolate(Cluster::host(Name::Replica(deposed)))?;
+    trade(&cluster, "buy", &["under-the-new-leader"]).await?;
+    refuses_backup(&cluster, deposed).await?;
+    let taken = report(&cluster, "backup", &["backup", text(&cluster.folder().join("orders.backup"))?]).await?;
+    ensure!(taken["orders"] == 1, "{taken}");
+
+    let (killed, alone) = (deposed % 3 + 1, (deposed + 1) % 3 + 1);
+    cluster.kill(Name::Replica(killed));
+    refuses_backup(&cluster, alone).await
+}
+
+#[tokio::test]
+async fn a_backup_goes_through_a_pipe_and_fails_if_it_cannot_be_written() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    trade(&cluster, "buy", &["first", "second"]).await?;
+    let shell = |line: &str| {
+        let mut shell = Command::new("bash");
+        shell.args(["-o", "pipefail", "-c", line]).arg(binary("bazaar"));
+        shell.env("BAZAAR_CONFIG", cluster.config()).current_dir(cluster.folder());
+        run(shell)
+    };
+    let piped = shell(r#""$0" backup - | "$0" restore - --data restored"#)?;
+    ensure!(piped.status.success() && piped.out.contains("restored 2 orders"), "{piped:?}");
+    for line in [r#""$0" backup - >/dev/full"#, r#"exec > >(:); wait $!; "$0" backup -"#] {
+        let failed = shell(line)?;
+        ensure!(failed.status.code() == Some(1) && failed.err.contains("cannot write the backup"), "{failed:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_backup_service_keeps_the_newest_backups_with_tls_and_tokens() -> Result<()> {
+    let folder = TempDir::new()?;
+    let mut cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let unit = fs::read_to_string(project().join("deploy/systemd/bazaar-backup.service"))?
+        .replace("/etc/bazaar", text(cluster.folder())?)
+        .replace("/var/lib/bazaar", text(folder.path())?);
+    let values = |name: &'static str| unit.lines().filter_map(move |line| line.strip_prefix(name));
+    // A follower, so that its request to the leader is covered.
+    let follower = cluster.follower().await?;
+    let start = || {
+        let mut service = Command::new(binary("bazaar"));
+        service.args(values("ExecStart=/usr/local/bin/bazaar ").flat_map(str::split_whitespace));
+        service.envs(values("Environment=").filter_map(|variable| variable.split_once('=')));
+        service.env("BAZAAR_TOKEN", "boss").env("BAZAAR_BACKUP_REPLICA", follower.to_string());
+        run(service)
+    };
+    let kept = || fs::read_dir(folder.path().join("backups")).map(Iterator::count);
+    for count in 1..=9 {
+        let done = start()?;
+        ensure!(done.status.success() && kept()? == count.min(7), "{done:?}");
+    }
+    cluster.kill(Name::Replica(follower));
+    ensure!(!start()?.status.success() && kept()? == 7, "a failed backup changed the directory");
+    Ok(())
+}
+
+#[tokio::test]
+async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_answer() -> Result<()> {
+    let folder = TempDir::new()?;
+    let tokens = tokens_file(&folder)?;
+    let mut old = Cluster::start_with_tls(1, &tokens).await?;
+    old.kill(Name::Replica(old.follower().await?));
+    old.run_bazaar("reprice", &["stocks", "reprice", "S1", "2.00", "--token", "boss"]).await?;
+    old.run_bazaar("remove", &["stocks", "remove", "S2", "--token", "boss"]).await?;
+    let answers = async |cluster: &Cluster| -> Result<Vec<Value>> {
+        let mut requests = Vec::new();
+        // Both tokens use the same keys, for different trades.
+        for (token, quantity) in [("till", 1), ("shop", 2)] {
+            let batch = json!({ "orders": [
+                { "key": "dear", "name": "S1", "type": "buy", "quantity": quantity, "limit_price": 1.5 },
+                { "key": "changed", "name": "S1", "type": "buy", "quantity": quantity, "stock_version": 1 },
+                { "key": "made", "name": "S1", "type": "buy", "quantity": quantity, "reference": token },
+            ] });
+            requests.push(cluster.client().post(cluster.url() + "/orders/batch").bearer_auth(token).json(&batch));
+        }
+        for path in ["/orders/1", "/orders/2", "/stocks"] {
+            requests.push(cluster.client().get(cluster.url() + path).bearer_auth("till"));
+        }
+        let mut answers = Vec::new();
+        for request in requests {
+            answers.push(request.send().await?.error_for_status()?.json::<Value>().await?["data"].take());
+        }
+        Ok(answers)
+    };
+    let before = answers(&old).await?;
+    old.kill_all()?;
+
+    let mut new = Cluster::start_with_tls(1, &tokens).await?;
+    new.kill_all()?;
+    let ([one, two, _], data) = (REPLICAS.map(|id| old.data(Name::Replica(id))), new.folder().join("restored"));
+    let said = new.run_bazaar("recover", &["recover", text(&one)?, text(&two)?, "--data", text(&data)?]).await?;
+    ensure!(said.contains("recovered 2 orders") && said.contains("nothing is missing"), "{said}");
+    for name in REPLICAS.map(Name::Replica) {
+        fs::remove_dir_all(new.data(name))?;
+        fs::rename(data.join(name.folder()), new.data(name))?;
+    }
+    for name in new.names() {
+        new.launch(name, false)?;
+    }
+    new.wait_all_ready().await?;
+    let after = answers(&new).await?;
+    ensure!(before == after, "{before:?} became {after:?}");
     Ok(())
 }

@@ -1,0 +1,257 @@
+//! Tests of recovering a cluster from data directories that the tests write.
+
+use std::{collections::BTreeMap, os::unix::fs::MetadataExt as _, time::SystemTime};
+
+use bazaar_domain::{Cents, Command, Listing, ListingChange, Quantity, Side, Trade};
+use futures::executor::block_on;
+use openraft::{
+    EntryPayload, Membership,
+    storage::{IOFlushed, RaftLogStorage as _},
+};
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    backup::tests::{config, without_position},
+    log_store::{LogOwner, LogStore, test_entries::log_id},
+    raft_types::{LogCommand, Member},
+    run::initial_members,
+};
+
+/// A log whose entries follow each other.
+#[derive(Clone)]
+struct Log(Vec<Entry>);
+
+impl Log {
+    /// Entry 0 makes the replicas 1 to 3 voters, and entry 1 lists a stock.
+    fn new() -> Self {
+        let change = ListingChange::List { price: Cents::new(100).unwrap(), quantity: 1_000, max_quantity: None };
+        let listing = Listing { key: "list".parse().unwrap(), name: "A".parse().unwrap(), change };
+        Self(Vec::new()).voters(0, &[&[1, 2, 3]]).command(1, &Command::Listings(vec![listing]))
+    }
+
+    fn with(&self, entry: Entry) -> Self {
+        Self(self.0.iter().cloned().chain([entry]).collect())
+    }
+
+    fn command(&self, term: u64, command: &Command) -> Self {
+        let payload = EntryPayload::Normal(LogCommand::encode(command, None));
+        self.with(Entry { log_id: log_id(term, self.0.len() as u64), payload })
+    }
+
+    fn voters(&self, term: u64, sets: &[&[u64]]) -> Self {
+        let sets: Vec<BTreeSet<_>> =
+            sets.iter().map(|set| set.iter().copied().map(RaftId::initial).collect()).collect();
+        let members: BTreeMap<_, _> = sets.iter().flatten().map(|id| (*id, Member::default())).collect();
+        let payload = EntryPayload::Membership(Membership::new(sets, members).unwrap());
+        self.with(Entry { log_id: log_id(term, self.0.len() as u64), payload })
+    }
+
+    fn buys(&self, term: u64, count: usize) -> Self {
+        (0..count).fold(self.clone(), |log, _| {
+            let key = format!("key-{term}-{}", log.0.len()).parse().unwrap();
+            let trade = Trade::new(key, "A".parse().unwrap(), Side::Buy, Quantity::new(1).unwrap());
+            log.command(term, &Command::Trades(vec![trade]))
+        })
+    }
+}
+
+struct Disks(TempDir);
+
+impl Disks {
+    fn new() -> Self {
+        Self(TempDir::new().unwrap())
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// A replica that has applied nothing.
+    fn replica(&self, id: u64, log: &Log) -> PathBuf {
+        self.write("old", RaftId::initial(id), log, None)
+    }
+
+    /// A replica whose state and checkpoint end at `purged`, and whose log begins after it.
+    fn purged(&self, id: u64, log: &Log, purged: usize) -> PathBuf {
+        self.write("old", RaftId::initial(id), log, Some(purged))
+    }
+
+    fn write(&self, cluster: &str, id: RaftId, log: &Log, purged: Option<usize>) -> PathBuf {
+        let root = TempDir::new_in(self.0.path()).unwrap().keep();
+        drop(DataDir::open(&root, DATA_KIND, DATA_FORMAT).unwrap());
+        let mut store = LogStore::open(&root.join(LOG_FOLDER), |fault: String| panic!("{fault}")).unwrap();
+        block_on(store.claim(&LogOwner { cluster_id: cluster.into(), id })).unwrap();
+        for entry in &log.0 {
+            block_on(store.append([entry.clone()], IOFlushed::noop())).unwrap();
+        }
+        let state = State::open(&root).unwrap();
+        if let Some(purged) = purged {
+            state.apply(&log.0[..=purged].iter().collect::<Vec<_>>()).unwrap();
+            state.db().unwrap().checkpoint(&root.join("snapshots/checkpoint-1")).unwrap();
+            block_on(store.purge(log.0[purged].log_id)).unwrap();
+        }
+        block_on(store.close()).unwrap();
+        Identity::create_restored(&root, id.replica, cluster.into()).unwrap();
+        root
+    }
+
+    fn recover(&self, directories: &[&PathBuf]) -> Result<Recovered> {
+        let _ = fs::remove_dir_all(self.path("new"));
+        recover(&directories.iter().copied().cloned().collect::<Vec<_>>(), &self.path("new"), &config())
+    }
+
+    /// Recovers, and checks that the result has the same rows as a replica that has applied `expected`.
+    fn recovers(&self, directories: &[&PathBuf], expected: &Log) -> Recovered {
+        let recovered = self.recover(directories).unwrap();
+        let folder = TempDir::new().unwrap();
+        let model = State::open(folder.path()).unwrap();
+        model.apply(&expected.0.iter().collect::<Vec<_>>()).unwrap();
+        let new = State::open(&self.path("new/replica-1")).unwrap();
+        assert!(without_position(&new.db().unwrap()) == without_position(&model.db().unwrap()), "{recovered:?}");
+        assert!(new.members().eq(initial_members(&config()).into_values()));
+        recovered
+    }
+
+    fn refuses(&self, directories: &[&PathBuf], words: &str) {
+        let error = format!("{:#}", self.recover(directories).unwrap_err());
+        assert!(error.contains(words) && !self.path("new").exists(), "{error}");
+    }
+}
+
+/// Content, number of hard links and time of the last change of each file.
+fn files(folder: &Path) -> BTreeMap<PathBuf, (Vec<u8>, u64, SystemTime)> {
+    let mut all = BTreeMap::new();
+    for path in fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+        let found = path.metadata().unwrap();
+        if found.is_dir() {
+            all.extend(files(&path));
+        } else {
+            all.insert(path.clone(), (fs::read(path).unwrap(), found.nlink(), found.modified().unwrap()));
+        }
+    }
+    all
+}
+
+/// Flips a bit of `text` in every file that contains it.
+fn damage(folder: &Path, text: &str) {
+    let mut found = 0;
+    for (path, (mut bytes, ..)) in files(folder) {
+        if let Some(at) = bytes.windows(text.len()).position(|window| window == text.as_bytes()) {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+            found += 1;
+        }
+    }
+    assert!(found > 0, "no file contains {text}");
+}
+
+#[test]
+fn one_survivor_gives_its_whole_log_and_stays_untouched() {
+    let (disks, log) = (Disks::new(), Log::new().buys(1, 8));
+    let survivor = disks.purged(2, &log, 4);
+    let before = files(&survivor);
+    let recovered = disks.recovers(&[&survivor], &log);
+    assert_eq!((recovered.complete, recovered.unread_voters), (false, [1, 3].into()));
+    assert_eq!((recovered.committed_orders, recovered.restored.orders, recovered.lost_through), (3, 8, None));
+    recover(std::slice::from_ref(&survivor), &survivor.join("new"), &config()).unwrap_err();
+    assert!(files(&survivor) == before);
+}
+
+#[test]
+fn the_later_term_wins_and_then_the_longer_log() {
+    let (disks, common) = (Disks::new(), Log::new().buys(1, 2));
+    let newest = common.buys(2, 2);
+    let deposed = disks.purged(1, &common.buys(1, 9), 3);
+    let (behind, ahead) = (disks.replica(2, &common.buys(2, 1)), disks.replica(3, &newest));
+    for order in [[&deposed, &behind, &ahead], [&ahead, &behind, &deposed]] {
+        assert!(disks.recovers(&order, &newest).complete);
+    }
+}
+
+#[test]
+fn only_a_majority_of_the_newest_voters_proves_that_nothing_is_missing() {
+    let (disks, log) = (Disks::new(), Log::new().buys(1, 2));
+    let [one, two, four] = [1, 2, 4].map(|id| disks.replica(id, &log));
+    let replaced = disks.write("old", RaftId { replica: 2, incarnation: 7 }, &log, None);
+    assert!(disks.recovers(&[&one, &two], &log).complete);
+    assert!(!disks.recovers(&[&one, &one, &replaced, &four], &log).complete);
+
+    let joint = log.voters(1, &[&[1, 2, 3], &[1, 2, 3, 4, 5]]).buys(1, 1);
+    let ahead = disks.replica(1, &joint);
+    assert!(!disks.recovers(&[&ahead, &two], &joint).complete);
+    assert!(disks.recovers(&[&ahead, &two, &four], &joint).complete);
+}
+
+#[test]
+fn files_that_were_set_aside_are_mentioned_and_count_as_damaged() {
+    let (disks, log) = (Disks::new(), Log::new().buys(1, 2));
+    let (joining, aside) = (disks.path("joining"), disks.path("joining/damaged-5"));
+    drop(DataDir::open(&joining, DATA_KIND, DATA_FORMAT).unwrap());
+    fs::rename(disks.replica(1, &log), &aside).unwrap();
+    fs::remove_file(aside.join("LOCK")).unwrap();
+    disks.refuses(&[&joining], "damaged-5 holds earlier files");
+    assert!(!disks.recovers(&[&joining, &aside, &disks.replica(2, &Log::new())], &log).complete);
+}
+
+#[test]
+fn running_replicas_other_clusters_and_different_orders_are_refused() {
+    let (disks, log) = (Disks::new(), Log::new().buys(1, 2));
+    let one = disks.purged(1, &log, 3);
+    disks.refuses(&[&one, &disks.write("other", RaftId::initial(2), &log, None)], "to cluster other");
+    disks.refuses(&[&one, &disks.purged(2, &Log::new().buys(2, 2), 3)], "hold different orders");
+    disks.refuses(&[&one, &disks.path("typo")], "not found");
+    let _running = DataDir::open(&one, DATA_KIND, DATA_FORMAT).unwrap();
+    disks.refuses(&[&disks.replica(2, &log), &one], "in use by a running process");
+}
+
+#[test]
+fn a_lost_state_is_replaced_by_a_checkpoint_or_by_the_log_of_another_replica() {
+    let (disks, early) = (Disks::new(), Log::new().buys(1, 2));
+    let log = early.buys(1, 2).buys(2, 3);
+    let newest = disks.purged(1, &log, 5);
+    fs::write(newest.join("state/generation-1/CURRENT"), "nonsense").unwrap();
+    assert_eq!(disks.recovers(&[&newest], &log).skipped.len(), 1);
+
+    damage(&newest.join("snapshots"), "key-1-2");
+    disks.refuses(&[&newest], "nothing to recover");
+    assert!(disks.recovers(&[&newest, &disks.replica(2, &early.buys(1, 9))], &log).complete);
+
+    let with_gap = disks.recovers(&[&newest, &disks.replica(2, &early)], &early);
+    assert_eq!((with_gap.complete, with_gap.lost_through), (false, Some(position(log_id(2, 8)))));
+}
+
+#[test]
+fn a_damaged_log_is_used_up_to_the_damage() {
+    let (disks, readable) = (Disks::new(), Log::new().buys(1, 4));
+    let damaged = disks.replica(1, &readable.buys(1, 3));
+    damage(&damaged, "key-1-6");
+    let recovered = disks.recovers(&[&disks.replica(2, &Log::new()), &damaged], &readable);
+    assert!(!recovered.complete && recovered.sources[0].damage.is_some(), "{recovered:?}");
+}
+
+#[test]
+fn no_damage_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
+    let (disks, log) = (Disks::new(), Log::new().buys(1, 8));
+    // The damaged replica has the newer state, so that it is tried first.
+    let (damaged, intact) = (disks.purged(1, &log, 6), disks.purged(2, &log, 3));
+    // Opening the log again moves its entries from the write-ahead log to tables.
+    drop(LogStore::open(&damaged.join(LOG_FOLDER), |_| {}).unwrap());
+    fs::remove_dir_all(damaged.join("snapshots")).unwrap();
+    for (path, (bytes, ..)) in files(&damaged) {
+        // RocksDB only writes these, and each recovery takes many fsyncs.
+        if ["LOG", "OPTIONS"].iter().any(|name| path.file_name().unwrap().to_string_lossy().starts_with(name))
+            || bytes.is_empty()
+        {
+            continue;
+        }
+        let mut flipped = bytes.clone();
+        flipped[10.min(bytes.len() - 1)] ^= 1;
+        for content in [Some(&flipped[..]), Some(&bytes[..bytes.len() * 3 / 4]), None] {
+            println!("{}: {:?} of {} bytes", path.display(), content.map(<[u8]>::len), bytes.len());
+            content.map_or_else(|| fs::remove_file(&path), |content| fs::write(&path, content)).unwrap();
+            disks.recovers(&[&damaged, &intact], &log);
+        }
+        fs::write(path, bytes).unwrap();
+    }
+}
