@@ -162,7 +162,8 @@ impl Damaged<'_> {
         let RejoinReply { cluster_id } = ask_leader(caller, self.config, RejoinRequest::Confirm(id)).await?;
         set_aside(self.data, &folder, self.reason, id, cluster_id)
             .with_context(|| format!("cannot move the damaged files to {}", folder.display()))?;
-        let event = EventDetails::SetAside { folder: folder.display().to_string(), reason: disk::without_advice(self.reason) };
+        let event =
+            EventDetails::SetAside { folder: folder.display().to_string(), reason: disk::without_advice(self.reason) };
         Events::open(self.data).note(0, event);
         Ok(())
     }

@@ -23,10 +23,14 @@ use bazaar_service::{
 
 use super::restore::Draft;
 use crate::{
-    disk, repair,
+    disk,
     identity::{Identity, LOG_FOLDER},
-    log_store::{salvaged::{SalvagedLog, synced_end}, view::position},
+    log_store::{
+        salvaged::{SalvagedLog, synced_end},
+        view::position,
+    },
     raft_types::{Entry, LogId, RaftId, StoredMembership},
+    repair,
     run::{DATA_FORMAT, DATA_KIND},
     state_machine::{
         State,
@@ -181,7 +185,8 @@ fn common_cluster(sources: &[Source]) -> Result<Option<&str>> {
 
 /// Hints at files that a replica has set aside. They are read only on request, because they may hold wrong orders.
 fn unnamed_subfolders(named: &[PathBuf]) -> Vec<String> {
-let unnamed = named.iter().flat_map(|data| repair::copy_folders(data)).filter(|path| path.exists() && !named.contains(path));
+    let unnamed =
+        named.iter().flat_map(|data| repair::copy_folders(data)).filter(|path| path.exists() && !named.contains(path));
     unnamed.map(|path| format!("{} holds earlier files of this replica; name it to use them", path.display())).collect()
 }
 

@@ -63,7 +63,7 @@ impl Database {
         let families =
             [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
         let mut options = database_options();
-options.set_wal_recovery_mode(recovery_mode(path));
+        options.set_wal_recovery_mode(recovery_mode(path));
         let db = DB::open_cf_descriptors(&options, path, families)
             .map_err(|error| anyhow!("cannot open the Raft log in {}: {}", path.display(), with_advice(&error)))?;
         Ok(Self { db, path: path.to_owned() })

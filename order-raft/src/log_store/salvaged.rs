@@ -6,8 +6,9 @@ use anyhow::Result;
 use rocksdb::DBRecoveryMode;
 
 use super::{
-LogOwner, check_complete, sync_mark::SyncMark,
+    LogOwner, check_complete,
     database::{COMMITTED, Database, OWNER, PURGED},
+    sync_mark::SyncMark,
 };
 use crate::raft_types::{Entry, LogId};
 
@@ -49,7 +50,7 @@ impl SalvagedLog {
             error.get_or_insert(unreadable.into());
             (start..).map_while(|index| db.entry(index).transpose()).flatten().last()
         });
-let error = error.or_else(|| check_complete(&db).err().map(Into::into));
+        let error = error.or_else(|| check_complete(&db).err().map(Into::into));
         Ok(Self { db, purged, owner, committed, end: last.map(|entry| entry.log_id).or(purged), error })
     }
 

@@ -11,6 +11,7 @@ mod disks;
 mod exactly_once;
 mod failover;
 mod follow;
+mod guides;
 mod health;
 mod histories;
 mod internal_calls;
