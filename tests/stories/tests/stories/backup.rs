@@ -324,7 +324,7 @@ async fn the_backup_service_keeps_the_newest_backups_with_tls_and_tokens() -> Re
         let mut service = Command::new(binary("bazaar"));
         service.args(values("ExecStart=/usr/local/bin/bazaar ").flat_map(str::split_whitespace));
         service.envs(values("Environment=").filter_map(|variable| variable.split_once('=')));
-        service.env("BAZAAR_TOKEN", "boss").env("BAZAAR_BACKUP_REPLICA", follower.to_string());
+        service.env("BAZAAR_BACKUP_REPLICA", follower.to_string());
         run(service)
     };
     let kept = || fs::read_dir(folder.path().join("backups")).map(Iterator::count);
