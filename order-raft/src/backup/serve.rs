@@ -67,6 +67,11 @@ fn prepare(admin: &Admin) -> Result<Outgoing, ApiFailure> {
     let checkpoint = checkpoint.ok_or_else(|| {
         ApiFailure::new(ErrorKind::Overloaded, "another backup of this replica is in progress; try again later")
     })?;
+    // The checksums of the archive would vouch for a damaged file, and only the restore would fail.
+    if let Err(damage) = StateDb::verify(&checkpoint.dir.path) {
+        admin.state.fail(&damage);
+        return Err(failed(&anyhow::Error::msg(damage)));
+    }
     let manifest = manifest_of(&admin.node, &checkpoint.dir).map_err(|error| failed(&error))?;
     tracing::info!(index = manifest.index, orders = manifest.orders, "sending a backup");
     let archive = Archive::new(&manifest, checkpoint.dir.clone()).map_err(|error| failed(&error.into()))?;

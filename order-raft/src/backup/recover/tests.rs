@@ -186,11 +186,12 @@ fn only_a_majority_of_the_newest_voters_proves_that_nothing_is_missing() {
 #[test]
 fn files_that_were_set_aside_are_mentioned_and_count_as_damaged() {
     let (disks, log) = (Disks::new(), Log::new().buys(1, 2));
-    let (joining, aside) = (disks.path("joining"), disks.path("joining/damaged-5"));
+    let (joining, aside) = (disks.path("joining"), disks.path("joining/damaged-2"));
     drop(DataDir::open(&joining, DATA_KIND, DATA_FORMAT).unwrap());
     fs::rename(disks.replica(1, &log), &aside).unwrap();
+    fs::write(aside.join("DAMAGED"), "an old copy").unwrap();
     fs::remove_file(aside.join("LOCK")).unwrap();
-    disks.refuses(&[&joining], "damaged-5 holds earlier files");
+    disks.refuses(&[&joining], "damaged-2 holds earlier files");
     assert!(!disks.recovers(&[&joining, &aside, &disks.replica(2, &Log::new())], &log).complete);
 }
 
@@ -228,6 +229,7 @@ fn a_damaged_log_is_used_up_to_the_damage() {
     damage(&damaged, "key-1-6");
     let recovered = disks.recovers(&[&disks.replica(2, &Log::new()), &damaged], &readable);
     assert!(!recovered.complete && recovered.sources[0].damage.is_some(), "{recovered:?}");
+    assert_eq!(recovered.lost_through, Some(position(log_id(1, 8))), "the sync mark knows the real end");
 }
 
 #[test]

@@ -117,6 +117,19 @@ async fn a_leader_that_reads_a_damaged_order_is_repaired_and_no_client_notices()
 }
 
 #[tokio::test]
+async fn a_replica_with_a_damaged_order_gives_no_backup() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    trade(&cluster, "400").await?;
+    cluster.stop(Name::Replica(1)).await?;
+    cluster.restart(Name::Replica(1)).await?;
+    cluster.wait_scrubbed(1).await?;
+    flip(&largest(&cluster.data(Name::Replica(1)).join("state"), "0", ".sst")?, |bytes| bytes / 4)?;
+    let backup = cluster.client().get(format!("{}/admin/backup", cluster.admin_url(1))).send().await;
+    ensure!(!backup.is_ok_and(|response| response.status().is_success()), "it sent damaged files");
+    repaired(&cluster, 1, 1).await.map(drop)
+}
+
+#[tokio::test]
 async fn damage_that_nobody_reads_is_found_by_the_scrub() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "400").await?;
