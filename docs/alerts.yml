@@ -54,7 +54,7 @@ groups:
         expr: bazaar_order_diverged == 1
         labels: { severity: page }
         annotations:
-          summary: Replica {{ $labels.instance }} has other orders than another replica
+          summary: Replica {{ $labels.instance }} has different orders than another replica
           description: A replica that differs from the majority stops serving. Keep all data directories, and run `bazaar status`.
           runbook_url: docs/operations.md#when-something-breaks
       - alert: ReplicaUnreliable

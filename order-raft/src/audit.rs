@@ -19,6 +19,8 @@ pub(crate) const STALL_MAX: Duration = Duration::from_millis(2_500);
 /// What this replica knows about another voter.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PeerRecord {
+    /// Whether it answered the last question.
+    pub(crate) has_answered: bool,
     /// When the first of the questions was asked that it has not answered.
     pub(crate) unanswered_since: Option<Instant>,
     /// The result of the last comparison with it.

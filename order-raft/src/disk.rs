@@ -50,9 +50,9 @@ pub fn without_advice(error: &str) -> String {
     error.replace(&format!("; {DAMAGED}"), "")
 }
 
-/// Whether a file exists but its content is damaged.
+/// Whether a file is damaged or missing.
 pub fn is_damage(error: &rocksdb::Error) -> bool {
-    error.kind() == ErrorKind::Corruption && !error.as_ref().contains("No such file")
+    advice(error) == DAMAGED
 }
 
 /// Whether a hard link failed. File systems report missing support for links in several ways, and RocksDB falls back to
@@ -91,7 +91,7 @@ mod tests {
         assert!(with_advice(&damaged).ends_with(DAMAGED), "{damaged}");
         std::fs::write(folder.path().join("CURRENT"), "MANIFEST-000099\n").unwrap();
         let missing = DB::open_default(folder.path()).unwrap_err();
-        assert!(!is_damage(&missing));
+        assert!(is_damage(&missing));
         assert!(with_advice(&missing).ends_with(DAMAGED), "{missing}");
     }
 

@@ -279,5 +279,6 @@ mod tests {
         Identity::establish(waiting.path(), 2, None).unwrap();
         let late = Identity::establish(waiting.path(), 2, Some("d")).unwrap_err().to_string();
         assert!(late.contains("waits to join a cluster"), "{late}");
+        Identity::establish(waiting.path(), 2, None).expect("the mistake has changed nothing");
     }
 }

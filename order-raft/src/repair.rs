@@ -106,7 +106,7 @@ impl Damaged<'_> {
     /// Runs steps 1 to 3. Returns when the directory has a new identity and no data, or at `shutdown`.
     pub(crate) async fn repair(&self, listeners: &Listeners, shutdown: &CancellationToken) -> Result<()> {
         let (gauge, summary) = if self.reason.contains(DIVERGED) {
-            (metrics::DIVERGED.gauge(), "has other orders than the majority and does not serve")
+            (metrics::DIVERGED.gauge(), "has different orders than the majority and does not serve")
         } else {
             (metrics::DAMAGED.gauge(), "has damaged data and does not vote")
         };

@@ -69,7 +69,9 @@ fn prepare(admin: &Admin) -> Result<Outgoing, ApiFailure> {
     })?;
     // The checksums of the archive would vouch for a damaged file, and only the restore would fail.
     if let Err(damage) = StateDb::verify(&checkpoint.dir.path) {
-        admin.state.fail(&damage);
+        if admin.node.is_expendable() {
+            admin.state.fail(&damage);
+        }
         return Err(failed(&anyhow::Error::msg(damage)));
     }
     let manifest = manifest_of(&admin.node, &checkpoint.dir).map_err(|error| failed(&error))?;

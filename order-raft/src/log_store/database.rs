@@ -76,6 +76,10 @@ impl Database {
 
     /// Like [`Self::open_read_only`]; `mode` says which damage of the write-ahead log is accepted.
     pub(super) fn open_read_only_with(path: &Path, mode: DBRecoveryMode) -> anyhow::Result<Self> {
+        // Even opening it read-only would create the folder.
+        if !path.try_exists()? {
+            return Err(damaged(path, "the folder is missing").into());
+        }
         let families =
             [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
         let mut options = database_options();

@@ -476,17 +476,20 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             return Ok(());
         }
         self.lower_mark(last_kept.max(purged)).await?;
-        let mut state = self.state();
-        let mut changes = Changes::default();
-        self.db.delete_entries(&mut changes, start.max(first), last.index + 1);
-        self.write(changes)?;
-        state.recent.truncate_from(start);
-        if start <= first {
-            (state.positions.first, state.positions.last) = (None, None);
-        } else {
-            state.positions.last = last_kept;
+        {
+            let mut state = self.state();
+            let mut changes = Changes::default();
+            self.db.delete_entries(&mut changes, start.max(first), last.index + 1);
+            self.write(changes)?;
+            state.recent.truncate_from(start);
+            if start <= first {
+                (state.positions.first, state.positions.last) = (None, None);
+            } else {
+                state.positions.last = last_kept;
+            }
         }
-        Ok(())
+        // A snapshot may be installed next. After a crash, the old entries would contradict it, and Raft would not start.
+        self.flushed().await
     }
 
     /// Removes the entries up to and including `purged`, which may be after the end of the log if a snapshot was

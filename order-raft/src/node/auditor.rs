@@ -70,11 +70,12 @@ async fn compare_with_voters(
         }
     }
     for (id, answer) in join_all(questions).await {
+        node.audit.peers().entry(id).or_default().has_answered = answer.is_ok();
         let Ok(summary) = answer else { continue };
         greeted.insert(id);
         node.audit.peers().entry(id).or_default().unanswered_since = None;
         let Some(summary) = summary else { continue };
-        if is_replaced(node.raft_id, &membership, &summary.position.membership) {
+        if is_replaced(node.raft_id, &node.state.summary().position.membership, &summary.position.membership) {
             node.state.fail(&format!("its data directory is an old copy, from before it was replaced; {DAMAGED}"));
         }
         compare(node, id, summary).await?;
@@ -114,7 +115,8 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), StoreFa
     Ok(())
 }
 
-/// Whether a newer, committed membership has another incarnation in the place of the member `id`.
+/// Whether a newer membership has another incarnation in the place of the member `id`. Both memberships must be
+/// committed, because a new leader can undo others.
 fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership) -> bool {
     // A new learner replays memberships from before it was added.
     let Some(addresses) = own.membership().get_node(&id) else { return false };
@@ -146,19 +148,22 @@ async fn scrub(node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Also waits until the others are a quorum. While the cluster needs this replica's vote, finding a damaged old order
-/// would stop all trades, and nothing could repair it.
+/// Also waits until damage could be repaired.
 async fn pause_scrub(node: &Node) {
-    loop {
-        sleep(SCRUB_PAUSE).await;
-        let answering = node.audit.peers().values().filter(|peer| peer.unanswered_since.is_none()).count();
-        if answering > node.status().voters.len() / 2 {
-            return;
-        }
+    sleep(SCRUB_PAUSE).await;
+    while !node.is_expendable() {
+        sleep(ASK_EVERY).await;
     }
 }
 
 impl Node {
+    /// Whether the other voters that answer are a quorum. If not, this replica must not stop for a damaged order that
+    /// nobody needs right now: that would end all trades, and nothing could repair it.
+    pub(crate) fn is_expendable(&self) -> bool {
+        let answering = self.audit.peers().values().filter(|peer| peer.has_answered).count();
+        answering > self.status().voters.len() / 2
+    }
+
     /// Why replicas, including this one, cannot be relied on right now.
     pub(super) fn problems(&self) -> Vec<ReplicaProblem> {
         let own = self.id();

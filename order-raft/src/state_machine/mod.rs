@@ -38,6 +38,7 @@ use self::{
     store::{Faults, Position, StateDb},
 };
 use crate::{
+    disk::DIVERGED,
     problems::Problems,
     raft_types::{AppliedCommand, Entry, LogId, Member, StoredMembership},
 };
@@ -317,6 +318,13 @@ impl State {
         let path = self.generations.adopt(folder)?;
         let db = StateDb::open(&path, self.faults.clone())?;
         let mut inner = Inner::load(&db)?;
+        // The old state is deleted below. If the others have lost orders, it is the only copy of them.
+        let Totals { orders, digest } = self.totals();
+        if db.digest_at(orders)? != Some(digest) {
+            let fault = format!("{DIVERGED} (in the leader's snapshot); it has {orders} orders");
+            self.fail(&fault);
+            anyhow::bail!(fault);
+        }
         self.generations.switch_to(&path)?;
         let (applied, totals) = (inner.position.last_applied, inner.state.totals);
         let mut db = Arc::new(db);

@@ -15,7 +15,11 @@ use bazaar_service::data_dir::write_durably;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::store::{Faults, Position, StateDb};
-use crate::{disk::DAMAGED, raft_types::LogId, snapshot_dir::SnapshotDir};
+use crate::{
+    disk::{self, DAMAGED},
+    raft_types::LogId,
+    snapshot_dir::SnapshotDir,
+};
 
 const CURRENT: &str = "CURRENT";
 /// The newest checkpoint, and the previous one, which may still be being sent to a follower.
@@ -94,13 +98,19 @@ impl Generations {
             if is_incomplete(&folder) {
                 tracing::warn!(folder = %folder.display(), "deleting an incomplete checkpoint");
                 remove(&folder)?;
-            } else {
-                let position = StateDb::position_in(&folder)?;
-                // With a truncated manifest, a checkpoint opens as an earlier state.
-                if !folder.ends_with(checkpoint_name(position.last_applied)) {
-                    bail!("the checkpoint {} ends at another entry than its name says; {DAMAGED}", folder.display());
+                continue;
+            }
+            match checked_position(&folder) {
+                Ok(position) => found.push((position, folder)),
+                Err(error) => {
+                    // The state can give a new checkpoint, so the replica keeps its vote. The second time, the folder
+                    // is taken, and the whole replica is repaired.
+                    let (text, aside) = (format!("{error:#}"), self.snapshots.with_file_name("damaged-checkpoint"));
+                    if !disk::is_untrusted(&text) || fs::rename(&folder, &aside).is_err() {
+                        return Err(error);
+                    }
+                    tracing::error!("{}; moved it to {}", disk::without_advice(&text), aside.display());
                 }
-                found.push((position, folder));
             }
         }
         found.sort_by_key(|(position, _)| position.last_applied);
@@ -234,6 +244,15 @@ pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let name = String::from_utf8(name).ok().filter(|name| is_name(name));
     let name = name.with_context(|| format!("{} is damaged; {DAMAGED}", file.display()))?;
     Ok(state.join(name))
+}
+
+fn checked_position(checkpoint: &Path) -> Result<Position> {
+    let position = StateDb::position_in(checkpoint)?;
+    // With a truncated manifest, a checkpoint opens as an earlier state.
+    if !checkpoint.ends_with(checkpoint_name(position.last_applied)) {
+        bail!("the checkpoint {} ends at another entry than its name says; {DAMAGED}", checkpoint.display());
+    }
+    Ok(position)
 }
 
 /// The name has a fixed width, so that names sort by log index.

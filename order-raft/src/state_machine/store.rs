@@ -128,8 +128,7 @@ impl StateDb {
         Ok(db)
     }
 
-    /// Reads all of a checkpoint to verify its checksums. Ignores all errors except damage, because the checkpoint may
-    /// have been deleted in the meantime.
+    /// Reads all of a checkpoint to verify its checksums. Ignores all errors except damaged and missing files.
     pub fn verify(path: &Path) -> Result<(), String> {
         let read_all = || -> Result<(), rocksdb::Error> {
             let db = open_to_read(path)?;
@@ -142,8 +141,11 @@ impl StateDb {
             }
             Ok(())
         };
+        // An old checkpoint can be deleted at any time. Its folder is then gone, or empty because opening has created it
+        // again.
+        let is_deleted = || !path.exists() || std::fs::remove_dir(path).is_ok();
         match read_all() {
-            Err(error) if disk::is_damage(&error) => {
+            Err(error) if disk::is_damage(&error) && !is_deleted() => {
                 Err(format!("the checkpoint {} is damaged: {}", path.display(), with_advice(&error)))
             }
             _ => Ok(()),

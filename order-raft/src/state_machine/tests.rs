@@ -550,3 +550,30 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
     later_term.position.last_applied = Some(crate::fuzzed::log_id(2, 2));
     assert_eq!(differs(&later_term), Some(true));
 }
+
+#[test]
+fn a_snapshot_does_not_replace_orders_that_it_lacks() {
+    let [(folder, leader), (_other, witness)] = [open(), open()];
+    for (state, key) in [(&leader, "new"), (&witness, "forgotten")] {
+        apply(state, 1, &listed());
+        apply(state, 2, &Command::Trades(vec![trade(key, "A", Side::Buy, 1)]));
+    }
+    apply(&leader, 3, &listed());
+    let (snapshot, before) = (folder.path().join("sent"), witness.summary());
+    leader.db().unwrap().checkpoint(&snapshot).unwrap();
+    let error = witness.install(&snapshot, Some(log_id(3))).unwrap_err().to_string();
+    assert!(error.contains(DIVERGED) && witness.summary() == before, "{error}");
+}
+
+#[test]
+fn a_checkpoint_that_lacks_a_file_is_not_sent_and_does_not_prevent_a_start() {
+    let (folder, state) = open();
+    apply(&state, 1, &listed());
+    let (_, checkpoint) = state.generations.make_checkpoint(&state.db().unwrap()).unwrap();
+    fs::remove_file(checkpoint.join("CURRENT")).unwrap();
+    StateDb::verify(&checkpoint).unwrap_err();
+    drop(state);
+    assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
+    assert!(folder.path().join("damaged-checkpoint").exists());
+    StateDb::verify(&checkpoint).unwrap();
+}

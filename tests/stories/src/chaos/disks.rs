@@ -176,6 +176,7 @@ impl Chaos {
     async fn check_repair(&mut self, id: u64) -> Result<&'static str> {
         expect_recovery(&self.traffic, self.cluster.wait_scrubbed(id)).await?;
         expect_recovery(&self.traffic, self.cluster.wait_status("can lose")).await?;
+        self.check_recovery_time().await?;
         self.check_spare().await?;
         self.wait_started().await?;
         let copy = self.cluster.data(Name::Replica(id)).join("damaged-1");

@@ -18,7 +18,9 @@ impl Chaos {
         let started = Instant::now();
         let mut last_order = 0;
         while started.elapsed() < PROMISED_FOR {
-            last_order = self.traffic.last_order()?;
+            if started.elapsed() < PROMISED_FOR / 2 {
+                last_order = self.traffic.last_order()?;
+            }
             sleep(STATUS_EVERY).await;
             if !self.cluster.status().await?.contains("can lose") {
                 self.second_evidence.push_str(", and the status promised no spare replica");
@@ -27,6 +29,7 @@ impl Chaos {
         }
         // If a fault elsewhere already stops all trades, killing a replica proves nothing.
         if self.traffic.last_order()? == last_order {
+            self.second_evidence.push_str(", and the status was not tested because trades had paused");
             return Ok(());
         }
         let victim = Name::Replica(*self.rng.choose(&REPLICAS));
