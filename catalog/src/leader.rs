@@ -185,7 +185,11 @@ impl Leader {
             demand.lease().await;
             match self.submit(listings, end.saturating_duration_since(Instant::now())).await {
                 Ok(submitted) => return Ok(submitted),
-                Err(CallError::Answered(error)) if !is_temporary(&error) => return Err(error),
+                Err(CallError::Answered(error)) if !is_temporary(&error) => {
+                    // This refusal says nothing about an earlier attempt whose answer was lost.
+                    let is_unknown = maybe_sent || error.kind == ErrorKind::Internal;
+                    return Err(error.undecided(is_unknown));
+                }
                 Err(CallError::Answered(error)) => maybe_sent |= error.outcome == Some(TradeFate::Unknown),
                 Err(CallError::Refused | CallError::Untrusted(_)) => {}
                 Err(CallError::Timeout | CallError::Broken(_)) => maybe_sent = true,

@@ -1,6 +1,6 @@
 //! The frontend's HTTP interface, typed. Nothing is retried here; see [`crate::retry`].
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
@@ -70,6 +70,8 @@ pub struct Accepted {
     pub order: OrderView,
     /// Whether an earlier request with the same key made this trade.
     pub replayed: bool,
+    /// The cluster of the order. Frontends of earlier versions do not name it.
+    pub cluster_id: Option<String>,
 }
 
 /// A client for one frontend. Clones share their connections.
@@ -77,6 +79,8 @@ pub struct Accepted {
 pub struct Frontend {
     access: Access,
     base: String,
+    /// See [`Self::of_cluster`].
+    cluster: Option<Arc<str>>,
 }
 
 impl Frontend {
@@ -90,7 +94,13 @@ impl Frontend {
             let form = "set --url in the form http://host:port or https://host:port";
             bail!(CliError::new(Exit::Usage, format!("invalid frontend URL '{url}'; {form}")));
         }
-        Ok(Self { access, base: url.trim_end_matches('/').to_owned() })
+        Ok(Self { access, base: url.trim_end_matches('/').to_owned(), cluster: None })
+    }
+
+    /// A client whose order reads fail if another cluster than this one answers.
+    #[must_use]
+    pub fn of_cluster(&self, cluster: Option<Arc<str>>) -> Self {
+        Self { cluster, ..self.clone() }
     }
 
     /// The URL without a trailing slash.
@@ -148,9 +158,15 @@ impl Frontend {
         let order = match reply.json::<Data<OrderView>>() {
             Ok(body) => body.data,
             // A frontend of an earlier version answers only with the number.
-            Err(_) => self.order(reply.json::<Data<TradeReceipt>>()?.data.transaction_number).await?,
+            Err(_) => {
+                let number = reply.json::<Data<TradeReceipt>>()?.data.transaction_number;
+                // A refusal of this read must not pass for a refusal of the trade.
+                self.order(number)
+                    .await
+                    .map_err(|failure| Failure::Broken(format!("cannot read order {number}: {failure}")))?
+            }
         };
-        Ok(Accepted { order, replayed })
+        Ok(Accepted { order, replayed, cluster_id: reply.header(headers::CLUSTER_ID).map(str::to_owned) })
     }
 
     /// `GET /orders/{number}`.
@@ -186,6 +202,8 @@ impl Frontend {
     /// `GET /orders/by-key/{key}`.
     pub async fn by_key(&self, key: &IdempotencyKey) -> Result<KeyAnswer, Failure> {
         let mut url = Url::parse(&self.base).map_err(|error| Failure::Broken(error.to_string()))?;
+        // URLs drop these segments. In quotes, they are the same keys.
+        let key = if matches!(key.as_str(), "." | "..") { format!("\"{key}\"") } else { key.to_string() };
         // Keys can contain characters that need escaping in a path.
         url.path_segments_mut().map_err(|()| Failure::Broken("the URL cannot have a path".into()))?.extend([
             "orders",
@@ -210,7 +228,11 @@ impl Frontend {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        get_json(self.caller(), &format!("{}{path}", self.base), READ_TIMEOUT).await
+        let mut request = self.caller().http().get(format!("{}{path}", self.base)).timeout(READ_TIMEOUT);
+        if let Some(cluster) = &self.cluster {
+            request = request.header(headers::CLUSTER_ID, &**cluster);
+        }
+        send(request).await?.json()
     }
 }
 
@@ -309,23 +331,6 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
 
 pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
     format!("cannot establish a TLS connection to {url}: {why}; check --ca and --certificate")
-}
-
-/// Advice for a rejected trade or change of a stock. The rejection is stored under the idempotency key.
-pub fn key_hint(failure: &Failure, is_own_key: bool) -> &'static str {
-    let Failure::Answered(error) = failure else { return "" };
-    // The statuses of all rejections. A server without the route also answers 404.
-    let is_rejection = matches!(error.code, 404 | 409 | 412) && error.kind != ErrorKind::NotFound;
-    if is_own_key && is_rejection { "; use a new --key for another try" } else { "" }
-}
-
-/// The message for a change that may or may not have happened.
-pub fn unknown_outcome(failure: &Failure, key: &IdempotencyKey) -> String {
-    let reason = match failure {
-        Failure::Answered(error) if error.kind == ErrorKind::OutcomeUnknown => String::new(),
-        _ => format!(" ({failure})"),
-    };
-    format!("outcome unknown{reason}; retry safely with --key '{key}'")
 }
 
 /// The command that helps with an error. The message of the error says what clients in general can do.

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use bazaar_domain::{ApiError, ErrorKind, TradeFate};
+use bazaar_domain::{ApiError, ErrorKind, IdempotencyKey, TradeFate};
 use bazaar_service::CallError;
 
 /// Why a request failed.
@@ -41,16 +41,26 @@ impl Failure {
         }
     }
 
-    /// Whether a trade that failed this way may still have happened.
-    pub fn leaves_trade_unknown(&self) -> bool {
+    /// The kind of the error, if a bazaar process answered.
+    pub fn kind(&self) -> Option<ErrorKind> {
+        if let Self::Answered(error) = self { Some(error.kind) } else { None }
+    }
+
+    /// Whether a trade that failed this way may still have happened. `may_be_retry` says whether its key may have been
+    /// sent before.
+    pub fn leaves_trade_unknown(&self, may_be_retry: bool) -> bool {
         match self {
-            // The server did not see the request.
-            Self::Refused | Self::Untrusted(_) => false,
+            // The server did not see this attempt.
+            Self::Refused | Self::Untrusted(_) => may_be_retry,
             // The frontend may have received the trade.
             Self::Timeout | Self::Broken(_) | Self::Foreign { .. } => true,
-            Self::Answered(error) => match error.outcome {
-                Some(fate) => fate == TradeFate::Unknown,
-                None => error.code >= 500,
+            Self::Answered(error) => match error.code {
+                // A leader has looked up the key. A server without the route also answers 404.
+                404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => false,
+                // The server has refused this attempt, and cannot know whether it was the first one.
+                ..500 => may_be_retry,
+                // Earlier versions say `not_applied` about the attempt alone.
+                _ => may_be_retry || error.outcome != Some(TradeFate::NotApplied),
             },
         }
     }
@@ -140,6 +150,7 @@ impl From<&ApiError> for Exit {
     fn from(error: &ApiError) -> Self {
         match error.code {
             504 => Self::Unknown,
+            421 if error.kind == ErrorKind::WrongCluster => Self::Refused,
             421 | 429 | 503 => Self::Unavailable,
             400..500 => Self::Refused,
             _ => Self::Failed,
@@ -154,20 +165,18 @@ pub struct CliError {
     exit: Exit,
     /// What the cluster answered, if a request caused the error.
     pub kind: Option<ErrorKind>,
+    /// The idempotency key with which the command can be repeated safely.
+    pub key: Option<IdempotencyKey>,
     message: String,
 }
 
 impl CliError {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, kind: None, message: message.into() }
+        Self { exit, kind: None, key: None, message: message.into() }
     }
 
     pub fn caused_by(failure: &Failure, message: impl Into<String>) -> Self {
-        let kind = match failure {
-            Failure::Answered(error) => Some(error.kind),
-            _ => None,
-        };
-        Self { kind, ..Self::new(Exit::from(failure), message) }
+        Self { kind: failure.kind(), ..Self::new(Exit::from(failure), message) }
     }
 }
 
@@ -208,7 +217,7 @@ mod tests {
     fn a_trade_failed_only_if_it_certainly_did_not_happen() {
         let answered = |kind, outcome| {
             let error = ApiError { outcome, ..ApiError::new(kind, "for a test") };
-            Failure::Answered(error).leaves_trade_unknown()
+            Failure::Answered(error).leaves_trade_unknown(false)
         };
         assert!(answered(ErrorKind::OutcomeUnknown, Some(TradeFate::Unknown)));
         for kind in [ErrorKind::NoLeader, ErrorKind::Internal] {
@@ -216,10 +225,12 @@ mod tests {
         }
         assert!(!answered(ErrorKind::InsufficientQuantity, None));
         for status in [404, 502] {
-            assert!(Failure::Foreign { status, text: "of a proxy".into() }.leaves_trade_unknown());
+            assert!(Failure::Foreign { status, text: "of a proxy".into() }.leaves_trade_unknown(false));
         }
-        assert!(Failure::Timeout.leaves_trade_unknown() && Failure::Broken("reset".into()).leaves_trade_unknown());
-        assert!(!Failure::Refused.leaves_trade_unknown());
-        assert!(!Failure::Untrusted(rustls::CertificateError::UnknownIssuer.into()).leaves_trade_unknown());
+        assert!(
+            Failure::Timeout.leaves_trade_unknown(false) && Failure::Broken("reset".into()).leaves_trade_unknown(false)
+        );
+        assert!(!Failure::Refused.leaves_trade_unknown(false));
+        assert!(!Failure::Untrusted(rustls::CertificateError::UnknownIssuer.into()).leaves_trade_unknown(false));
     }
 }

@@ -20,6 +20,7 @@ pub mod access;
 pub mod admin;
 pub mod api;
 pub mod arguments;
+mod change;
 pub mod context;
 pub mod record;
 pub mod retry;

@@ -58,20 +58,19 @@ struct Line<R> {
 #[derive(Debug)]
 pub struct RecordFile {
     file: Mutex<File>,
-    cluster_id: Option<String>,
 }
 
 impl RecordFile {
-    /// Opens or creates the file, for orders of this cluster.
-    pub fn open(path: &Path, cluster_id: Option<String>) -> Result<Self> {
+    /// Opens or creates the file.
+    pub fn open(path: &Path) -> Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path);
-        file.map(|file| Self { file: Mutex::new(file), cluster_id })
+        file.map(|file| Self { file: Mutex::new(file) })
             .with_context(|| format!("cannot open {}; choose another file with --records", path.display()))
     }
 
     /// Appends a record with a single write, so that concurrent clients and processes do not mix their lines.
-    pub fn append(&self, record: &Record) -> std::io::Result<()> {
-        let mut line = serde_json::to_vec(&Line { record, cluster_id: self.cluster_id.clone() })?;
+    pub fn append(&self, record: &Record, cluster_id: Option<String>) -> std::io::Result<()> {
+        let mut line = serde_json::to_vec(&Line { record, cluster_id })?;
         line.push(b'\n');
         self.file.lock().expect("no thread panics while it holds the lock").write_all(&line)
     }
@@ -90,7 +89,7 @@ pub fn parse_records(text: &str) -> Result<(Records, Option<String>)> {
         let line: Line<Record> =
             serde_json::from_str(line).with_context(|| format!("invalid record in line {}", at + 1))?;
         let Line { record, cluster_id } = line;
-        // The id is missing if there was no leader to ask, or if an older version wrote the line.
+        // The id is missing if an older version answered the trade or wrote the line.
         if let Some(id) = cluster_id {
             if cluster.as_ref().is_some_and(|previous| *previous != id) {
                 records.clear();
@@ -151,9 +150,9 @@ mod tests {
     fn an_incomplete_last_line_is_ignored() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("records");
-        let file = RecordFile::open(&path, Some("c".into())).unwrap();
-        file.append(&record(2)).unwrap();
-        file.append(&record(1)).unwrap();
+        let file = RecordFile::open(&path).unwrap();
+        file.append(&record(2), Some("c".into())).unwrap();
+        file.append(&record(1), Some("c".into())).unwrap();
         let mut text = std::fs::read_to_string(&path).unwrap();
         text.push_str("{\"number\":3,\"na");
         let (records, cluster) = parse_records(&text).unwrap();
@@ -167,8 +166,8 @@ mod tests {
         let path = folder.path().join("records");
         let lines = [(Some("c"), 1, 12), (None, 2, 13), (Some("restored-1"), 2, 99)];
         for (cluster, number, stock_version) in lines {
-            let file = RecordFile::open(&path, cluster.map(Into::into)).unwrap();
-            file.append(&Record { stock_version, ..record(number) }).unwrap();
+            let file = RecordFile::open(&path).unwrap();
+            file.append(&Record { stock_version, ..record(number) }, cluster.map(Into::into)).unwrap();
         }
         let (records, cluster) = parse_records(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert_eq!(cluster.as_deref(), Some("restored-1"));
@@ -180,7 +179,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("records");
         for (cluster, number) in [(None, 1), (Some("c"), 2), (None, 3), (Some("c"), 4)] {
-            RecordFile::open(&path, cluster.map(Into::into)).unwrap().append(&record(number)).unwrap();
+            RecordFile::open(&path).unwrap().append(&record(number), cluster.map(Into::into)).unwrap();
         }
         let (records, cluster) = parse_records(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert_eq!((records.len(), cluster.as_deref()), (4, Some("c")));

@@ -6,12 +6,11 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_domain::ErrorKind;
 use bazaar_service::start;
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{CliError, Exit};
 
@@ -62,16 +61,16 @@ impl Colour {
 pub fn print_error(format: Format, error: &anyhow::Error) {
     match format {
         Format::Table => start::print_error(error),
-        Format::Json => {
-            let kind = error.downcast_ref::<CliError>().and_then(|error| error.kind);
-            print_json_error(Exit::of(error), kind, &format!("{error:#}"));
-        }
+        Format::Json => print_json_error(Exit::of(error), error.downcast_ref(), &format!("{error:#}")),
     }
 }
 
-pub fn print_json_error(exit: Exit, kind: Option<ErrorKind>, message: &str) {
-    let kind = kind.map(ErrorKind::as_str);
-    print_note(&json!({"error": {"exit_code": exit.code(), "kind": kind, "message": message}}).to_string());
+pub fn print_json_error(exit: Exit, cause: Option<&CliError>, message: &str) {
+    let mut error = json!({"exit_code": exit.code(), "kind": cause.and_then(|cause| cause.kind), "message": message});
+    if let Some(key) = cause.and_then(|cause| cause.key.as_ref()) {
+        error["key"] = json!(key);
+    }
+    print_note(&json!({ "error": error }).to_string());
 }
 
 /// Writes a note to standard error. Ignores write errors: the work that the note is about must go on.
@@ -111,26 +110,42 @@ fn draw_target(format: Format) -> ProgressDrawTarget {
     }
 }
 
+/// Receives Ctrl-C, SIGTERM and SIGHUP. Once one of these has been created, none of them ends the process any more.
+pub(crate) struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+    hangup: Option<Signal>,
+}
+
+impl Signals {
+    pub(crate) fn handle() -> Result<Self> {
+        let hangup = (!ignores_hangup()).then(|| signal(SignalKind::hangup()));
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt()).context("cannot handle SIGINT")?,
+            terminate: signal(SignalKind::terminate()).context("cannot handle SIGTERM")?,
+            hangup: hangup.transpose().context("cannot handle SIGHUP")?,
+        })
+    }
+
+    /// Waits for a signal. One that has arrived since the last call counts.
+    pub(crate) async fn next(&mut self) -> SignalKind {
+        let hung_up = async { self.hangup.as_mut()?.recv().await };
+        tokio::select! {
+            _ = self.interrupt.recv() => {
+                // Ends the line in which the terminal shows ^C.
+                print_hint("");
+                SignalKind::interrupt()
+            }
+            _ = self.terminate.recv() => SignalKind::terminate(),
+            Some(()) = hung_up => SignalKind::hangup(),
+        }
+    }
+}
+
 /// Waits for Ctrl-C, SIGTERM or SIGHUP. After the first call, none of them ends the process any more.
 pub async fn interrupted() -> Result<()> {
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
-    let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
-    let hung_up = async {
-        if ignores_hangup() {
-            return std::future::pending().await;
-        }
-        signal(SignalKind::hangup()).context("cannot handle SIGHUP")?.recv().await;
-        Ok(())
-    };
-    tokio::select! {
-        _ = interrupt.recv() => {
-            // Ends the line in which the terminal shows ^C.
-            print_hint("");
-            Ok(())
-        }
-        _ = terminate.recv() => Ok(()),
-        result = hung_up => result,
-    }
+    Signals::handle()?.next().await;
+    Ok(())
 }
 
 /// Whether SIGHUP is ignored, as under `nohup`. A handler would override that.

@@ -10,11 +10,11 @@ use serde::Serialize;
 
 use crate::{
     Context,
-    api::{Accepted, explained, fresh_key, key_hint, unknown_outcome},
-    exit::{CliError, Exit, Failure},
+    api::{Accepted, sentence},
+    change::Change,
     latency::{Latencies, REPEATS_MAX, Repeated, timed, with_repeats},
     output::Report,
-    terminal::{Format, print_line},
+    terminal::{Format, Signals, print_line},
 };
 
 const EXAMPLES: &str = "\
@@ -22,7 +22,10 @@ Examples:
   bazaar trade buy GameStart 3
   bazaar trade buy GameStart 3 --limit-price 16      rejected if the price is higher
   bazaar trade sell GameStart 3 --key my-sale-7      safe to run again: it sells only once
-  bazaar trade buy GameStart 1 -n 100 --output json";
+  bazaar trade buy GameStart 1 -n 100 --output json
+
+If the command ends without the result of a trade, also after Ctrl-C, its error names the key. Run it again with that
+--key and without -n: the trade happens at most once.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -59,6 +62,8 @@ struct TradeReport {
     /// The last order again: scripts read the key and the price here.
     #[serde(flatten)]
     order: OrderView,
+    /// The cluster that the number of the last order belongs to.
+    cluster_id: Option<String>,
     first: OrderView,
     last: OrderView,
     accepted: u64,
@@ -91,14 +96,16 @@ pub async fn run(context: &Context, args: TradeArgs) -> Result<()> {
     let (mut first, mut last) = (None, None);
     let TradeArgs { side, name, quantity, repeat, key, limit_price, reference } = args;
     let body = TradeBody { name, side, quantity, limit_price, reference };
+    let mut signals = Signals::handle()?;
     for left in (0..repeat).rev() {
-        let is_own_key = key.is_some();
-        let key = key.clone().unwrap_or_else(fresh_key);
-        let sent = context.answer(context.frontend.trade(&key, &body));
-        let answer = timed(&mut latencies, sent)
-            .await
-            .map_err(|failure| trade_error(context, &failure, &key, is_own_key, accepted))?;
-        let Accepted { order, replayed: was_replay } = answer;
+        let change = Change::new(key.clone());
+        let request = context.frontend.trade(&change.key, &body);
+        let sent = change.send(context.printer, &mut signals, context.frontend.url(), request, sentence);
+        let Accepted { order, replayed: was_replay, cluster_id } = match timed(&mut latencies, sent).await {
+            Ok(answer) => answer,
+            Err(error) if accepted == 0 => return Err(error.into()),
+            Err(error) => return Err(anyhow::Error::new(error).context(format!("after {accepted} accepted trades"))),
+        };
         replayed += u64::from(was_replay);
         accepted += u64::from(!was_replay);
         // The report contains the last one.
@@ -106,26 +113,10 @@ pub async fn run(context: &Context, args: TradeArgs) -> Result<()> {
             print_line(line(&order, was_replay));
         }
         first.get_or_insert_with(|| order.clone());
-        last = Some(order);
+        last = Some((order, cluster_id, change));
     }
-    let (first, last) = first.zip(last).expect("at least one trade was made");
+    let (first, (last, cluster_id, change)) = first.zip(last).expect("at least one trade was made");
     let repeated = Repeated::of(&latencies);
-    context.printer.print(&TradeReport { order: last.clone(), first, last, accepted, replayed, repeated });
-    Ok(())
-}
-
-/// `is_own_key`: whether the user chose the key.
-fn trade_error(
-    context: &Context,
-    failure: &Failure,
-    key: &IdempotencyKey,
-    is_own_key: bool,
-    accepted: u64,
-) -> anyhow::Error {
-    let before = if accepted > 0 { format!("after {accepted} accepted trades: ") } else { String::new() };
-    if !failure.leaves_trade_unknown() {
-        let (message, hint) = (explained(&context.frontend, failure), key_hint(failure, is_own_key));
-        return CliError::caused_by(failure, format!("{before}{message:#}{hint}")).into();
-    }
-    CliError::new(Exit::Unknown, format!("{before}{}", unknown_outcome(failure, key))).into()
+    context.printer.print(&TradeReport { order: last.clone(), cluster_id, first, last, accepted, replayed, repeated });
+    change.check_printed()
 }

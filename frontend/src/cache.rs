@@ -15,7 +15,7 @@ use std::{
 
 use axum::http::HeaderValue;
 use bazaar_domain::{
-    MonotonicTime, StockName,
+    MonotonicTime, Position, StockName,
     api::{Data, StockView},
     internal::{InvalidationAck, InvalidationBatch, SubscribeReply},
     limits::STOCKS_MAX,
@@ -35,18 +35,22 @@ pub struct StockAnswer {
     pub log_index: u64,
     /// The JSON body.
     pub body: Bytes,
-    /// The stock's version in quotes.
+    /// The stock's version and cluster, in quotes.
     pub etag: HeaderValue,
+    /// The cluster that the stock was read from. Catalogs of earlier versions do not name it.
+    pub cluster: Option<HeaderValue>,
 }
 
 impl StockAnswer {
     /// # Panics
-    /// Never: a stock can always be serialized, and digits are a valid header value.
-    pub fn new(stock: StockView, log_index: u64) -> Self {
-        let etag = HeaderValue::try_from(format!("\"{}\"", stock.version)).expect("digits are a valid header value");
+    /// If the id of the cluster is not valid in a header.
+    pub fn new(stock: StockView, log_index: u64, cluster: Option<Arc<str>>) -> Self {
+        let header = |text: &str| HeaderValue::from_str(text).expect("the id of the cluster was checked");
+        let version = Position { number: stock.version, cluster };
+        let (etag, cluster) = (header(&version.etag()), version.cluster.as_deref().map(header));
         let data = Data { data: stock };
         let body = json_line(&data).into();
-        Self { stock: data.data, log_index, body, etag }
+        Self { stock: data.data, log_index, body, etag, cluster }
     }
 }
 

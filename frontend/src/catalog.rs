@@ -14,6 +14,7 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     CallError, Caller, RequestContext, RequestId,
+    payload::named_cluster,
     traces::{Span, TRACEPARENT},
 };
 use bytes::Bytes;
@@ -56,6 +57,7 @@ pub(crate) struct StockList {
     pub(crate) body: Bytes,
     /// The log index at which the list was current.
     pub(crate) log_index: Option<HeaderValue>,
+    pub(crate) cluster: Option<Arc<str>>,
     /// Whether the catalog marked it as possibly old.
     pub(crate) stale: bool,
 }
@@ -91,7 +93,7 @@ impl Catalog {
         let stale = is_stale(&head);
         let marked_cacheable = head.get(headers::CACHEABLE).is_some_and(|value| value == "yes");
         Ok(FetchedStock {
-            answer: StockAnswer::new(stock.data, log_index.unwrap_or(0)),
+            answer: StockAnswer::new(stock.data, log_index.unwrap_or(0), named_cluster(&head).unwrap_or(None)),
             cacheable: marked_cacheable && log_index.is_some() && !stale,
             stale,
         })
@@ -99,7 +101,8 @@ impl Catalog {
 
     pub(crate) async fn stocks(&self, consistency: Consistency, id: &RequestId) -> Result<StockList, ApiError> {
         let (head, body) = self.get(STOCKS, consistency, id).await?;
-        Ok(StockList { body, log_index: head.get(headers::LOG_INDEX).cloned(), stale: is_stale(&head) })
+        let cluster = named_cluster(&head).unwrap_or(None);
+        Ok(StockList { body, cluster, log_index: head.get(headers::LOG_INDEX).cloned(), stale: is_stale(&head) })
     }
 
     /// Fails with the reason if the catalog cannot answer lookups with [`Consistency::Current`].

@@ -71,16 +71,16 @@ fn no_answer() -> ApiError {
 }
 
 pub(crate) async fn stock(gateway: &Gateway, name: StockName) -> Result<Found, ApiError> {
-    let (stocks, log_index) = read(gateway, Bound::Included(name), 1).await?;
+    let (stocks, log_index, cluster) = read(gateway, Bound::Included(name), 1).await?;
     let missing = || ApiError { outcome: None, ..Rejection::StockNotFound.into() };
     let stock = stocks.first().filter(|stock| stock.name == name).ok_or_else(missing)?;
-    let answer = Arc::new(StockAnswer::new(StockView::from(stock), log_index));
+    let answer = Arc::new(StockAnswer::new(StockView::from(stock), log_index, cluster));
     Ok(Found { answer, cache_status: CacheStatus::Bypass, stale: false })
 }
 
 /// All stocks. Each one is current, but with more than one page, not all at the same log index.
 pub(crate) async fn stocks(gateway: &Gateway) -> Result<StockList, ApiError> {
-    let (mut stocks, log_index) = read(gateway, Bound::Unbounded, PAGE).await?;
+    let (mut stocks, log_index, cluster) = read(gateway, Bound::Unbounded, PAGE).await?;
     if stocks.is_empty() {
         // In a new cluster, the catalog is about to list the initial stocks.
         return Err(no_answer());
@@ -88,23 +88,26 @@ pub(crate) async fn stocks(gateway: &Gateway) -> Result<StockList, ApiError> {
     let mut is_complete = stocks.len() < PAGE;
     let log_index = is_complete.then(|| log_index.into());
     while !is_complete && let Some(last) = stocks.last() {
-        let (page, _) = read(gateway, Bound::Excluded(last.name), PAGE).await?;
+        let (page, _, answered_by) = read(gateway, Bound::Excluded(last.name), PAGE).await?;
+        if answered_by != cluster {
+            return Err(no_answer());
+        }
         is_complete = page.len() < PAGE;
         stocks.extend(page);
     }
     let data: Vec<StockView> = stocks.iter().map(StockView::from).collect();
     let body = json_line(&Data { data }).into();
-    Ok(StockList { body, log_index, stale: false })
+    Ok(StockList { body, log_index, cluster, stale: false })
 }
 
-/// Reads stocks by name from the leader, with the log index at which they were current.
+/// Reads stocks by name from the leader, with the log index at which they were current and their cluster.
 pub(crate) async fn read(
     gateway: &Gateway,
     from: Bound<StockName>,
     limit: usize,
-) -> Result<(Vec<Stock>, u64), ApiError> {
-    match gateway.read(OrderRead::Stocks { from, limit }).await? {
-        OrderReadAnswer::Stocks { stocks, log_index } => Ok((stocks, log_index)),
+) -> Result<(Vec<Stock>, u64, Option<Arc<str>>), ApiError> {
+    match gateway.read_with_cluster(OrderRead::Stocks { from, limit }).await? {
+        (cluster, OrderReadAnswer::Stocks { stocks, log_index }) => Ok((stocks, log_index, cluster)),
         _ => Err(ApiError::new(ErrorKind::Internal, "the leader sent another answer than stocks")),
     }
 }

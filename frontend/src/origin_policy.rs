@@ -30,11 +30,10 @@ impl OriginPolicy {
     pub(crate) fn guard(self, routes: Router) -> Router {
         routes.layer(middleware::from_fn(move |request: Request, next: Next| {
             let checked = self.check(request.method(), request.uri().path(), request.headers());
-            let is_change = request.method() == Method::POST;
             async move {
                 match checked {
                     Ok(()) => next.run(request).await,
-                    Err(reason) => reject(ApiError::new(ErrorKind::Forbidden, reason), is_change),
+                    Err(reason) => reject(ApiError::new(ErrorKind::Forbidden, reason), &request),
                 }
             }
         }))

@@ -77,12 +77,13 @@ pub(crate) fn order() -> Operation {
     by_leader("order", "orders", "One order")
         .path("number", "The order's number.", whole_to(1, u64::MAX))
         .answers("The order.", Body::data::<OrderView>().example("an order", json!({ "data": order })))
-        .fails(&[ErrorKind::OrderNotFound])
+        .fails(&[ErrorKind::OrderNotFound, ErrorKind::WrongCluster])
 }
 
 pub(crate) fn order_page() -> Operation {
     let limit = format!("The maximum number of orders (default: {PAGE_ORDERS_DEFAULT}).");
     by_leader("orders", "orders", "A page of orders")
+        .fails(&[ErrorKind::WrongCluster])
         .query("after", "Return orders after this number (default: 0).", whole_to(0, u64::MAX))
         .query("limit", &limit, whole_to(1, PAGE_ORDERS_MAX as u64))
         .answers(

@@ -10,16 +10,21 @@ use axum::{
     routing::get,
 };
 use bazaar_domain::{
-    ApiError, Command, ErrorKind, Listing, Trade,
+    ApiError, Command, ErrorKind, Listing, Trade, TradeFate,
     api::{BatchAnswer, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, trade_answer},
     codec::{self, RECORD_MEDIA_TYPE},
     internal::{FROM_FRONTEND, LeaseRequest, OrderRead, OrderReadAnswer, Submitted, WITH_DETAILS, headers},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
+    position::is_own,
 };
 use bazaar_service::{
     ApiFailure, JsonAnswer, Payload, Postcard, Query, RequestId, Tls,
     describe::Routes,
-    payload::{accept_media_type, idempotency_key, is_media_type, parse_object, reject_if_match, required_version},
+    http::may_have_client_key,
+    payload::{
+        accept_media_type, idempotency_key, is_media_type, named_cluster, parse_object, reject_if_match,
+        required_version,
+    },
     request_log,
     tls::Identity,
 };
@@ -101,34 +106,45 @@ async fn submit_trades(
     RawQuery(query): RawQuery,
     request: Request,
 ) -> Response {
-    let request_headers = request.headers().clone();
-    if let Err(error) = check_cluster(&node, &request_headers) {
-        return ApiFailure(error).not_applied().into_response();
+    let may_be_retry = may_have_client_key(&request);
+    match answer_trades(&node, &id, query, request).await {
+        Ok(response) => response,
+        Err(failure) if may_be_retry => failure.undecided(true).into_response(),
+        Err(failure) => failure.into_response(),
     }
+}
+
+/// Fails if the trades were not decided. Their rejections are part of the response.
+async fn answer_trades(
+    node: &Node,
+    id: &RequestId,
+    query: Option<String>,
+    request: Request,
+) -> Result<Response, ApiFailure> {
+    let request_headers = request.headers().clone();
+    check_cluster(node, &request_headers).map_err(|error| error.with_outcome(TradeFate::NotApplied))?;
     // A frontend combines trades of many clients. With long references, they are larger than any client's batch.
-    let payload = <Payload<INTERNAL_BODY_BYTES_MAX> as FromRequest<()>>::from_request(request, &()).await;
-    let body = match payload {
-        Ok(Payload(body)) => body,
-        Err(failure) => return failure.into_response(),
-    };
+    let Payload(body) = <Payload<INTERNAL_BODY_BYTES_MAX> as FromRequest<()>>::from_request(request, &()).await?;
     let media_type = request_headers.get(header::CONTENT_TYPE);
     if media_type.is_some_and(|found| is_media_type(found.as_bytes(), RECORD_MEDIA_TYPE)) {
-        if let Err(failure) = accept_media_type(&request_headers, RECORD_MEDIA_TYPE) {
-            return failure.into_response();
-        }
+        accept_media_type(&request_headers, RECORD_MEDIA_TYPE)?;
         node.heard_frontend();
-        return match codec::decode(&body) {
-            Ok(trades) => {
-                let submitted = submit(&node, &id, trades).await;
-                answer_record(submitted.map(|answer| if wants_details(query) { answer } else { answer.plain() }))
-            }
-            Err(error) => ApiFailure::invalid(error.to_string()).into_response(),
-        };
+        let trades = codec::decode(&body).map_err(|error| ApiFailure::invalid(error.to_string()))?;
+        let submitted = submit(node, id, trades).await?;
+        return Ok(answer_record(Ok(if wants_details(query) { submitted } else { submitted.plain() })));
     }
-    if let Err(failure) = accept_media_type(&request_headers, "application/json") {
-        return failure.into_response();
+    accept_media_type(&request_headers, "application/json")?;
+    submit_json(node, id, &request_headers, &body).await
+}
+
+/// Rejects required versions that may be those of another cluster, where they can stand for other prices.
+fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
+    let own = node.cluster_id();
+    if is_own(named, Some(own)) {
+        return Ok(());
     }
-    submit_json(&node, &id, &request_headers, &body).await.unwrap_or_else(IntoResponse::into_response)
+    let message = format!("the required version does not name cluster {own}; send the same trade to a frontend");
+    Err(ApiError::new(ErrorKind::WrongCluster, message))
 }
 
 /// Whether the frontend knows the details that later versions added.
@@ -148,6 +164,9 @@ async fn submit_json(
     if is_batch(body)? {
         reject_if_match(request_headers)?;
         let TradeBatchBody { orders } = parse_object(body)?;
+        if orders.iter().any(|trade| trade.stock_version.is_some()) {
+            check_versions(node, named_cluster(request_headers)?.as_deref())?;
+        }
         let submitted = submit(node, id, orders).await?;
         let answers: Vec<BatchAnswer> =
             submitted.decisions.iter().map(|decision| trade_answer(decision).1.into()).collect();
@@ -155,6 +174,10 @@ async fn submit_json(
     }
     let trade: TradeBody = parse_object(body)?;
     let version = required_version(request_headers)?;
+    if let Some(version) = &version {
+        check_versions(node, version.cluster.as_deref())?;
+    }
+    let version = version.map(|version| version.number);
     let key = key.ok_or_else(|| ApiFailure::invalid("send an Idempotency-Key header with the trade"))?;
     let submitted = submit(node, id, vec![trade.with_key(key.clone(), version)]).await?;
     let (replayed, answer) = trade_answer(submitted.decisions.first().expect("there is one decision for each trade"));
@@ -238,7 +261,12 @@ async fn lead(State(node): Shared, Postcard(()): Postcard<()>) -> Result<Postcar
     Ok(Postcard(()))
 }
 
-async fn order(State(node): Shared, Path(number): Path<String>) -> Result<JsonAnswer<Data<OrderView>>, ApiFailure> {
+async fn order(
+    State(node): Shared,
+    Path(number): Path<String>,
+    request_headers: HeaderMap,
+) -> Result<JsonAnswer<Data<OrderView>>, ApiFailure> {
+    check_cluster(&node, &request_headers)?;
     // `parse` would also accept '+7'.
     let number = number.bytes().all(|byte| byte.is_ascii_digit()).then(|| number.parse().ok()).flatten();
     let number = number.ok_or_else(|| ApiFailure::invalid("an order number must be a whole number"))?;
@@ -256,7 +284,12 @@ struct PageQuery {
     limit: Option<usize>,
 }
 
-async fn order_page(State(node): Shared, Query(query): Query<PageQuery>) -> Result<JsonAnswer<OrderPage>, ApiFailure> {
+async fn order_page(
+    State(node): Shared,
+    Query(query): Query<PageQuery>,
+    request_headers: HeaderMap,
+) -> Result<JsonAnswer<OrderPage>, ApiFailure> {
+    check_cluster(&node, &request_headers)?;
     let limit = query.limit.unwrap_or(PAGE_ORDERS_DEFAULT);
     if !(1..=PAGE_ORDERS_MAX).contains(&limit) {
         return Err(ApiFailure::invalid(format!("limit must be 1 to {PAGE_ORDERS_MAX}")));

@@ -149,8 +149,15 @@ impl Node {
     /// # Errors
     /// `not_leader`, `no_leader`, `no_quorum`, `overloaded`: nothing was proposed. `outcome_unknown`: retry with the
     /// same keys.
-    pub async fn submit(&self, command: Command) -> Result<Submitted, ApiError> {
+    pub async fn submit(&self, mut command: Command) -> Result<Submitted, ApiError> {
         self.admit()?;
+        // An admitted leader has applied the entries of all earlier leaders, so it knows how they have spelled the keys.
+        if command.keys_mut().any(|key| key.normalized().is_some()) {
+            let state = Arc::clone(&self.state);
+            let normalized = bazaar_service::offload(move || state.with_stored_keys(command)).await;
+            command = normalized.map_err(|StoreFault(fault)| ApiError::new(ErrorKind::Internal, fault))?;
+            self.admit()?;
+        }
         if !command.is_plain() && !self.state.accepts_terms() {
             return Err(ApiError::upgrading());
         }

@@ -75,19 +75,20 @@ pub(super) async fn change_listing(
     headers: HeaderMap,
     body: Result<Json<ListingBody, TRADE_BODY_BYTES_MAX>, ApiFailure>,
 ) -> Result<Response, ApiFailure> {
-    let Json(body) = body.map_err(ApiFailure::not_applied)?;
-    let change = body.change().map_err(ApiFailure::not_applied)?;
-    let key = request_key(&headers, body.key).map_err(ApiFailure::not_applied)?;
-    let returned_key = HeaderValue::from_str(key.as_str()).expect("a key is printable ASCII");
+    // A body that cannot be read may contain a key.
+    let Json(body) = body.map_err(|failure| failure.undecided(true))?;
+    let has_key = body.key.is_some() || headers.contains_key(names::IDEMPOTENCY_KEY);
+    let change = body.change().map_err(|failure| failure.undecided(has_key))?;
+    let key = request_key(&headers, body.key).map_err(|failure| failure.undecided(has_key))?;
+    let returned_key = HeaderValue::from_str(key.as_str().trim()).expect("a key is printable ASCII");
     let listing = Listing { key, name: body.name, change };
     let submitted = app.leader.submit_within(&[listing], SUBMIT_DEADLINE, &app.catalog.demand, &app.shutdown).await;
-    let decision = submitted.and_then(|submitted| {
-        submitted
-            .decisions
-            .first()
-            .copied()
-            .ok_or_else(|| ApiError::new(ErrorKind::Internal, "the leader's answer contains no result"))
-    });
+    let decision =
+        submitted.map_err(|error| error.undecided(has_key)).and_then(|submitted| {
+            submitted.decisions.first().copied().ok_or_else(|| {
+                ApiError::new(ErrorKind::Internal, "the leader's answer contains no result").undecided(true)
+            })
+        });
     let (is_replay, answer) = match decision {
         Ok(decision) => listing_answer(body.name, decision),
         Err(error) => (false, Err(error)),
@@ -106,8 +107,9 @@ pub(super) async fn change_listing(
 
 /// Returns the key from the header or the body, or a new one. If both have a key, they must be equal.
 fn request_key(headers: &HeaderMap, in_body: Option<IdempotencyKey>) -> Result<IdempotencyKey, ApiFailure> {
+    let normal = |key: &IdempotencyKey| key.normalized().unwrap_or_else(|| key.clone());
     match (idempotency_key(headers)?, in_body) {
-        (Some(header), Some(body)) if header != body => {
+        (Some(header), Some(body)) if normal(&header) != normal(&body) => {
             Err(ApiFailure::invalid("the idempotency keys in the header and in the body differ"))
         }
         (Some(key), _) | (None, Some(key)) => Ok(key),

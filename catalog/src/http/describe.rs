@@ -37,7 +37,7 @@ fn read(id: &str, summary: &str) -> Operation {
     Operation::new(id, "stocks", summary)
         .query("consistency", stale, one_word_of(["stale"]))
         .fails(&READ_FAILS)
-        .with_headers(&["X-Log-Index", "X-Cacheable", "X-Consistency"])
+        .with_headers(&["X-Log-Index", "X-Cacheable", "X-Consistency", "X-Cluster-Id"])
 }
 
 pub(super) fn stock() -> Operation {

@@ -1,6 +1,6 @@
 //! Lookups. The catalog answers them only with a lease, unless the client accepts a stale answer.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 use axum::{
     extract::{Path, State, rejection::PathRejection},
@@ -8,16 +8,17 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ApiError, Cents, ErrorKind, Rejection, Stock, StockName,
+    ApiError, Cents, ErrorKind, Position, Rejection, Stock, StockName,
     api::{Data, StockView},
     internal::headers,
+    position::is_cluster_id,
 };
-use bazaar_service::{ApiFailure, JsonAnswer, Query, offload};
+use bazaar_service::{ApiFailure, JsonAnswer, Query, offload, payload::name_cluster};
 use serde::{Deserialize, Serialize};
 
 use super::AppState;
 use crate::{
-    ledger::{Reading, Serving},
+    ledger::{Ledger, Reading, Serving},
     metrics::REFUSED_LOOKUPS,
 };
 
@@ -86,20 +87,28 @@ fn answer_stock(
     body: impl FnOnce(&Stock) -> Response,
 ) -> Result<Response, ApiFailure> {
     let name = StockName::new(name)?;
-    let reading = if consistency.is_none() {
+    let (reading, cluster) = if consistency.is_none() {
         let mut ledger = app.catalog.write();
-        ledger.lookup(name, app.catalog.clock.now())
+        (ledger.lookup(name, app.catalog.clock.now()), cluster_of(&ledger))
     } else {
         let ledger = app.catalog.read();
-        ledger.peek(name, app.catalog.clock.now())
+        (ledger.peek(name, app.catalog.clock.now()), cluster_of(&ledger))
     };
     let extra = read_headers(&reading, consistency)?;
     let mut response = match &reading.value {
-        Some(stock) => ([(header::ETAG, format!("\"{}\"", stock.version))], body(stock)).into_response(),
+        Some(stock) => {
+            let version = Position { number: stock.version, cluster };
+            name_cluster(([(header::ETAG, version.etag())], body(stock)).into_response(), version.cluster.as_deref())
+        }
         None => stock_not_found().into_response(),
     };
     response.headers_mut().extend(extra);
     Ok(response)
+}
+
+/// Read it under the same lock as the stocks, because a restore replaces both.
+fn cluster_of(ledger: &Ledger) -> Option<Arc<str>> {
+    ledger.cluster_id().filter(|cluster| is_cluster_id(cluster)).map(Arc::from)
 }
 
 /// Without an outcome, because a lookup is not a trade.
@@ -111,14 +120,14 @@ fn stock_not_found() -> ApiFailure {
 pub(super) async fn list(State(app): State<AppState>, Query(query): Query<ReadQuery>) -> Result<Response, ApiFailure> {
     need_lease(&app, query.consistency).await;
     offload(move || {
-        let mut reading = {
+        let (mut reading, cluster) = {
             let ledger = app.catalog.read();
-            ledger.list(app.catalog.clock.now())
+            (ledger.list(app.catalog.clock.now()), cluster_of(&ledger))
         };
         let extra = read_headers(&reading, query.consistency)?;
         reading.value.sort_unstable_by_key(|stock| stock.name);
         let data: Vec<StockView> = reading.value.iter().map(StockView::from).collect();
-        Ok((extra, JsonAnswer(Data { data })).into_response())
+        Ok(name_cluster((extra, JsonAnswer(Data { data })).into_response(), cluster.as_deref()))
     })
     .await
 }

@@ -48,7 +48,7 @@ async fn the_first_start_lists_the_stocks_and_lookups_show_published_trades() {
     assert_eq!((reply.applied, reply.exposed), (2, 2));
 
     let response = catalog.get("/stocks/GameStart").await;
-    assert_eq!((header(&response, "etag"), header(&response, "x-log-index")), ("\"2\"", "2"));
+    assert_eq!((header(&response, "etag"), header(&response, "x-log-index")), ("\"2@c1\"", "2"));
     let stock = json!({"name": "GameStart", "price": 15.99, "quantity": 70, "trade_volume": 30, "version": 2});
     assert_eq!(body(response).await, json!({ "data": stock }));
 
@@ -240,17 +240,25 @@ async fn listing_changes_go_through_the_order_log() {
         (r#"{"name":"New","action":"remove","quantity":1}"#, 400),
         (r#"{"name":"nope","action":"restock","quantity":1}"#, 404),
         (r#"{"name":"New","action":"restock","quantity":0}"#, 400),
-        (r#"{"name":"New","action":"restock","quantity":-1}"#, 400),
         (r#"{"name":"New","action":"restock","quantity":1,"price":1}"#, 400),
         (r#"{"name":"New","action":"reprice"}"#, 400),
-        (r#"{"name":"New","action":"list","price":1.234,"quantity":1}"#, 400),
-        (r#"{"name":"../x","action":"reprice","price":1}"#, 400),
-        (r#"{"name":"New","action":"reprice","price":1,"extra":1}"#, 400),
     ];
     for (request, status) in cases {
         let answer = catalog.post_json("/admin/stocks", request).await;
         assert_eq!(answer.status(), status, "{request}");
         assert_eq!(body(answer).await["error"]["outcome"], "not_applied", "{request}");
+    }
+    // These have a key, or cannot be read to find out.
+    for request in [
+        r#"{"name":"New","action":"reprice","key":"k"}"#,
+        r#"{"name":"New","action":"restock","quantity":-1}"#,
+        r#"{"name":"New","action":"list","price":1.234,"quantity":1}"#,
+        r#"{"name":"../x","action":"reprice","price":1}"#,
+        r#"{"name":"New","action":"reprice","price":1,"extra":1}"#,
+    ] {
+        let answer = catalog.post_json("/admin/stocks", request).await;
+        assert_eq!(answer.status(), 400, "{request}");
+        assert_eq!(body(answer).await["error"]["outcome"], "unknown", "{request}");
     }
     catalog.stop().await;
 }

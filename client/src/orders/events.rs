@@ -8,15 +8,13 @@ pub(super) struct Event {
     /// Empty if the event has no type.
     pub kind: String,
     pub data: String,
+    pub id: Option<String>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Parser {
     line: Vec<u8>,
     event: Event,
-    /// The id of the current event.
-    id: Option<String>,
-    last_id: Option<String>,
     /// The last byte was a carriage return, so a following line feed belongs to the same line end.
     after_return: bool,
 }
@@ -43,18 +41,12 @@ impl Parser {
         Ok(events)
     }
 
-    /// The last id of the stream, which is where to resume it.
-    pub(super) fn last_id(&self) -> Option<&str> {
-        self.last_id.as_deref()
-    }
-
     /// Handles a complete line. An empty one ends the event.
     fn end_line(&mut self) -> Option<Event> {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
         if line.is_empty() {
-            self.last_id = self.id.take().or(self.last_id.take());
             let event = std::mem::take(&mut self.event);
-            return (!event.data.is_empty()).then_some(event);
+            return (event.id.is_some() || !event.data.is_empty()).then_some(event);
         }
         let (field, value) = line.split_once(':').unwrap_or((&line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
@@ -62,7 +54,7 @@ impl Parser {
             "event" => value.clone_into(&mut self.event.kind),
             "data" if self.event.data.is_empty() => value.clone_into(&mut self.event.data),
             "data" => self.event.data = format!("{}\n{value}", self.event.data),
-            "id" => self.id = Some(value.to_owned()),
+            "id" => self.event.id = Some(value.to_owned()),
             // Ignores comments and `retry`.
             _ => {}
         }
@@ -77,8 +69,12 @@ mod tests {
     const STREAM: &str = ": keep-alive\n\nevent: order\nid: 7\ndata: {\"number\":7}\n\nevent: order\r\ndata:a\r\ndata: b\r\n\r\nid: 9\n\n";
 
     fn expected() -> Vec<Event> {
-        let event = |data: &str| Event { kind: "order".into(), data: data.into() };
-        vec![event("{\"number\":7}"), event("a\nb")]
+        let event = |kind: &str, data: &str, id: Option<&str>| Event {
+            kind: kind.into(),
+            data: data.into(),
+            id: id.map(Into::into),
+        };
+        vec![event("order", "{\"number\":7}", Some("7")), event("order", "a\nb", None), event("", "", Some("9"))]
     }
 
     #[test]
@@ -88,7 +84,6 @@ mod tests {
             let chunks = STREAM.as_bytes().chunks(size);
             let events: Vec<Event> = chunks.flat_map(|chunk| parser.take(chunk).unwrap()).collect();
             assert_eq!(events, expected(), "chunks of {size} bytes");
-            assert_eq!(parser.last_id(), Some("9"));
         }
     }
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use bazaar_domain::api::OrderView;
-use serde::Deserialize;
+use bazaar_domain::{Position, api::OrderView};
+use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -17,7 +17,7 @@ use crate::{
     exit::Failure,
     output::Printer,
     retry::is_retryable,
-    terminal::{print_hint, print_line, print_note},
+    terminal::{Format, print_hint, print_line, print_note, until_interrupted},
 };
 
 /// Reconnects if the stream is silent for this long. The server sends comments more often.
@@ -34,30 +34,43 @@ enum End {
     Done,
 }
 
-/// Runs until standard output is closed or `--limit` is reached.
+/// Runs until standard output is closed, `--limit` is reached, or a signal arrives.
 pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     let frontend = &context.frontend;
-    let after = match args.after {
+    let position = match args.after.clone() {
         Some(after) => after,
-        None => frontend.newest_order().await.map_err(|failure| explained(frontend, &failure))?,
+        None => {
+            let number = frontend.newest_order().await.map_err(|failure| explained(frontend, &failure))?;
+            // After the reads, because they wait for a leader and this request does not.
+            Position { number, cluster: frontend.cluster_id().await.map(Into::into) }
+        }
     };
-    let mut shown = Shown { args, printer: context.printer, last: after, position: after.to_string(), count: 0 };
-    print_hint(&format!("waiting for orders after {after}; press Ctrl-C to stop"));
+    print_hint(&format!("waiting for orders after {}; press Ctrl-C to stop", position.number));
+    let mut shown = Shown { args, printer: context.printer, position, count: 0, is_output_closed: false };
+    let result = until_interrupted(follow(frontend, &mut shown)).await;
+    // If the output is closed, nobody knows which order was the last one that its reader has seen.
+    if result.is_ok() && context.printer.format == Format::Table && !shown.is_output_closed {
+        print_note(&format!("continue with --after {}", shown.position));
+    }
+    result
+}
+
+async fn follow(frontend: &Frontend, shown: &mut Shown<'_>) -> Result<()> {
     let mut wait = WAIT_FIRST;
     let mut was_connected = false;
     loop {
-        let before = shown.last;
-        let why = match one_stream(frontend, &mut shown, &mut was_connected).await {
+        let before = shown.position.number;
+        let why = match one_stream(frontend, shown, &mut was_connected).await {
             Ok(End::Done) => return Ok(()),
             Ok(End::Disconnected(why)) => why,
             Err(Problem::Request(failure)) if was_connected && is_retryable(&failure) => failure.to_string(),
             Err(Problem::Request(failure)) => return Err(explained(frontend, &failure)),
             Err(Problem::Stream(text)) => bail!("{text}; verify the data with: bazaar check"),
         };
-        wait = if shown.last > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
+        wait = if shown.position.number > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
         print_note(&format!(
             "disconnected after order {} ({why}); reconnecting in {} ms",
-            shown.last,
+            shown.position.number,
             wait.as_millis()
         ));
         sleep(wait).await;
@@ -72,7 +85,7 @@ enum Problem {
 
 /// Reads one connection to its end.
 async fn one_stream(frontend: &Frontend, shown: &mut Shown<'_>, was_connected: &mut bool) -> Result<End, Problem> {
-    let mut response = frontend.order_stream(&shown.position).await.map_err(Problem::Request)?;
+    let mut response = frontend.order_stream(&shown.position.to_string()).await.map_err(Problem::Request)?;
     *was_connected = true;
     let mut parser = Parser::default();
     loop {
@@ -89,9 +102,6 @@ async fn one_stream(frontend: &Frontend, shown: &mut Shown<'_>, was_connected: &
                 return Ok(End::Done);
             }
         }
-        if let Some(id) = parser.last_id() {
-            id.clone_into(&mut shown.position);
-        }
     }
 }
 
@@ -101,13 +111,21 @@ struct Reset {
     message: String,
 }
 
+/// An order in JSON output.
+#[derive(Serialize)]
+struct Followed<'a> {
+    #[serde(flatten)]
+    order: &'a OrderView,
+    /// The value for `--after` that continues after this order.
+    position: String,
+}
+
 struct Shown<'a> {
     args: &'a OrdersArgs,
     printer: Printer,
-    /// The number of the last order in the stream.
-    last: u64,
-    /// Where to resume the stream: the last event id, which also names the cluster.
-    position: String,
+    /// The last order in the stream, after which it is resumed.
+    position: Position,
+    is_output_closed: bool,
     /// The number of printed orders.
     count: u64,
 }
@@ -115,27 +133,32 @@ struct Shown<'a> {
 impl Shown<'_> {
     /// Prints the order of an event. Returns whether that was the last one to print.
     fn take(&mut self, event: &Event) -> Result<bool, String> {
+        // Frontends of earlier versions name the cluster only in some ids.
+        if let Some(Ok(Position { cluster: Some(cluster), .. })) = event.id.as_deref().map(str::parse) {
+            self.position.cluster = Some(cluster);
+        }
         if event.kind == "reset" {
             let reset: Reset =
                 serde_json::from_str(&event.data).map_err(|error| format!("invalid reset event: {error}"))?;
             print_note(&format!("starting again from order 1: {}", reset.message));
-            self.last = 0;
+            self.position.number = 0;
         }
         if event.kind != "order" {
             return Ok(false);
         }
         let order: OrderView =
             serde_json::from_str(&event.data).map_err(|error| format!("invalid order in the stream: {error}"))?;
-        if order.number != self.last + 1 {
-            return Err(format!("the stream skipped from order {} to order {}", self.last, order.number));
+        if order.number != self.position.number + 1 {
+            return Err(format!("the stream skipped from order {} to order {}", self.position.number, order.number));
         }
-        self.last = order.number;
+        self.position.number = order.number;
         if !self.args.wants(&order) {
             return Ok(false);
         }
         self.count += 1;
-        let is_written = print_line(self.printer.line(&order, || line(&order)));
-        Ok(!is_written || Some(self.count) == self.args.limit)
+        let followed = Followed { order: &order, position: self.position.to_string() };
+        self.is_output_closed = !print_line(self.printer.line(&followed, || line(&order)));
+        Ok(self.is_output_closed || Some(self.count) == self.args.limit)
     }
 }
 

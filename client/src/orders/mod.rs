@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    IdempotencyKey, StockName,
+    IdempotencyKey, Position, StockName,
     api::{KeyAnswer, OrderView},
     limits::PAGE_ORDERS_MAX,
 };
@@ -19,7 +19,6 @@ use crate::{
     api::{Frontend, explained},
     exit::{CliError, Exit, Failure},
     output::{Report, table, table_text},
-    terminal::until_interrupted,
 };
 
 /// Upper bound of `--limit`.
@@ -40,14 +39,16 @@ Examples:
   bazaar orders --follow                     show new orders until Ctrl-C
   bazaar orders --follow --after 0 --output json
 
---follow reconnects after a lost connection, and never skips or repeats an order.";
+--follow reconnects after a lost connection, and never skips or repeats an order. To continue in a later run, pass the
+last position to --after. It has the form NUMBER@CLUSTER, so that a restore from a backup is noticed. --follow prints it
+when it ends, or with JSON output in each order.";
 
 #[derive(Debug, Args)]
 #[command(after_help = ORDER_EXAMPLES)]
 pub struct OrderArgs {
-    /// Number of the order.
+    /// Number of the order. With NUMBER@CLUSTER, the command fails in any other cluster.
     #[arg(required_unless_present = "key", conflicts_with = "key", allow_negative_numbers = true)]
-    pub number: Option<u64>,
+    pub number: Option<Position>,
     /// Idempotency key of the trade that made the order.
     // The usual name of its variable would configure a replica.
     #[arg(long, env = "BAZAAR_KEY")]
@@ -57,9 +58,9 @@ pub struct OrderArgs {
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct OrdersArgs {
-    /// Show orders after this number [default: the newest orders, or with --follow only new ones].
-    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
-    pub after: Option<u64>,
+    /// Show orders after this NUMBER or NUMBER@CLUSTER [default: the newest orders, or with --follow only new ones].
+    #[arg(long, value_name = "POSITION", allow_negative_numbers = true)]
+    pub after: Option<Position>,
     /// Maximum number of orders [default: 20, or unlimited with --follow].
     #[arg(long, value_name = "ORDERS", value_parser = clap::value_parser!(u64).range(1..=ORDERS_MAX))]
     pub limit: Option<u64>,
@@ -106,10 +107,11 @@ fn orders_table<'a>(orders: impl IntoIterator<Item = &'a OrderView>, colour: boo
 #[derive(Debug, Serialize)]
 struct OrdersReport {
     orders: Vec<OrderView>,
+    cluster_id: Option<String>,
     #[serde(skip)]
     stock: Option<StockName>,
     #[serde(skip)]
-    after: Option<u64>,
+    after: Option<Position>,
 }
 
 impl Report for OrdersReport {
@@ -118,7 +120,7 @@ impl Report for OrdersReport {
             return orders_table(&self.orders, colour);
         }
         let of = self.stock.map_or_else(String::new, |stock| format!(" of {stock}"));
-        let after = self.after.map_or_else(String::new, |after| format!(" after order {after}"));
+        let after = self.after.as_ref().map_or_else(String::new, |after| format!(" after order {after}"));
         format!("no orders{of}{after}")
     }
 }
@@ -129,8 +131,8 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
     let answer = match (&args.key, args.number) {
         (Some(key), _) => context.answer(frontend.by_key(key)).await,
         (None, number) => {
-            let number = number.expect("the number is required without --key");
-            context.answer(frontend.order(number)).await.map(KeyAnswer::Order)
+            let Position { number, cluster } = number.expect("the number is required without --key");
+            context.answer(frontend.of_cluster(cluster).order(number)).await.map(KeyAnswer::Order)
         }
     };
     let no_order = match answer.map_err(|failure| explained(frontend, &failure))? {
@@ -147,19 +149,23 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
 /// `bazaar orders`.
 pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
     if args.follow {
-        return until_interrupted(follow::run(context, &args)).await;
+        return follow::run(context, &args).await;
     }
-    let orders = read(&context.frontend, &args).await;
+    let cluster_id = match args.after.as_ref().and_then(|after| after.cluster.as_deref()) {
+        Some(named) => Some(named.to_owned()),
+        None => context.frontend.cluster_id().await,
+    };
+    let orders = read(&context.frontend.of_cluster(cluster_id.as_deref().map(Into::into)), &args).await;
     let orders = orders.map_err(|failure| explained(&context.frontend, &failure))?;
-    context.printer.print(&OrdersReport { orders, stock: args.stock, after: args.after });
+    context.printer.print(&OrdersReport { orders, cluster_id, stock: args.stock, after: args.after });
     Ok(())
 }
 
 /// Reads the orders to list.
 async fn read(frontend: &Frontend, args: &OrdersArgs) -> Result<Vec<OrderView>, Failure> {
     let limit = usize::try_from(args.limit.unwrap_or(LIMIT_DEFAULT)).unwrap_or(usize::MAX);
-    let start = match (args.after, args.stock) {
-        (Some(after), _) => after,
+    let start = match (&args.after, args.stock) {
+        (Some(after), _) => after.number,
         // Order numbers have no gaps, so there is no need to read the earlier orders.
         (None, None) => frontend.newest_order().await?.saturating_sub(limit as u64),
         (None, Some(_)) => 0,

@@ -14,9 +14,11 @@ use serde::Serialize;
 use crate::{
     Context,
     admin::change_stock,
-    api::{explained, fresh_key, key_hint, sentence, unknown_outcome},
-    exit::{CliError, Exit, Failure},
+    api::{explained, sentence},
+    change::Change,
+    exit::{CliError, Failure},
     output::{Report, table, table_text},
+    terminal::Signals,
 };
 
 const EXAMPLES: &str = "\
@@ -150,19 +152,13 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
         Some(StocksCommand::Restock { name, quantity, key }) => (name, ListingChange::Restock { quantity }, key),
         Some(StocksCommand::Remove { name, key }) => (name, ListingChange::Remove, key),
     };
-    let is_own_key = key.is_some();
-    let listing = Listing { key: key.unwrap_or_else(fresh_key), name, change };
+    let keyed = Change::new(key);
+    let listing = Listing { key: keyed.key.clone(), name, change };
     let (caller, catalog) = (context.frontend.caller(), context.cluster()?.catalog.service);
     let url = caller.url(&catalog, "");
-    let answer = change_stock(caller, &catalog, &listing);
-    let answer = context.printer.wait_for(&format!("an answer from {url}"), answer).await;
-    let changed = answer.map_err(|failure| match failure.leaves_trade_unknown() {
-        true => CliError::new(Exit::Unknown, unknown_outcome(&failure, &listing.key)),
-        false => {
-            let (error, hint) = (catalog_error(&url, &failure), key_hint(&failure, is_own_key));
-            CliError::caused_by(&failure, format!("{error}{hint}"))
-        }
-    })?;
+    let request = change_stock(caller, &catalog, &listing);
+    let explain = |url: &str, failure: &Failure| catalog_error(url, failure).to_string();
+    let changed = keyed.send(context.printer, &mut Signals::handle()?, &url, request, explain).await?;
     let done = match listing.change {
         ListingChange::List { price, quantity, .. } => format!("added {name}: {quantity} at {price}"),
         ListingChange::Reprice { price } => format!("repriced {name} to {price}"),
@@ -171,7 +167,7 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
     };
     let (stock_version, replayed) = (changed.stock_version, changed.replayed);
     context.printer.print(&ChangeReport { done, name, stock_version, key: listing.key, replayed });
-    Ok(())
+    keyed.check_printed()
 }
 
 async fn list(context: &Context) -> Result<()> {
@@ -181,7 +177,7 @@ async fn list(context: &Context) -> Result<()> {
     Ok(())
 }
 
-/// The error of a request to the catalog that changed nothing.
+/// The error of a request to the catalog.
 fn catalog_error(url: &str, failure: &Failure) -> CliError {
     let message = match failure {
         Failure::Refused => format!("cannot connect to the catalog at {url}; see 'bazaar status', or check --config"),

@@ -149,8 +149,11 @@ impl Tour<'_> {
                             It also looks for every order that was acknowledged during this tour.";
         self.console.chapter("6 of 6: Check all data", introduction).await?;
         let path = std::env::temp_dir().join(format!("bazaar-tour-{}.records", self.token));
-        let records = RecordFile::open(&path, None)?;
-        self.acknowledged.iter().try_for_each(|record| records.append(record)).context("cannot save the orders")?;
+        let records = RecordFile::open(&path)?;
+        self.acknowledged
+            .iter()
+            .try_for_each(|record| records.append(record, None))
+            .context("cannot save the orders")?;
         let code = self.bazaar(&["check", "--records", &path.to_string_lossy()]).await;
         let _ = std::fs::remove_file(&path);
         let (passed, count) = (code? == 0, self.acknowledged.len());

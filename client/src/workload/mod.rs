@@ -5,23 +5,21 @@ pub mod tally;
 pub mod trader;
 
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     sync::{
-        Arc,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use anyhow::{Result, bail};
-use bazaar_domain::StockName;
+use bazaar_domain::{IdempotencyKey, StockName};
 use bazaar_service::open_files;
 use clap::Args;
 use indicatif::ProgressBar;
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    task::JoinSet,
-};
+use tokio::{signal::unix::SignalKind, task::JoinSet};
 
 use crate::{
     Context,
@@ -30,9 +28,9 @@ use crate::{
     exit::{CliError, Exit},
     record::RecordFile,
     retry::retrying,
-    terminal,
+    terminal::{self, Signals},
 };
-use report::WorkloadReport;
+use report::{WorkloadReport, undecided_line};
 use tally::Tally;
 use trader::Trader;
 
@@ -48,8 +46,8 @@ Examples:
 Each client looks up a random stock, and then buys or sells some of it with the given probability. At the end, the
 clients read all acknowledged orders again. 'mismatches: 0' means that every order exists and is unchanged.
 
-Ctrl-C or SIGTERM ends the workload early, but still verifies its orders. The exit code is then 130 after Ctrl-C, and 0
-after SIGTERM if no problem was found.";
+Ctrl-C, SIGHUP or SIGTERM ends the workload early, but still verifies its orders. The exit code is then 130, or 0 after
+SIGTERM, if no problem was found. The keys of all trades with an unknown outcome are printed.";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
@@ -113,7 +111,7 @@ pub async fn run(context: &Context, args: WorkloadArgs) -> Result<()> {
     context.printer.print(&report);
     match report.complaint() {
         Some(complaint) => bail!(complaint),
-        // Only Ctrl-C is a failure, so that it also ends a script that runs this command.
+        // Ctrl-C is a failure, so that it also ends a script that runs this command.
         None if is_interrupted.load(Ordering::Relaxed) => {
             bail!(CliError::new(Exit::Interrupted, "interrupted; all orders so far are correct"))
         }
@@ -143,7 +141,7 @@ pub async fn execute(
         retry_budget,
         deadline: start + Duration::from_secs(args.deadline_s),
         stop: Arc::clone(&stop),
-        records: args.records.as_deref().map(|file| RecordFile::open(file, cluster.clone())).transpose()?,
+        records: args.records.as_deref().map(RecordFile::open).transpose()?,
         progress,
     });
     let mut clients = JoinSet::new();
@@ -164,22 +162,30 @@ pub async fn execute(
         tally.complaints.insert(0, complaint);
     }
     let interrupted = stop.load(Ordering::Relaxed);
-    Ok(WorkloadReport::new(&tally, args.requests, interrupted, start.elapsed()))
+    let undecided = std::mem::take(&mut *undecided());
+    Ok(WorkloadReport { undecided, ..WorkloadReport::new(&tally, args.requests, interrupted, start.elapsed()) })
 }
 
-/// Sets `stop` at the first Ctrl-C or SIGTERM, and exits at the second. Returns a flag that is set after Ctrl-C.
+/// The keys of the trades that were sent and have no result. They are global because a signal ends the whole process.
+fn undecided() -> MutexGuard<'static, BTreeSet<IdempotencyKey>> {
+    static KEYS: Mutex<BTreeSet<IdempotencyKey>> = Mutex::new(BTreeSet::new());
+    KEYS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Sets `stop` at the first Ctrl-C, SIGHUP or SIGTERM, and exits at the second. Returns a flag that all but SIGTERM set.
 pub fn stop_on_signal(stop: Arc<AtomicBool>) -> Result<Arc<AtomicBool>> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
+    let mut signals = Signals::handle()?;
     let is_interrupted = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_interrupted);
     tokio::spawn(async move {
         loop {
-            tokio::select! {
-                _ = interrupt.recv() => flag.store(true, Ordering::Relaxed),
-                _ = terminate.recv() => {}
+            if signals.next().await != SignalKind::terminate() {
+                flag.store(true, Ordering::Relaxed);
             }
             if stop.swap(true, Ordering::Relaxed) {
+                // The lock is held until the exit, so that no client sends another trade.
+                let keys = undecided();
+                keys.iter().for_each(|key| terminal::print_note(&undecided_line(key)));
                 std::process::exit(130);
             }
             terminal::print_note("stopping after the orders so far are verified; interrupt again to exit now");

@@ -1,7 +1,8 @@
 //! The results of `bazaar workload`.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
+use bazaar_domain::IdempotencyKey;
 use serde::Serialize;
 
 use crate::{
@@ -58,6 +59,12 @@ pub struct WorkloadReport {
     pub unread: u64,
     /// The first problems.
     pub complaints: Vec<String>,
+    /// The keys of the failed trades that may have happened.
+    pub undecided: BTreeSet<IdempotencyKey>,
+}
+
+pub(super) fn undecided_line(key: &IdempotencyKey) -> String {
+    format!("outcome of a trade unknown; look it up with: bazaar order --key {key}")
 }
 
 impl WorkloadReport {
@@ -78,6 +85,7 @@ impl WorkloadReport {
             mismatches: tally.mismatches,
             unread: tally.unread,
             complaints: tally.complaints.clone(),
+            undecided: BTreeSet::new(),
         }
     }
 
@@ -126,6 +134,9 @@ impl Report for WorkloadReport {
             &format!("\ntrades: {} accepted, {} rejected, {} replayed", self.accepted, self.rejected, self.replayed);
         for complaint in &self.complaints {
             text += &format!("\n! {complaint}");
+        }
+        for key in &self.undecided {
+            text += &format!("\n! {}", undecided_line(key));
         }
         if self.unread > 0 {
             text += &format!("\nunreadable orders: {}", self.unread);

@@ -8,7 +8,7 @@ use bazaar_domain::{
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use super::{Plan, tally::Tally};
+use super::{Plan, tally::Tally, undecided};
 use crate::{
     api::{Accepted, Frontend},
     exit::Failure,
@@ -94,8 +94,12 @@ impl Trader {
 
     async fn trade(&mut self, key: IdempotencyKey, name: StockName, side: Side, quantity: Quantity) {
         let body = TradeBody::new(name, side, quantity);
+        undecided().insert(key.clone());
         let sent = retrying(self.plan.retry_budget, || self.frontend.trade(&key, &body)).await;
         let Attempted { result, retries, elapsed } = sent;
+        if !result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(retries > 0)) {
+            undecided().remove(&key);
+        }
         let succeeded = match result {
             Ok(accepted) => {
                 self.accept(
@@ -131,7 +135,7 @@ impl Trader {
             self.tally.complain(|| format!("stale trade: {record} does not have a higher version than before"));
         }
         if let Some(file) = &self.plan.records
-            && let Err(error) = file.append(&record)
+            && let Err(error) = file.append(&record, accepted.cluster_id.clone())
         {
             // The order exists, but a run with incomplete records must not succeed.
             self.tally.trades.failed += 1;

@@ -31,7 +31,9 @@ async fn every_exit_code_comes_with_the_next_step() {
     ended(&bazaar(&fake, &["order", "77"]).await, 5, "bazaar orders");
     ended(&bazaar(&fake, &buy("999999999")).await, 5, "use a new --key");
     fake.state().refused_trades = 1;
-    ended(&bazaar(&fake, &buy("1")).await, 3, "bazaar status");
+    ended(&bazaar(&fake, &buy("1")[..4]).await, 3, "bazaar status");
+    fake.state().refused_trades = 1;
+    ended(&bazaar(&fake, &buy("1")).await, 4, "--key 'k'");
     fake.state().unknown_trades = 1;
     ended(&bazaar(&fake, &buy("1")).await, 4, "--key 'k'");
     ended(&bazaar(&fake, &buy("1")).await, 0, "");
@@ -98,7 +100,7 @@ async fn a_trade_has_an_unknown_outcome_after_a_proxy_error_but_not_after_a_tls_
     let again = bazaar(&fake, &[&buy[..], &["--output", "json"]].concat()).await;
     assert_eq!(serde_json::from_slice::<Value>(&again.stdout).unwrap()["replayed"], 1);
     let url = fake.url().replace("http:", "https:");
-    ended(&bazaar(&fake, &[&buy[..], &["--url", &url]].concat()).await, 1, "does not use TLS");
+    ended(&bazaar(&fake, &[&buy[..4], &["--url", &url]].concat()).await, 1, "does not use TLS");
     assert_eq!(fake.state().keys.len(), 2);
 }
 
@@ -218,4 +220,21 @@ async fn a_full_disk_is_an_error_but_a_closed_pipe_is_not() {
         ended(&output, 0, "");
         assert!(!text(&output.stderr).contains("error"), "{words:?}: {}", text(&output.stderr));
     }
+}
+
+#[tokio::test]
+async fn a_retry_that_cannot_connect_names_its_key_for_the_shell() {
+    let fake = Fake::start().await;
+    let (_socket, address) = closed_port();
+    let args = ["trade", "buy", "BoarCo", "1", "--key=-it's", "--url", &format!("http://{address}")];
+    ended(&bazaar(&fake, &args).await, 4, r"--key='-it'\''s'");
+}
+
+#[tokio::test]
+async fn a_trade_whose_result_cannot_be_written_names_its_key() {
+    let fake = Fake::start().await;
+    let full = File::options().write(true).open("/dev/full").unwrap();
+    let child = command(&fake, &["trade", "buy", "BoarCo", "1"]).stdout(full).stderr(Stdio::piped()).spawn().unwrap();
+    let stderr = text(&in_time(child.wait_with_output()).await.unwrap().stderr);
+    assert!(stderr.contains(&fake.state().keys[0]), "{stderr}");
 }

@@ -10,7 +10,8 @@ use std::{
 use axum::{
     Json, Router,
     extract::{Path, Query, State},
-    http::{HeaderMap, StatusCode},
+    http::{HeaderMap, Method, StatusCode},
+    middleware,
     response::{IntoResponse, Response},
     routing::{get, post},
 };
@@ -37,6 +38,8 @@ pub(crate) struct FakeState {
     pub(crate) unknown_trades: u32,
     /// This many trades happen, but get 502 from a proxy.
     pub(crate) foreign_trades: u32,
+    /// Trades and changes of stocks happen, but are never answered.
+    pub(crate) is_silent: bool,
     /// The header `Authorization` of all requests for the list of stocks.
     pub(crate) authorizations: Vec<String>,
     /// Lookups return this version instead of the real one.
@@ -102,6 +105,7 @@ async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
         .route("/admin/inventory", get(inventory))
         .route("/admin/stocks", post(change_stock))
         .route("/admin/log", get(log))
+        .layer(middleware::map_response_with_state(Arc::clone(state), withhold))
         .with_state(Arc::clone(state));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -110,6 +114,13 @@ async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
 }
 
 type Shared = State<Arc<Mutex<FakeState>>>;
+
+async fn withhold(State(state): Shared, method: Method, response: Response) -> Response {
+    if method == Method::POST && state.lock().unwrap().is_silent {
+        std::future::pending::<()>().await;
+    }
+    response
+}
 
 fn error(kind: ErrorKind) -> Response {
     let status = StatusCode::from_u16(kind.status()).unwrap();

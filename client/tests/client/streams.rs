@@ -54,9 +54,13 @@ impl Running {
         self.signal("-INT").await
     }
 
-    async fn signal(self, signal: &str) -> Output {
+    fn send(&self, signal: &str) {
         let id = self.child.id().unwrap().to_string();
         assert!(std::process::Command::new("kill").args([signal, &id]).status().unwrap().success());
+    }
+
+    async fn signal(self, signal: &str) -> Output {
+        self.send(signal);
         let Self { mut child, lines } = self;
         child.stdout = Some(lines.into_inner().into_inner());
         in_time(child.wait_with_output()).await.unwrap()
@@ -192,4 +196,40 @@ async fn an_interrupted_sweep_prints_no_results() {
     until(|| fake.state().orders.len() > 5).await;
     let output = running.interrupt().await;
     assert_eq!((output.status.code(), text(&output.stdout)), (Some(130), String::new()));
+}
+
+#[tokio::test]
+async fn a_change_that_is_interrupted_names_its_key() {
+    let fake = Fake::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, folder.path()).await;
+    fake.state().is_silent = true;
+    // Not SIGHUP: the command would ignore it if the tests run under nohup.
+    for signal in ["-INT", "-TERM"] {
+        for words in ["trade buy BoarCo 1", "trade buy BoarCo 1 -n 5", "stocks add NewCo --price 1 --quantity 1"] {
+            let args: Vec<&str> = words.split(' ').chain(["--config", &config, "--output", "json"]).collect();
+            let running = Running::start(&fake, &args);
+            until(|| !fake.state().keys.is_empty()).await;
+            let output = running.signal(signal).await;
+            let (report, key) = (serde_json::from_slice::<Value>(&output.stderr).unwrap(), fake.state().keys.remove(0));
+            assert_eq!((output.status.code(), report["error"]["key"].as_str()), (Some(130), Some(key.as_str())));
+            assert!(report["error"]["message"].as_str().unwrap().contains(&key), "{report}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_workload_names_its_undecided_keys_when_it_gives_up_or_is_forced_to_exit() {
+    let fake = Fake::start().await;
+    let args = ["workload", "--requests", "3", "--clients", "1", "--prob", "1", "--retry-s", "0", "--output", "json"];
+    fake.state().unknown_trades = 1;
+    let report: Value = serde_json::from_slice(&bazaar(&fake, &args).await.stdout).unwrap();
+    assert_eq!(report["undecided"], serde_json::json!([fake.state().keys[0]]));
+
+    fake.state().is_silent = true;
+    let running = Running::start(&fake, &args);
+    until(|| fake.state().keys.len() > 3).await;
+    running.send("-TERM");
+    let stderr = text(&running.interrupt().await.stderr);
+    assert!(stderr.contains(&fake.state().keys[3]), "{stderr}");
 }

@@ -26,7 +26,7 @@ pub struct Trade {
     /// A buy at a higher price, or a sell at a lower one, is rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_price: Option<Cents>,
-    /// The trade is rejected unless the stock has this version.
+    /// The trade is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1)]
     pub stock_version: Option<u64>,
@@ -160,6 +160,15 @@ pub enum Command {
 }
 
 impl Command {
+    /// The idempotency keys of all items.
+    pub fn keys_mut(&mut self) -> impl Iterator<Item = &mut IdempotencyKey> {
+        let (trades, listings): (&mut [Trade], &mut [Listing]) = match self {
+            Self::Trades(trades) => (trades, &mut []),
+            Self::Listings(listings) => (&mut [], listings),
+        };
+        trades.iter_mut().map(|trade| &mut trade.key).chain(listings.iter_mut().map(|listing| &mut listing.key))
+    }
+
     /// Whether replicas of the first versions can read the command.
     pub fn is_plain(&self) -> bool {
         match self {

@@ -140,7 +140,7 @@ impl ErrorKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum TradeFate {
-    /// It did not happen, and will not happen unless the client sends it again.
+    /// No attempt with this key and this trade has taken effect, or will.
     NotApplied,
     /// It may have happened, or may still happen. A retry with the same key is safe.
     Unknown,
@@ -186,6 +186,24 @@ impl ApiError {
     #[must_use]
     pub fn with_outcome(mut self, outcome: TradeFate) -> Self {
         self.outcome = Some(outcome);
+        self
+    }
+
+    /// Sets the outcome for a client whose trade failed before a leader decided it.
+    ///
+    /// Between processes, `not_applied` describes one attempt. For a client it describes the key, and only a leader knows
+    /// what became of earlier attempts. So the outcome is unknown if the request `may_be_retry`, which every request with
+    /// the client's own key may be.
+    #[must_use]
+    pub fn undecided(mut self, may_be_retry: bool) -> Self {
+        if may_be_retry {
+            self.outcome = Some(TradeFate::Unknown);
+            // People read only the message, and the legacy form has nothing else.
+            if self.message.ends_with("try again") {
+                self.message += " with the same idempotency key";
+            }
+        }
+        self.outcome.get_or_insert(TradeFate::NotApplied);
         self
     }
 

@@ -104,6 +104,28 @@ impl IdempotencyKey {
         &self.0
     }
 
+    /// The key without the spaces and quotes around it, or `None` if it has none or consists of nothing else.
+    ///
+    /// HTTP removes spaces around a header, and the draft standard for `Idempotency-Key` puts the key in quotes, but JSON
+    /// and paths do neither. All these spellings must name the same trade.
+    pub fn normalized(&self) -> Option<Self> {
+        let (scope, sent) = self.0.split_at(self.0.find(SCOPE_END).map_or(0, |end| end + 1));
+        if !sent.starts_with([' ', '"']) && !sent.ends_with(' ') {
+            return None;
+        }
+        let mut key = sent.trim().to_owned();
+        // Repeated, so that the key which an order shows names that order when it is sent again.
+        while let Some(inner) = unquote(&key).filter(|inner| !inner.trim().is_empty()) {
+            inner.trim().clone_into(&mut key);
+        }
+        (!key.is_empty() && key != sent).then(|| Self(format!("{scope}{key}").into()))
+    }
+
+    /// Parses the value of a header. Quotes and escapes do not count towards the length of the key.
+    pub fn from_header(text: &str) -> Result<Self, InvalidValue> {
+        Self::new(text).or_else(|invalid| Self::new(&unquote(text).ok_or(invalid)?))
+    }
+
     /// Adds the scope to a client's key, for storage.
     #[must_use]
     pub fn scoped(&self, scope: Option<&KeyScope>) -> Self {
@@ -123,6 +145,20 @@ impl IdempotencyKey {
             Some(_) => Self(format!("{HIDDEN}{number}").into()),
         }
     }
+}
+
+/// The content of a string as in RFC 8941, section 3.3.3, or `None` if the text is something else.
+fn unquote(text: &str) -> Option<String> {
+    let mut rest = text.strip_prefix('"')?.strip_suffix('"')?.chars();
+    let mut content = String::new();
+    while let Some(next) = rest.next() {
+        content.push(match next {
+            '\\' => rest.next().filter(|escaped| matches!(escaped, '"' | '\\'))?,
+            '"' => return None,
+            other => other,
+        });
+    }
+    Some(content)
 }
 
 /// A client's own text for an order, such as the number of a cart: 1 to 64 printable characters.
@@ -479,6 +515,21 @@ mod tests {
         assert!(serde_json::from_str::<IdempotencyKey>(&json).is_err(), "{json}");
         for text in ["\u{1f}k", "a b\u{1f}k", "till-1\u{1f}", "till-1\u{1f}k\u{1f}k", "a\u{1e}k"] {
             assert!(codec::decode::<IdempotencyKey>(&codec::encode(&text)).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn spaces_and_quotes_around_a_key_are_not_part_of_it() {
+        let till = KeyScope::new("till").unwrap();
+        for scope in [None, Some(&till)] {
+            let normalized = |text| key(text).scoped(scope).normalized();
+            for sent in [" a b", "a b  ", r#""a b""#, r#" " a b " "#, r#""\"a b\"""#] {
+                assert_eq!(normalized(sent), Some(key("a b").scoped(scope)), "{sent}");
+            }
+            assert_eq!(normalized(r#""a\"b\\""#), Some(key(r#"a"b\"#).scoped(scope)));
+            for sent in ["a b", "  ", "\"", "\"\"", "\"a", r#""a"b""#, r#""a\b""#, r#""a\""#] {
+                assert_eq!(normalized(sent), None, "{sent}");
+            }
         }
     }
 

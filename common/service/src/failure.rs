@@ -4,7 +4,7 @@ use axum::{
     http::{HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{ApiError, ErrorKind, Rejection, TradeFate, api::ErrorBody, values::InvalidValue};
+use bazaar_domain::{ApiError, ErrorKind, Rejection, api::ErrorBody, values::InvalidValue};
 use serde_json::{Value, json};
 
 use crate::payload::json_line;
@@ -22,11 +22,10 @@ impl ApiFailure {
         Self(ApiError::invalid(message))
     }
 
-    /// Adds the outcome `not_applied`, unless the error already has an outcome.
+    /// See [`ApiError::undecided`].
     #[must_use]
-    pub fn not_applied(mut self) -> Self {
-        self.0.outcome.get_or_insert(TradeFate::NotApplied);
-        self
+    pub fn undecided(self, may_be_retry: bool) -> Self {
+        Self(self.0.undecided(may_be_retry))
     }
 }
 

@@ -3,7 +3,7 @@
 
 use axum::{
     extract::Request,
-    http::{HeaderMap, HeaderValue, Method, Version, header},
+    http::{HeaderMap, HeaderValue, Version, header},
     middleware::Next,
     response::Response,
 };
@@ -13,13 +13,12 @@ use crate::http::reject;
 
 /// Also closes the connection after every chunked request. If such a request has a `Content-Length` too, the HTTP server
 /// ignores and removes it, so this is the only way not to read a hidden request (RFC 9112, 6.1).
-pub(crate) async fn reject_ambiguous(request: Request, next: Next, is_public: bool) -> Response {
+pub(crate) async fn reject_ambiguous(request: Request, next: Next) -> Response {
     let checked = check_coding(request.headers()).and_then(|()| check_host(request.version(), request.headers()));
     let keep_alive = checked.is_ok() && !request.headers().contains_key(header::TRANSFER_ENCODING);
-    let may_be_trade = is_public && request.method() == Method::POST;
     let mut response = match checked {
         Ok(()) => next.run(request).await,
-        Err(reason) => reject(ApiError::invalid(reason), may_be_trade),
+        Err(reason) => reject(ApiError::invalid(reason), &request),
     };
     if !keep_alive {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));

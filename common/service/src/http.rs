@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use bazaar_domain::{ApiError, ErrorKind, internal::headers};
+use bazaar_domain::{ApiError, ErrorKind, codec::RECORD_MEDIA_TYPE, internal::headers};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use tower_http::catch_panic::CatchPanicLayer;
 use tracing::Instrument;
@@ -109,7 +109,7 @@ pub(crate) fn with_fallbacks(routes: Router, is_public: bool) -> Router {
 pub(crate) fn with_layers(routes: Router, is_public: bool) -> Router {
     routes
         .layer(CatchPanicLayer::custom(|_panic: Box<dyn std::any::Any + Send>| internal_error()))
-        .layer(middleware::from_fn(move |request, next| framing::reject_ambiguous(request, next, is_public)))
+        .layer(middleware::from_fn(framing::reject_ambiguous))
         .layer(middleware::from_fn(unread::discard))
         .layer(middleware::from_fn(move |request, next| handle(request, next, is_public)))
 }
@@ -119,10 +119,27 @@ pub(crate) fn has_log_spans() -> bool {
     tracing::enabled!(tracing::Level::DEBUG)
 }
 
-/// Rejects a request before its body is read. Clients must learn that the trade in a `POST` did not happen.
-pub fn reject(error: ApiError, may_be_trade: bool) -> Response {
-    let failure = ApiFailure(error);
-    if may_be_trade { failure.not_applied() } else { failure }.into_response()
+/// Marks the requests of a public listener.
+#[derive(Clone)]
+struct Public;
+
+/// Rejects a request before its body is read. A `POST` can be a trade, so its error has an outcome.
+pub fn reject(error: ApiError, request: &Request) -> Response {
+    let is_change = request.method() == Method::POST;
+    ApiFailure(if is_change { error.undecided(may_have_client_key(request)) } else { error }).into_response()
+}
+
+/// Whether a client may have chosen an idempotency key, in a header or in the unread body.
+pub fn may_have_client_key(request: &Request) -> bool {
+    let path = request.uri().path();
+    let may_be_in_body = if request.extensions().get::<Public>().is_some() {
+        path == "/orders/batch"
+    } else {
+        // Records come from our own processes, which keep track of their earlier attempts.
+        let is_record = request.headers().get(header::CONTENT_TYPE).is_some_and(|found| found == RECORD_MEDIA_TYPE);
+        !is_record && matches!(path, "/orders" | "/admin/stocks")
+    };
+    may_be_in_body || request.headers().contains_key(headers::IDEMPOTENCY_KEY)
 }
 
 /// The response after a panic.
@@ -142,6 +159,9 @@ async fn handle(mut request: Request, next: Next, is_public: bool) -> Response {
     let log_span =
         tracing::debug_span!("request", id = id.as_str(), method = %request.method(), path = request.uri().path());
     request.extensions_mut().insert(id.clone());
+    if is_public {
+        request.extensions_mut().insert(Public);
+    }
     let parent = request.headers().get(TRACEPARENT).and_then(|header| TracePoint::read(header.as_bytes()));
     let can_start_trace = is_public && !matches!(request.uri().path(), "/livez" | "/readyz");
     let span = match parent {
@@ -153,7 +173,7 @@ async fn handle(mut request: Request, next: Next, is_public: bool) -> Response {
     let response = async {
         if header_bytes > HEADER_BYTES_MAX {
             let error = ApiError::new(ErrorKind::HeaderTooLarge, "request header is larger than 64 KiB");
-            return reject(error, is_public && request.method() == Method::POST);
+            return reject(error, &request);
         }
         next.run(request).await
     };

@@ -1,15 +1,16 @@
 //! Extractors for request bodies, query strings and idempotency keys, with limits on size and time.
 
-use std::{error::Error as _, time::Duration};
+use std::{error::Error as _, sync::Arc, time::Duration};
 
 use axum::{
     body::{Body, HttpBody},
     extract::{FromRequest, FromRequestParts, Request},
-    http::{HeaderMap, header, request::Parts},
+    http::{HeaderMap, HeaderValue, header, request::Parts},
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ErrorKind, IdempotencyKey, codec, error::explain_serde, internal::headers as names, limits::BATCH_BODY_BYTES_MAX,
+    ErrorKind, IdempotencyKey, Position, codec, error::explain_serde, internal::headers as names,
+    limits::BATCH_BODY_BYTES_MAX, position::is_cluster_id,
 };
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -110,15 +111,34 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Ap
     let mut keys = headers.get_all(names::IDEMPOTENCY_KEY).iter();
     match (keys.next(), keys.next()) {
         (None, _) => Ok(None),
-        (Some(key), None) => IdempotencyKey::new(key.to_str().unwrap_or_default())
+        (Some(key), None) => IdempotencyKey::from_header(key.to_str().unwrap_or_default())
             .map(Some)
             .map_err(|_| ApiFailure::invalid("invalid idempotency key: expected 1 to 255 printable ASCII characters")),
         (Some(_), Some(_)) => Err(ApiFailure::invalid("the request has more than one Idempotency-Key header")),
     }
 }
 
-/// The version in the header `If-Match`, which holds the `ETag` of a stock.
-pub fn required_version(headers: &HeaderMap) -> Result<Option<u64>, ApiFailure> {
+/// The header `X-Cluster-Id`: the cluster that issued the order numbers and versions in a message.
+pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure> {
+    let mut values = headers.get_all(names::CLUSTER_ID).iter();
+    match (values.next().map(HeaderValue::to_str), values.next()) {
+        (None, _) => Ok(None),
+        (Some(Ok(cluster)), None) if is_cluster_id(cluster) => Ok(Some(cluster.into())),
+        _ => Err(ApiFailure::invalid("X-Cluster-Id: expected the value of this header in an earlier answer, once")),
+    }
+}
+
+/// Adds the header `X-Cluster-Id`, if the cluster is known.
+pub fn name_cluster(mut response: Response, cluster: Option<&str>) -> Response {
+    if let Some(cluster) = cluster.and_then(|cluster| HeaderValue::from_str(cluster).ok()) {
+        response.headers_mut().insert(names::CLUSTER_ID, cluster);
+    }
+    response
+}
+
+/// The version in the header `If-Match`, which holds the `ETag` of a stock. If the tag names no cluster, `X-Cluster-Id` can.
+pub fn required_version(headers: &HeaderMap) -> Result<Option<Position>, ApiFailure> {
+    let named = named_cluster(headers)?;
     let mut tags = headers.get_all(header::IF_MATCH).iter();
     let Some(tag) = tags.next() else { return Ok(None) };
     let text = tag.to_str().unwrap_or_default().trim();
@@ -126,8 +146,8 @@ pub fn required_version(headers: &HeaderMap) -> Result<Option<u64>, ApiFailure> 
     let quoted = text.strip_prefix("W/").unwrap_or(text);
     let version = quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).and_then(|text| text.parse().ok());
     match (version, tags.next()) {
-        (Some(version), None) => Ok(Some(version)),
-        _ => Err(ApiFailure::invalid(format!("If-Match: expected the ETag of a stock, such as \"12\", got {text}"))),
+        (Some(Position { number, cluster }), None) => Ok(Some(Position { number, cluster: cluster.or(named) })),
+        _ => Err(ApiFailure::invalid(format!("If-Match: expected the ETag of a stock with its quotes, got {text}"))),
     }
 }
 

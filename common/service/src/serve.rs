@@ -39,10 +39,10 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\n\
 cache-control: no-store\r\nconnection: close\r\ncontent-length: 98\r\n\r\n\
 {\"error\":{\"code\":400,\"message\":\"this listener requires TLS; use https\",\"kind\":\"invalid_request\"}}\n";
-/// The response to connections beyond the limit.
+/// The response to connections beyond the limit. The request is not read, and may repeat a trade that has happened.
 const OVERLOADED: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nretry-after: 1\r\n\
-cache-control: no-store\r\nconnection: close\r\ncontent-length: 111\r\n\r\n\
-{\"error\":{\"code\":503,\"message\":\"too many connections; try again\",\"kind\":\"overloaded\",\"outcome\":\"not_applied\"}}\n";
+cache-control: no-store\r\nconnection: close\r\ncontent-length: 107\r\n\r\n\
+{\"error\":{\"code\":503,\"message\":\"too many connections; try again\",\"kind\":\"overloaded\",\"outcome\":\"unknown\"}}\n";
 
 /// The limits of a listener.
 #[derive(Debug, Clone, Copy)]

@@ -16,7 +16,7 @@ fn name(text: &str) -> StockName {
 fn answer(text: &str, version: u64, log_index: u64) -> Arc<StockAnswer> {
     let price = Cents::new(1_599).unwrap();
     let stock = StockView { name: name(text), price, quantity: 100, trade_volume: 0, version };
-    Arc::new(StockAnswer::new(stock, log_index))
+    Arc::new(StockAnswer::new(stock, log_index, None))
 }
 
 fn reply(session: u64, millis: u64) -> SubscribeReply {

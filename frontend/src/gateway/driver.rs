@@ -24,6 +24,7 @@ use super::{
     SharedStatus, locked,
     machine::{Answer, Effect, Event, Machine, Settings, Work, WorkId},
     outages::{Outages, Signal},
+    request_queue::cluster_changed,
 };
 use crate::metrics;
 
@@ -59,6 +60,8 @@ impl Addresses {
 /// A client's request that is not answered yet.
 pub(super) struct PendingAnswer {
     arrived: Instant,
+    /// The gateway's cluster when the request was submitted.
+    cluster: Option<Arc<str>>,
     /// For logs and traces.
     context: Option<RequestContext>,
     /// The context of the last call that contained this request.
@@ -72,9 +75,13 @@ pub(super) struct PendingAnswer {
 
 impl PendingAnswer {
     /// For the current request.
-    pub(super) fn new(reply: oneshot::Sender<Result<Answer, ApiError>>, permit: OwnedSemaphorePermit) -> Self {
+    pub(super) fn new(
+        reply: oneshot::Sender<Result<Answer, ApiError>>,
+        permit: OwnedSemaphorePermit,
+        cluster: Option<Arc<str>>,
+    ) -> Self {
         let context = RequestContext::current();
-        Self { arrived: Instant::now(), context, shared: None, attempts: 0, reply, _permit: permit }
+        Self { arrived: Instant::now(), cluster, context, shared: None, attempts: 0, reply, _permit: permit }
     }
 
     /// Logs slow and failed requests, and ends their spans. The log line connects the ID of the client's request with
@@ -225,6 +232,11 @@ impl Driver {
     fn accept(&mut self, arrivals: &mut Vec<(Work, PendingAnswer)>) -> Event {
         let mut works = Vec::with_capacity(arrivals.len());
         for (work, pending) in arrivals.drain(..) {
+            // The cluster has changed while the request was in the channel, where the state machine could not fail it.
+            if pending.cluster != self.cluster && work.requires_version() {
+                let _ = pending.reply.send(Err(cluster_changed()));
+                continue;
+            }
             self.next_work += 1;
             self.pending.insert(self.next_work, pending);
             works.push((self.next_work, work));
@@ -411,7 +423,6 @@ impl Driver {
         if let Some(before) = before {
             let now = self.cluster.as_deref();
             tracing::warn!(%before, now, "the cluster was restored or replaced; restarting order streams");
-            status.has_changed_cluster = true;
             self.outages.clear();
         }
     }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bazaar_domain::{
     ApiError, ErrorKind, MonotonicTime, ReplicaId,
     api::{Health, LeaderView, Role},
+    position::is_cluster_id,
 };
 use bazaar_service::CallError;
 
@@ -303,7 +304,7 @@ impl LeaderProbe {
             Purpose::Others => false,
         };
         // The ID must be valid in a header.
-        let cluster = health.cluster_id.as_deref().filter(|id| id.bytes().all(|byte| byte.is_ascii_graphic()));
+        let cluster = health.cluster_id.as_deref().filter(|id| is_cluster_id(id));
         let is_other = self.cluster.is_some() && self.cluster.as_deref() != cluster;
         // The replica may have failed since an earlier search asked it, so such an answer counts only if its term is
         // higher. Terms of different clusters cannot be compared.

@@ -58,6 +58,11 @@ impl Work {
         self.trades().iter().map(|trade| &trade.key)
     }
 
+    /// Whether one of the trades requires a version of its stock.
+    pub fn requires_version(&self) -> bool {
+        self.trades().iter().any(|trade| trade.stock_version.is_some())
+    }
+
     /// The number of trades or reads, and of the items in the answer.
     pub fn count(&self) -> usize {
         match self {
@@ -168,7 +173,8 @@ impl Machine {
                 let before = self.leader_probe.cluster().cloned();
                 self.leader_probe.probe_done(probe, result, now, &mut effects);
                 if before.is_some() && before.as_ref() != self.leader_probe.cluster() {
-                    self.trades.forget_newest_order();
+                    self.trades.change_cluster(&mut effects);
+                    self.reads.change_cluster(&mut effects);
                 }
             }
             Event::CallDone { call, result } => self.call_done(call, result, now, &mut effects),

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bazaar_domain::{
     ApiError, ErrorKind, ReplicaId, Trade, TradeFate,
-    api::{LeaderView, RESTORED_CLUSTER},
+    api::LeaderView,
     config::ClusterConfig,
     internal::{OrderRead, OrderReadAnswer},
     order::Decision,
@@ -40,21 +40,10 @@ pub(crate) struct GatewayStatus {
     pub(crate) leader: Option<ReplicaId>,
     /// The cluster of the current or the last leader.
     cluster: Option<Arc<str>>,
-    /// Whether the cluster was replaced since this frontend started.
-    has_changed_cluster: bool,
     /// Whether some replicas run a version that cannot read trades with terms.
     rejects_terms: bool,
     /// Oldest first.
     pub(crate) outages: Vec<Outage>,
-}
-
-impl GatewayStatus {
-    /// Whether a version always identifies the same state of a stock. Other clusters use the same versions for other
-    /// states. Without a leader, the cluster is unknown or is just being replaced.
-    fn has_unique_versions(&self) -> bool {
-        let is_original = self.cluster.as_ref().is_some_and(|cluster| !cluster.starts_with(RESTORED_CLUSTER));
-        self.leader.is_some() && is_original && !self.has_changed_cluster
-    }
 }
 
 type SharedStatus = Arc<Mutex<GatewayStatus>>;
@@ -91,28 +80,17 @@ impl Gateway {
         locked(&self.status).cluster.clone()
     }
 
-    /// See [`GatewayStatus::has_unique_versions`].
-    pub(crate) fn has_unique_versions(&self) -> bool {
-        locked(&self.status).has_unique_versions()
-    }
-
-    /// Executes a trade at most once. Retries until the deadline.
+    /// Executes each trade at most once, and returns one decision per trade, in order. Retries until the deadline. Required
+    /// versions must be those of [`Self::cluster`] at the time of the call.
     ///
     /// # Errors
-    /// `overloaded`, `no_leader`, `no_quorum` (not applied), or `outcome_unknown`.
-    pub(crate) async fn trade(&self, trade: Trade) -> Result<Decision, ApiError> {
-        self.batch(vec![trade]).await?.into_iter().next().ok_or_else(unexpected_answer)
-    }
-
-    /// Executes a batch, and returns one decision per trade, in order.
-    ///
-    /// # Errors
-    /// As [`Self::trade`], for the whole batch.
+    /// `overloaded`, `no_leader`, `no_quorum` or `upgrading` if this attempt had no effect; `outcome_unknown`; or
+    /// `wrong_cluster` if a trade requires a version and the cluster has changed.
     pub(crate) async fn batch(&self, trades: Vec<Trade>) -> Result<Vec<Decision>, ApiError> {
         if trades.iter().any(Trade::has_terms) {
             self.check_accepts_terms().await?;
         }
-        match self.submit(Work::Trades(trades)).await.map_err(not_applied_unless_known)? {
+        match self.submit(Work::Trades(trades)).await? {
             Answer::Trades(decisions) => Ok(decisions),
             _ => Err(unexpected_answer()),
         }
@@ -123,7 +101,7 @@ impl Gateway {
     async fn check_accepts_terms(&self) -> Result<(), ApiError> {
         if self.cluster().is_none() {
             // This frontend has just started, and does not know the leader's version yet.
-            self.leader().await.map_err(not_applied_unless_known)?;
+            self.leader().await?;
         }
         if locked(&self.status).rejects_terms { Err(ApiError::upgrading()) } else { Ok(()) }
     }
@@ -136,6 +114,22 @@ impl Gateway {
         match self.submit(Work::Reads(vec![read])).await? {
             Answer::Reads(answers) => answers.into_iter().next().ok_or_else(unexpected_answer),
             _ => Err(unexpected_answer()),
+        }
+    }
+
+    /// Like [`Self::read`], and also returns the cluster that has answered.
+    pub(crate) async fn read_with_cluster(
+        &self,
+        read: OrderRead,
+    ) -> Result<(Option<Arc<str>>, OrderReadAnswer), ApiError> {
+        loop {
+            let before = self.cluster();
+            let answer = self.read(read.clone()).await?;
+            let cluster = self.cluster();
+            // The cluster is unknown until the gateway finds a leader.
+            if before.is_none() || before == cluster {
+                return Ok((cluster, answer));
+            }
         }
     }
 
@@ -156,6 +150,8 @@ impl Gateway {
     }
 
     async fn submit(&self, work: Work) -> Result<Answer, ApiError> {
+        // Before anything can wait: this is the cluster against which the caller has checked the required versions.
+        let cluster = self.cluster();
         let items = u32::try_from(work.count()).unwrap_or(u32::MAX);
         let Ok(permit) = Arc::clone(&self.permits).try_acquire_many_owned(items) else {
             metrics::GATEWAY_OVERLOADED.counter().increment(1);
@@ -167,16 +163,11 @@ impl Gateway {
         let (reply, answer) = oneshot::channel();
         let is_trade = matches!(work, Work::Trades(_));
         // The channel cannot be full: it has one place for each permit.
-        if self.inbox.try_send((work, PendingAnswer::new(reply, permit))).is_err() {
+        if self.inbox.try_send((work, PendingAnswer::new(reply, permit, cluster))).is_err() {
             return Err(ApiError::new(ErrorKind::NoLeader, "this frontend is stopping; try again"));
         }
         answer.await.unwrap_or_else(|_| Err(shutdown_error(is_trade)))
     }
-}
-
-/// An error without an outcome means that the trade was not submitted.
-fn not_applied_unless_known(error: ApiError) -> ApiError {
-    if error.outcome.is_some() { error } else { error.with_outcome(TradeFate::NotApplied) }
 }
 
 fn shutdown_error(is_trade: bool) -> ApiError {

@@ -1,13 +1,11 @@
 //! Queue of client requests for the leader. Requests that wait at the same time share one call.
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, VecDeque},
     time::Duration,
 };
 
-use bazaar_domain::{
-    ApiError, ErrorKind, IdempotencyKey, MonotonicTime, Outcome, ReplicaId, TradeFate, order::Decision,
-};
+use bazaar_domain::{ApiError, ErrorKind, MonotonicTime, Outcome, ReplicaId, TradeFate, order::Decision};
 
 use super::{
     machine::{Answer, CallId, Effect, Work, WorkId},
@@ -20,8 +18,6 @@ pub const CONCURRENT_CALLS_MAX: usize = 2;
 pub const SMALL_CALL_REQUESTS_MAX: usize = 4;
 /// Timeout of a call to the leader.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The oldest key is forgotten first. By then its trade has long been executed or discarded.
-const UNCERTAIN_KEYS_MAX: usize = 65_536;
 
 /// A client's request that is not answered yet.
 #[derive(Debug)]
@@ -30,7 +26,7 @@ pub struct PendingRequest {
     pub work: Work,
     /// When the client gets an error.
     pub deadline: MonotonicTime,
-    /// Whether an earlier attempt with the same key may have been executed although it failed.
+    /// Whether an earlier call with this request may have been executed although it failed.
     pub maybe_applied: bool,
 }
 
@@ -49,8 +45,6 @@ struct Call {
 pub struct RequestQueue {
     waiting: VecDeque<PendingRequest>,
     calls: BTreeMap<CallId, Call>,
-    /// Keys whose outcome is unknown.
-    uncertain: UncertainKeys,
     counts: TradeCounts,
     /// Maximum number of trades, or of orders to read, in one call.
     size_max: usize,
@@ -63,7 +57,6 @@ impl RequestQueue {
         Self {
             waiting: VecDeque::new(),
             calls: BTreeMap::new(),
-            uncertain: UncertainKeys::default(),
             counts: TradeCounts::default(),
             size_max,
             reads: false,
@@ -75,8 +68,7 @@ impl RequestQueue {
     }
 
     /// Adds a request. Its ID must be the highest so far, and its deadline not before any other.
-    pub fn push(&mut self, mut request: PendingRequest) {
-        request.maybe_applied |= request.work.keys().any(|key| self.uncertain.contains(key));
+    pub fn push(&mut self, request: PendingRequest) {
         self.waiting.push_back(request);
     }
 
@@ -143,9 +135,6 @@ impl RequestQueue {
             Answer::Leader(_) => false,
         };
         let Some(call) = is_match.then(|| self.calls.remove(&id)).flatten() else { return false };
-        for key in call.requests.iter().flat_map(|request| request.work.keys()) {
-            self.uncertain.forget(key);
-        }
         if let Answer::Trades(decisions) = &reply {
             self.count(&call.requests, decisions);
         }
@@ -184,19 +173,14 @@ impl RequestQueue {
     pub fn expire(&mut self, now: MonotonicTime, unavailable: impl Fn() -> ApiError, effects: &mut Vec<Effect>) {
         while let Some(request) = self.waiting.pop_front_if(|request| request.deadline <= now) {
             self.counts.expired += request.work.count() as u64;
-            let error = if request.maybe_applied && !self.reads {
-                request.work.keys().for_each(|key| self.uncertain.remember(key));
-                outcome_unknown()
-            } else {
-                self.with_outcome(unavailable())
-            };
+            let error =
+                if request.maybe_applied && !self.reads { outcome_unknown() } else { self.with_outcome(unavailable()) };
             effects.push(Effect::Answer { id: request.id, result: Err(error) });
         }
         for call in self.calls.values_mut() {
             while let Some(request) = call.requests.get(call.expired).filter(|request| request.deadline <= now) {
                 call.expired += 1;
                 self.counts.expired += request.work.count() as u64;
-                request.work.keys().for_each(|key| self.uncertain.remember(key));
                 let error = if self.reads { unavailable() } else { outcome_unknown() };
                 effects.push(Effect::Answer { id: request.id, result: Err(error) });
             }
@@ -214,9 +198,21 @@ impl RequestQueue {
         self.counts
     }
 
-    /// Called when another cluster has replaced this one: its order numbers start again.
-    pub fn forget_newest_order(&mut self) {
+    /// Called when another cluster has replaced this one, so that order numbers and versions repeat. Trades that require a
+    /// version fail, because it can stand for another price now. All other requests go to the new cluster.
+    pub fn change_cluster(&mut self, effects: &mut Vec<Effect>) {
         self.counts.newest_order = 0;
+        // A late answer of the old cluster must not pass for one of the new cluster.
+        while let Some(call) = self.calls.keys().next().copied() {
+            self.fail(call, false);
+        }
+        self.waiting.retain(|request| {
+            let requires_version = request.work.requires_version();
+            if requires_version {
+                effects.push(Effect::Answer { id: request.id, result: Err(cluster_changed()) });
+            }
+            !requires_version
+        });
     }
 
     fn count(&mut self, requests: &[PendingRequest], decisions: &[Decision]) {
@@ -241,6 +237,12 @@ impl RequestQueue {
     }
 }
 
+/// The outcome is unknown, because the backup from which the new cluster was made can contain the trade.
+pub(super) fn cluster_changed() -> ApiError {
+    ApiError::new(ErrorKind::WrongCluster, "the cluster was replaced while the trade waited")
+        .with_outcome(TradeFate::Unknown)
+}
+
 fn outcome_unknown() -> ApiError {
     ApiError::new(
         ErrorKind::OutcomeUnknown,
@@ -262,73 +264,5 @@ fn split(requests: &[PendingRequest], reply: Answer) -> Vec<Answer> {
             counts.map(|count| Answer::Reads(rest.by_ref().take(count).collect())).collect()
         }
         Answer::Leader(_) => vec![reply],
-    }
-}
-
-/// Idempotency keys that were answered with `outcome_unknown`. If a later attempt with such a key fails, it must not be
-/// answered with `not_applied`, because the earlier attempt can still be executed. The keys are kept when the cluster
-/// is restored from a backup, because the backup may contain the trade.
-#[derive(Debug, Default)]
-struct UncertainKeys {
-    /// The keys with their sequence numbers.
-    known: HashMap<IdempotencyKey, u64>,
-    /// The keys from oldest to newest. An item is obsolete if its sequence number differs from that in `known`.
-    order: VecDeque<(IdempotencyKey, u64)>,
-    sequence: u64,
-}
-
-impl UncertainKeys {
-    fn remember(&mut self, key: &IdempotencyKey) {
-        if self.known.contains_key(key) {
-            return;
-        }
-        self.sequence += 1;
-        self.known.insert(key.clone(), self.sequence);
-        self.order.push_back((key.clone(), self.sequence));
-        if self.order.len() > UNCERTAIN_KEYS_MAX
-            && let Some((oldest, sequence)) = self.order.pop_front()
-            && self.known.get(&oldest) == Some(&sequence)
-        {
-            self.known.remove(&oldest);
-        }
-    }
-
-    fn forget(&mut self, key: &IdempotencyKey) {
-        self.known.remove(key);
-    }
-
-    fn contains(&self, key: &IdempotencyKey) -> bool {
-        !self.known.is_empty() && self.known.contains_key(key)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{UNCERTAIN_KEYS_MAX, UncertainKeys};
-
-    #[test]
-    fn the_oldest_key_is_forgotten_when_the_limit_is_reached() {
-        let mut keys = UncertainKeys::default();
-        let key = |number: usize| format!("k{number}").parse().unwrap();
-        for number in 0..=UNCERTAIN_KEYS_MAX {
-            keys.remember(&key(number));
-        }
-        assert!(!keys.contains(&key(0)));
-        assert!(keys.contains(&key(1)) && keys.contains(&key(UNCERTAIN_KEYS_MAX)));
-        keys.forget(&key(1));
-        assert!(!keys.contains(&key(1)));
-    }
-
-    #[test]
-    fn a_key_that_was_forgotten_and_added_again_counts_as_new() {
-        let mut keys = UncertainKeys::default();
-        let key = |number: usize| format!("k{number}").parse().unwrap();
-        keys.remember(&key(0));
-        keys.forget(&key(0));
-        keys.remember(&key(0));
-        for number in 1..UNCERTAIN_KEYS_MAX {
-            keys.remember(&key(number));
-        }
-        assert!(keys.contains(&key(0)));
     }
 }

@@ -14,10 +14,7 @@ use bazaar_domain::{
 };
 use bazaar_service::CallError;
 
-use super::{
-    GatewayStatus,
-    machine::{Answer, CallId, Effect, Event, Machine, ProbeId, Settings, Work, WorkId},
-};
+use super::machine::{Answer, CallId, Effect, Event, Machine, ProbeId, Settings, Work, WorkId};
 
 const TRADE_DEADLINE_MS: u64 = 10_000;
 const CHECK_EVERY_MS: u64 = 500;
@@ -203,18 +200,4 @@ fn answered(kind: ErrorKind, fate: Option<TradeFate>, leads: Option<ReplicaId>) 
     let mut error = ApiError::new(kind, kind.as_str()).with_leader(leads);
     error.outcome = fate;
     CallError::Answered(error)
-}
-
-#[test]
-fn versions_are_unique_only_in_a_known_cluster_that_replaced_no_other() {
-    let is_unique = |leader, cluster: Option<&str>, has_changed_cluster| {
-        let cluster = cluster.map(Into::into);
-        GatewayStatus { leader, cluster, has_changed_cluster, ..GatewayStatus::default() }.has_unique_versions()
-    };
-    assert!(is_unique(Some(3), Some("bazaar-1"), false));
-    assert!(!is_unique(None, None, false), "no leader was found yet");
-    assert!(!is_unique(None, Some("bazaar-1"), false), "the next leader can belong to another cluster");
-    assert!(!is_unique(Some(3), None, false), "the leader does not name its cluster");
-    assert!(!is_unique(Some(3), Some("bazaar-2"), true), "the cluster was replaced");
-    assert!(!is_unique(Some(3), Some("restored-1"), false), "the cluster was restored");
 }

@@ -30,6 +30,9 @@ const TRADE_FAILS: [ErrorKind; 11] = [
     ErrorKind::OutcomeUnknown,
 ];
 
+/// An order number, optionally with its cluster.
+const POSITION: &str = "^[0-9]{1,19}(@[!-~]+)?$";
+
 pub(super) const PUBLIC: About = About {
     title: "Stock bazaar",
     text: "Look up stocks, trade them, and read orders. Unknown paths return 404 with the kind `not_found`. If \
@@ -59,6 +62,12 @@ fn order() -> Body {
     Body::data::<OrderView>().example("an order", json!({ "data": order_example() }))
 }
 
+/// Adds the header `X-Cluster-Id` to the request.
+fn with_cluster(operation: Operation) -> Operation {
+    let about = "The cluster that issued the order numbers or versions in this request, as named in its answer.";
+    operation.header("X-Cluster-Id", about, text_like("^[!-~]+$"))
+}
+
 fn lookup(id: &str, summary: &str) -> Operation {
     let stale =
         "`stale` accepts a possibly old value, marked by the header `X-Consistency`, if no current one is available.";
@@ -69,24 +78,24 @@ pub(super) fn stock() -> Operation {
     lookup("stock", "Look up a stock")
         .about("The answer includes every trade that was answered before the request.")
         .path("name", "The stock.", word::<StockName>())
-        .header("If-None-Match", "Versions that the client already has, each in quotes.", text())
+        .header("If-None-Match", "The `ETag`s that the client already has.", text())
         .answers("The stock.", Body::data::<StockView>().example("a stock", json!({ "data": stock_example() })))
         .answers_with(304, "The client already has this version.", [])
         .fails(&[ErrorKind::StockNotFound])
-        .with_headers(&["ETag", "X-Cache", "X-Consistency"])
+        .with_headers(&["ETag", "X-Cache", "X-Consistency", "X-Cluster-Id"])
 }
 
 pub(super) fn stocks() -> Operation {
     lookup("stocks", "List all stocks")
         .about("Sorted by name, as of one log index.")
         .answers("The stocks.", Body::list::<StockView>().example("stocks", json!({"data": [stock_example()]})))
-        .with_headers(&["X-Consistency", "X-Log-Index"])
+        .with_headers(&["X-Consistency", "X-Log-Index", "X-Cluster-Id"])
 }
 
 pub(super) fn trade() -> Operation {
     let mut placed = order_example();
     placed["transaction_number"] = json!(7);
-    Operation::new("trade", "trades", "Buy or sell")
+    with_cluster(Operation::new("trade", "trades", "Buy or sell"))
         .about("A successful trade is durable. During a failover the service retries the trade until its deadline.")
         .key_header(
             "Identifies the trade. A trade that is repeated with the same key is executed at most once. If the header \
@@ -95,20 +104,20 @@ pub(super) fn trade() -> Operation {
         .header(
             "If-Match",
             "The `ETag` of the stock. The trade is rejected if the stock has changed since.",
-            text_like("^\"[0-9]{1,19}\"$"),
+            text_like("^\"[0-9]{1,19}(@[!-~]+)?\"$"),
         )
         .takes([
             Body::json::<TradeBody>().example("a trade", json!({"name": "GameStart", "type": "buy", "quantity": 3}))
         ])
         .answers("The trade was executed.", Body::data::<OrderView>().example("accepted", json!({ "data": placed })))
         .fails(&TRADE_FAILS)
-        .with_headers(&["Idempotency-Key", "Idempotency-Replayed"])
+        .with_headers(&["Idempotency-Key", "Idempotency-Replayed", "X-Cluster-Id"])
 }
 
 pub(super) fn trade_batch() -> Operation {
     let orders = json!({"orders": [{"key": "k1", "name": "GameStart", "type": "buy", "quantity": 3}]});
     let answers = json!({"data": [{"transaction_number": 8, "stock_version": 13}]});
-    Operation::new("trade_batch", "trades", "Trade in a batch")
+    with_cluster(Operation::new("trade_batch", "trades", "Trade in a batch"))
         .about(
             "Executes the trades in order and returns their results in the same order. A batch is not a transaction: \
              each trade can succeed or fail.",
@@ -117,6 +126,7 @@ pub(super) fn trade_batch() -> Operation {
         .answers("The result of each trade.", Body::list::<BatchAnswer>().example("one result", answers))
         .fails(&LEADER_FAILS)
         .fails(&[ErrorKind::OutcomeUnknown, ErrorKind::Upgrading])
+        .with_headers(&["X-Cluster-Id"])
 }
 
 fn order_read(id: &str, summary: &str) -> Operation {
@@ -124,16 +134,17 @@ fn order_read(id: &str, summary: &str) -> Operation {
 }
 
 pub(super) fn one_order() -> Operation {
-    order_read("order", "Read an order")
+    with_cluster(order_read("order", "Read an order"))
         .path("number", "The order number.", whole(1))
         .answers("The order.", order())
-        .fails(&[ErrorKind::OrderNotFound])
+        .fails(&[ErrorKind::OrderNotFound, ErrorKind::WrongCluster])
+        .with_headers(&["X-Cluster-Id"])
 }
 
 pub(super) fn orders() -> Operation {
     let limit = format!("Maximum number of orders. Default: {PAGE_ORDERS_DEFAULT}.");
     let page = json!({"data": [order_example()], "next_after": null});
-    order_read("orders", "List orders")
+    with_cluster(order_read("orders", "List orders"))
         .about("Returns orders sorted by number. For the next page, set `after` to `next_after`.")
         .query("after", "Return orders with a higher number than this. Default: 0.", whole_to(0, u64::MAX))
         .query("limit", &limit, whole_to(1, PAGE_ORDERS_MAX as u64))
@@ -143,6 +154,7 @@ pub(super) fn orders() -> Operation {
             word::<StockName>(),
         )
         .answers("The orders.", Body::json::<OrderPage>().example("the last page", page))
+        .fails(&[ErrorKind::WrongCluster])
         .with_headers(&["X-Log-Index", "X-Cluster-Id"])
 }
 
@@ -156,20 +168,21 @@ pub(super) fn order_by_key() -> Operation {
             order().or(rejected).or(listed),
         )
         .fails(&[ErrorKind::KeyNotFound])
+        .with_headers(&["X-Cluster-Id"])
 }
 
 pub(super) fn order_stream() -> Operation {
-    let event = format!("event: order\nid: 7\ndata: {}\n\n", order_example());
-    order_read("order_stream", "Stream new orders")
+    let event = format!("event: order\nid: 7@bazaar-1\ndata: {}\n\n", order_example());
+    with_cluster(order_read("order_stream", "Stream new orders"))
         .about(
             "Sends each order as a server-sent event, in order and without gaps. The event has the type `order`, the \
-             order number as `id`, and the same `data` as `GET /orders/{number}`. The stream continues during a \
-             failover. It ends when the frontend stops; reconnect with the last `id`. The event `reset` means that the \
-             cluster was restored from a backup or replaced. Discard the earlier orders; all orders of the cluster \
-             follow.",
+             order number and the cluster as `id`, and the same `data` as `GET /orders/{number}`. The stream continues \
+             during a failover. It ends when the frontend stops; reconnect with the last `id`. The first event, \
+             `start`, only carries an `id`. The event `reset` means that the cluster was restored from a backup or \
+             replaced. Discard the earlier orders; all orders of the cluster follow.",
         )
-        .query("after", "Send orders with a higher number than this. Default: only new orders.", whole_to(0, u64::MAX))
-        .header("Last-Event-ID", "The last received `id`. Overrides `after`.", text_like("^[0-9]+(@.+)?$"))
+        .query("after", "Send the orders after this `id`, or all for 0. Default: only new ones.", text_like(POSITION))
+        .header("Last-Event-ID", "The last received `id`. Overrides `after`.", text_like(POSITION))
         .answers("The orders.", Body::new("text/event-stream", text()).example("an order", event))
         .with_headers(&["X-Accel-Buffering"])
 }

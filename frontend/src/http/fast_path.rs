@@ -36,8 +36,8 @@ impl FastPath for PublicFastPath {
     type Request = FastRequest;
 
     fn read(&self, head: &Head<'_>, body: &[u8]) -> Option<FastRequest> {
-        // Only the router checks tokens.
-        if self.0.auth.is_on() {
+        // Only the router checks tokens and clusters.
+        if self.0.auth.is_on() || head.cluster_id.is_some() {
             return None;
         }
         match head.method {
@@ -59,7 +59,7 @@ impl FastPath for PublicFastPath {
             FastRequest::Lookup(name) => {
                 answer_stock(&self.0, name, Consistency::Current, id, &HeaderMap::new()).await.into_response()
             }
-            FastRequest::Order(number) => answer_order(&self.0, &number, None).await.into_response(),
+            FastRequest::Order(number) => answer_order(&self.0, &number, None, &HeaderMap::new()).await.into_response(),
             FastRequest::Trade(head, body) => trade_answered(&self.0, head, body).await,
         };
         self.0.answers.count(&response);

@@ -6,11 +6,11 @@ use axum::{
     body::Body,
     extract::{Form, FromRequest, Request, State},
     http::{HeaderMap, HeaderValue, StatusCode, header},
-    response::{IntoResponse, Response},
+    response::Response,
 };
 use bazaar_domain::{
     ApiError, ErrorKind, Quantity, Side, StockName,
-    api::{Data, OrderView, TradeBody},
+    api::{Data, TradeBody},
     limits::TRADE_BODY_BYTES_MAX,
 };
 use bazaar_service::{
@@ -22,8 +22,8 @@ use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::json as json_value;
 
 use super::{
-    App, Timer, json, json_bytes, mark_if_stale,
-    orders::one_order,
+    App, Timer, json_bytes, mark_if_stale,
+    orders::{Reader, answer_order},
     request_id,
     stocks::{ConsistencyQuery, answer_stock, look_up, stock_response},
     trades::{TradeHead, trade_once, trade_response},
@@ -58,7 +58,7 @@ pub(crate) async fn flat_stock(
                 quantity: stock.quantity,
             };
             let body = serde_json::to_vec(&flat).expect("a stock can be serialized");
-            Ok(stock_response(app, &found, headers, body))
+            Ok(stock_response(&found, headers, body))
         }
         Err(error) if error.kind == ErrorKind::StockNotFound => {
             let mut response = flat_not_found();
@@ -157,7 +157,7 @@ pub(crate) async fn trade_form(State(app): State<Arc<App>>, request: Request) ->
     };
     let response = match read_form(request).await {
         Ok(body) => trade_response(&trade_once(&app, &head, body).await),
-        Err(failure) => failure.not_applied().into_response(),
+        Err(failure) => head.refuse(failure),
     };
     head.onto(response)
 }
@@ -184,15 +184,15 @@ struct LegacyOrder {
 }
 
 /// `GET /orders?order_no=7`
-pub(crate) async fn flat_order(app: &App, number: &str) -> Result<Response, ApiFailure> {
-    let order = one_order(app, number).await?;
+pub(crate) async fn flat_order(mut reader: Reader<'_>, number: &str) -> Result<Response, ApiFailure> {
+    let order = reader.order(number).await?;
     let order = LegacyOrder {
         order_no: order.number,
         stock_name: order.name,
         trade_type: order.side,
         quantity: order.quantity,
     };
-    Ok(exact(StatusCode::OK, &Data { data: order }))
+    Ok(reader.onto(exact(StatusCode::OK, &Data { data: order })))
 }
 
 #[derive(Debug, Deserialize)]
@@ -205,9 +205,9 @@ pub(crate) async fn order(
     State(app): State<Arc<App>>,
     sender: Sender,
     Query(query): Query<OrderQuery>,
+    headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    let order = one_order(&app, &query.order_number).await?;
-    Ok(json(StatusCode::OK, &Data { data: OrderView::seen_by(&order, sender.scope()) }))
+    answer_order(&app, &query.order_number, sender.scope(), &headers).await
 }
 
 #[derive(Debug, Deserialize)]

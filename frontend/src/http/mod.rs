@@ -11,6 +11,7 @@ mod probes;
 mod stocks;
 mod stream;
 mod trades;
+mod versions;
 
 use std::{
     sync::{Arc, atomic::AtomicBool},

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::{
     extract::{Path, State, rejection::PathRejection},
-    http::{HeaderValue, StatusCode},
+    http::{HeaderMap, HeaderValue, StatusCode},
     response::Response,
 };
 use bazaar_domain::{
@@ -14,7 +14,11 @@ use bazaar_domain::{
     limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     order::{Outcome, StoredOutcome},
 };
-use bazaar_service::{ApiFailure, Query, auth::Sender};
+use bazaar_service::{
+    ApiFailure, Query,
+    auth::Sender,
+    payload::{name_cluster, named_cluster},
+};
 use serde::Deserialize;
 
 use super::{App, Timer, json, legacy, path_text};
@@ -23,24 +27,62 @@ pub(super) async fn one(
     State(app): State<Arc<App>>,
     sender: Sender,
     path: Result<Path<String>, PathRejection>,
+    headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    answer_order(&app, &path_text(path)?, sender.scope()).await
+    answer_order(&app, &path_text(path)?, sender.scope(), &headers).await
 }
 
-pub(super) async fn answer_order(app: &App, number: &str, scope: Option<&KeyScope>) -> Result<Response, ApiFailure> {
-    let order = one_order(app, number).await?;
-    Ok(json(StatusCode::OK, &Data { data: OrderView::seen_by(&order, scope) }))
+pub(super) async fn answer_order(
+    app: &App,
+    number: &str,
+    scope: Option<&KeyScope>,
+    headers: &HeaderMap,
+) -> Result<Response, ApiFailure> {
+    let mut reader = Reader::new(app, headers)?;
+    let order = reader.order(number).await?;
+    Ok(reader.onto(json(StatusCode::OK, &Data { data: OrderView::seen_by(&order, scope) })))
 }
 
-/// # Errors
-/// `invalid_request`, `order_not_found`, or the error of the request to the leader.
-pub(crate) async fn one_order(app: &App, number: &str) -> Result<Order, ApiFailure> {
-    let _timer = Timer::start(&app.timings.order);
-    let not_found = || ApiFailure::new(ErrorKind::OrderNotFound, "order not found");
-    let number = order_number(number)?.ok_or_else(not_found)?;
-    match app.gateway.read(OrderRead::ByNumber(number)).await? {
-        OrderReadAnswer::Order(order) => order.ok_or_else(not_found),
-        _ => Err(unexpected_answer()),
+/// Reads the orders of one cluster: the one that the client has named, or else the first one that answers.
+pub(super) struct Reader<'a> {
+    app: &'a App,
+    cluster: Option<Arc<str>>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(app: &'a App, headers: &HeaderMap) -> Result<Self, ApiFailure> {
+        Ok(Self { app, cluster: named_cluster(headers)? })
+    }
+
+    /// # Errors
+    /// `invalid_request`, `order_not_found`, `wrong_cluster`, or the error of the request to the leader.
+    pub(super) async fn order(&mut self, number: &str) -> Result<Order, ApiFailure> {
+        let _timer = Timer::start(&self.app.timings.order);
+        let not_found = || ApiFailure::new(ErrorKind::OrderNotFound, "order not found");
+        let number = order_number(number)?.ok_or_else(not_found)?;
+        match self.read(OrderRead::ByNumber(number)).await? {
+            OrderReadAnswer::Order(order) => order.ok_or_else(not_found),
+            _ => Err(unexpected_answer()),
+        }
+    }
+
+    async fn read(&mut self, read: OrderRead) -> Result<OrderReadAnswer, ApiFailure> {
+        let (cluster, answer) = self.app.gateway.read_with_cluster(read).await?;
+        if let (Some(named), Some(current)) = (&self.cluster, &cluster)
+            && named != current
+        {
+            let message = format!(
+                "the order number belongs to cluster {named}, but this is cluster {current}; read its orders from the start"
+            );
+            return Err(ApiFailure::new(ErrorKind::WrongCluster, message));
+        }
+        self.cluster = cluster;
+        Ok(answer)
+    }
+
+    /// Names the cluster in an answer.
+    pub(super) fn onto(&self, response: Response) -> Response {
+        name_cluster(response, self.cluster.as_deref())
     }
 }
 
@@ -70,30 +112,29 @@ pub(super) async fn page(
     State(app): State<Arc<App>>,
     sender: Sender,
     Query(query): Query<PageQuery>,
+    headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
+    let mut reader = Reader::new(&app, &headers)?;
     if let Some(number) = query.order_no {
-        return legacy::flat_order(&app, &number).await;
+        return legacy::flat_order(reader, &number).await;
     }
     let _timer = Timer::start(&app.timings.order_page);
     let limit = query.limit.unwrap_or(PAGE_ORDERS_DEFAULT);
     if !(1..=PAGE_ORDERS_MAX).contains(&limit) {
         return Err(ApiFailure::invalid(format!("limit: expected 1 to {PAGE_ORDERS_MAX}, got {limit}")));
     }
-    let (orders, next_after, log_index) = read_page(&app, query.after.unwrap_or(0), limit, query.name).await?;
+    let (orders, next_after, log_index) = read_page(&mut reader, query.after.unwrap_or(0), limit, query.name).await?;
     let page =
         OrderPage { data: orders.iter().map(|order| OrderView::seen_by(order, sender.scope())).collect(), next_after };
     let mut response = json(StatusCode::OK, &page);
     response.headers_mut().insert(headers::LOG_INDEX, HeaderValue::from(log_index));
-    if let Some(cluster) = app.gateway.cluster().and_then(|cluster| HeaderValue::from_str(&cluster).ok()) {
-        response.headers_mut().insert(headers::CLUSTER_ID, cluster);
-    }
-    Ok(response)
+    Ok(reader.onto(response))
 }
 
 /// At most `limit` orders after a number, where the next page starts, and the log index of the answer. With a name, the
 /// page can be short or empty although more orders follow.
 async fn read_page(
-    app: &App,
+    reader: &mut Reader<'_>,
     mut after: u64,
     limit: usize,
     name: Option<StockName>,
@@ -102,7 +143,7 @@ async fn read_page(
     let (mut found, mut searched) = (Vec::new(), 0);
     loop {
         let read = OrderRead::After { after, limit: read_limit };
-        let OrderReadAnswer::Page { orders, more, log_index } = app.gateway.read(read).await? else {
+        let OrderReadAnswer::Page { orders, more, log_index } = reader.read(read).await? else {
             return Err(unexpected_answer());
         };
         searched += orders.len();
@@ -127,8 +168,12 @@ pub(super) async fn by_key(
 ) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.order_by_key);
     let key = IdempotencyKey::new(&path_text(path)?)?.scoped(sender.scope());
-    match app.gateway.read(OrderRead::ByKey(key)).await? {
-        OrderReadAnswer::Key(Some(found)) => Ok(json(StatusCode::OK, &Data { data: key_answer(found, &sender)? })),
+    // A key means the same trade in every cluster, so this is how a client finds its orders after a restore.
+    let mut reader = Reader { app: &app, cluster: None };
+    match reader.read(OrderRead::ByKey(key)).await? {
+        OrderReadAnswer::Key(Some(found)) => {
+            Ok(reader.onto(json(StatusCode::OK, &Data { data: key_answer(found, &sender)? })))
+        }
         OrderReadAnswer::Key(None) => Err(ApiFailure::new(ErrorKind::KeyNotFound, "key not found")),
         _ => Err(unexpected_answer()),
     }

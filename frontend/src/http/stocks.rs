@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{ApiError, ErrorKind, StockName, internal::headers};
-use bazaar_service::{ApiFailure, Query, RequestId};
+use bazaar_service::{ApiFailure, Query, RequestId, payload::name_cluster};
 use serde::Deserialize;
 
 use super::{App, Timer, json_bytes, legacy, mark_if_stale, path_stock, request_id};
@@ -47,7 +47,7 @@ pub(crate) async fn answer_stock(
     headers: &HeaderMap,
 ) -> Result<Response, ApiFailure> {
     match look_up(app, name, consistency, id).await {
-        Ok(found) => Ok(stock_response(app, &found, headers, found.answer.body.clone())),
+        Ok(found) => Ok(stock_response(&found, headers, found.answer.body.clone())),
         // Mark this error, too: a stock can be listed although an old copy lacks it.
         Err(error) if consistency == Consistency::Stale && error.kind == ErrorKind::StockNotFound => {
             let mut response = ApiFailure(error).into_response();
@@ -78,9 +78,10 @@ pub(crate) async fn look_up(
 }
 
 /// The answer to a lookup: `body`, or 304 if the client already has this version.
-pub(crate) fn stock_response(app: &App, found: &Found, headers: &HeaderMap, body: impl Into<Body>) -> Response {
+pub(crate) fn stock_response(found: &Found, headers: &HeaderMap, body: impl Into<Body>) -> Response {
     let has_version = headers.get_all(header::IF_NONE_MATCH).iter().any(|tags| matches_etag(tags, &found.answer.etag));
-    let mut response = if has_version && app.gateway.has_unique_versions() {
+    // A tag without a cluster can stand for another value before a restore.
+    let mut response = if has_version && found.answer.cluster.is_some() {
         let mut not_modified = Response::new(Body::empty());
         *not_modified.status_mut() = StatusCode::NOT_MODIFIED;
         not_modified
@@ -89,6 +90,9 @@ pub(crate) fn stock_response(app: &App, found: &Found, headers: &HeaderMap, body
     };
     let response_headers = response.headers_mut();
     response_headers.insert(header::ETAG, found.answer.etag.clone());
+    if let Some(cluster) = &found.answer.cluster {
+        response_headers.insert(headers::CLUSTER_ID, cluster.clone());
+    }
     response_headers.insert(headers::CACHE, HeaderValue::from_static(found.cache_status.as_str()));
     mark_if_stale(&mut response, found.stale);
     response
@@ -129,5 +133,5 @@ pub(super) async fn list(
         response.headers_mut().insert(headers::LOG_INDEX, log_index);
     }
     mark_if_stale(&mut response, stocks.stale);
-    Ok(response)
+    Ok(name_cluster(response, stocks.cluster.as_deref()))
 }

@@ -8,18 +8,18 @@ use axum::{
     http::{HeaderMap, header},
     response::{IntoResponse, Response},
 };
-use bazaar_service::{ApiFailure, Query, auth::tokens::Permission};
+use bazaar_domain::Position;
+use bazaar_service::{ApiFailure, Query, auth::tokens::Permission, payload::named_cluster};
 use serde::Deserialize;
 
 use super::App;
-use crate::streams::StreamPosition;
 
 /// Browsers and client libraries send this header when they reconnect.
 const LAST_EVENT_ID: &str = "last-event-id";
 
 #[derive(Debug, Deserialize)]
 pub(super) struct StreamQuery {
-    after: Option<u64>,
+    after: Option<String>,
 }
 
 pub(super) async fn stream(
@@ -27,17 +27,17 @@ pub(super) async fn stream(
     Query(query): Query<StreamQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    let from_query = query.after.map(|number| StreamPosition { number, cluster: None });
-    let after = last_event_id(&headers)?.or(from_query);
+    let from_query = query.after.map(|text| position("after", &text)).transpose()?;
+    let from_header = headers.get(LAST_EVENT_ID).map(|id| position("Last-Event-ID", id.to_str().unwrap_or_default()));
+    let named = named_cluster(&headers)?;
+    let after = from_header.transpose()?.or(from_query);
+    let after = after.map(|Position { number, cluster }| Position { number, cluster: cluster.or(named) });
     let may_read = app.auth.still_permits(&headers, Permission::Read);
     let chunks = app.streams.subscribe(after, may_read).await?.into_chunks();
     Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(chunks)).into_response())
 }
 
-fn last_event_id(headers: &HeaderMap) -> Result<Option<StreamPosition>, ApiFailure> {
-    let Some(value) = headers.get(LAST_EVENT_ID) else { return Ok(None) };
-    let position = value.to_str().ok().and_then(StreamPosition::parse);
-    position
-        .map(Some)
-        .ok_or_else(|| ApiFailure::invalid("invalid Last-Event-ID: expected the id of an event or an order number"))
+fn position(source: &str, text: &str) -> Result<Position, ApiFailure> {
+    text.parse()
+        .map_err(|_| ApiFailure::invalid(format!("invalid {source}: expected the id of an event or an order number")))
 }

@@ -8,8 +8,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ApiError, ErrorKind, IdempotencyKey, TradeFate,
-    api::{BatchAnswer, Data, OrderView, TradeBatchBody, TradeBody, trade_answer},
+    ApiError, ErrorKind, IdempotencyKey, KeyScope, Position, TradeFate,
+    api::{BatchAnswer, Data, OrderView, TradeBatchBody, TradeBody},
     internal::{OrderRead, OrderReadAnswer, headers},
     limits::{BATCH_BODY_BYTES_MAX, BATCH_TRADES_MAX, TRADE_BODY_BYTES_MAX},
     order::Decision,
@@ -17,37 +17,39 @@ use bazaar_domain::{
 use bazaar_service::{
     ApiFailure, Payload,
     auth::Sender,
-    payload::{accept_media_type, idempotency_key, parse_object, reject_if_match, required_version},
+    payload::{
+        accept_media_type, idempotency_key, name_cluster, named_cluster, parse_object, reject_if_match,
+        required_version,
+    },
 };
 use uuid::Uuid;
 
-use super::{App, Timer, json, legacy};
+use super::{App, Timer, json, legacy, versions};
 use crate::metrics::FAILURES;
 
 /// What the headers of a request say about its trade.
 pub(crate) struct TradeHead {
     /// As the client knows it.
     key: IdempotencyKey,
-    /// With the name of the client's token, if tokens are on.
-    scoped_key: IdempotencyKey,
+    /// The name of the client's token, if tokens are on.
+    scope: Option<KeyScope>,
     is_generated: bool,
-    required_version: Option<u64>,
+    required_version: Option<Position>,
 }
 
 impl TradeHead {
     /// Generates a key if the request has none. Returns the answer if a header is invalid.
     pub(crate) fn of(request: &Request) -> Result<Self, Box<Response>> {
-        let rejection = |failure: ApiFailure| failure.not_applied().into_response();
-        let given = idempotency_key(request.headers()).map_err(|failure| Box::new(rejection(failure)))?;
+        let given =
+            idempotency_key(request.headers()).map_err(|failure| Box::new(failure.undecided(true).into_response()))?;
         let head = given.map_or_else(Self::fresh, Self::given);
         let required_version =
-            required_version(request.headers()).map_err(|failure| Box::new(head.onto(rejection(failure))))?;
-        let scoped_key = head.key.scoped(Sender::of(request.extensions()).scope());
-        Ok(Self { scoped_key, required_version, ..head })
+            required_version(request.headers()).map_err(|failure| Box::new(head.onto(head.refuse(failure))))?;
+        Ok(Self { scope: Sender::of(request.extensions()).scope().cloned(), required_version, ..head })
     }
 
     pub(super) fn given(key: IdempotencyKey) -> Self {
-        Self { scoped_key: key.clone(), key, is_generated: false, required_version: None }
+        Self { key, scope: None, is_generated: false, required_version: None }
     }
 
     pub(super) fn fresh() -> Self {
@@ -55,6 +57,25 @@ impl TradeHead {
         let text = Uuid::now_v7().hyphenated().encode_lower(&mut buffer);
         let key = IdempotencyKey::new(text).expect("a UUID is a valid key");
         Self { is_generated: true, ..Self::given(key) }
+    }
+
+    /// The answer to a request that is not sent to the leader.
+    pub(super) fn refuse(&self, failure: ApiFailure) -> Response {
+        ApiFailure(self.undecided(failure.0)).into_response()
+    }
+
+    /// The error for a trade whose result the client does not get.
+    fn undecided(&self, error: ApiError) -> ApiError {
+        let mut error = error.undecided(!self.is_generated);
+        if self.is_generated && error.outcome == Some(TradeFate::Unknown) {
+            // A client that sends no key is unlikely to look for one in the headers.
+            error.message += &format!(" (Idempotency-Key: {})", self.key);
+        }
+        error
+    }
+
+    fn scoped_key(&self) -> IdempotencyKey {
+        self.key.scoped(self.scope.as_ref())
     }
 
     /// Adds the key to an answer.
@@ -70,27 +91,31 @@ pub(crate) struct Traded {
     pub(crate) answer: Result<OrderView, ApiError>,
     /// Whether the client has sent this trade before.
     is_replay: bool,
+    /// The cluster of the order, if there is one.
+    cluster: Option<Arc<str>>,
 }
 
 impl Traded {
-    /// Marks an answer to a repeated trade.
+    /// Marks an answer to a repeated trade, and names the cluster.
     pub(crate) fn onto(&self, mut response: Response) -> Response {
         if self.is_replay {
             response.headers_mut().insert(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
         }
-        response
+        name_cluster(response, self.cluster.as_deref())
     }
 }
 
 pub(crate) async fn trade_once(app: &App, head: &TradeHead, body: TradeBody) -> Traded {
-    let trade = body.clone().with_key(head.scoped_key.clone(), head.required_version);
-    let decision = match app.gateway.trade(trade).await {
-        Ok(decision) => decision,
-        Err(error) => return Traded { answer: Err(error), is_replay: false },
+    let required = head.required_version.as_ref();
+    let trade = body.clone().with_key(head.scoped_key(), required.map(|version| version.number));
+    let named = required.and_then(|version| version.cluster.clone());
+    let decided = match versions::execute(&app.gateway, vec![trade], named).await {
+        Ok(decided) => decided,
+        Err(error) => return Traded { answer: Err(head.undecided(error)), is_replay: false, cluster: None },
     };
     app.streams.wake();
-    let (replayed, receipt) = trade_answer(&decision);
-    let key = head.key.clone();
+    let decision = *decided.decisions.first().expect("there is one decision for each trade");
+    let (replayed, receipt) = decided.answer(&decision);
     let answer = match (receipt, decision) {
         (Err(error), _) => Err(error),
         (Ok(receipt), Decision::Ordered { price, time, .. }) => {
@@ -106,24 +131,30 @@ pub(crate) async fn trade_once(app: &App, head: &TradeHead, body: TradeBody) -> 
                 stock_version,
                 time,
                 reference,
-                key,
+                key: head.key.normalized().unwrap_or_else(|| head.key.clone()),
             })
         }
         // Outcomes are stored without the price and the time.
-        (Ok(receipt), _) => read_order(app, receipt.transaction_number).await.map(|order| OrderView { key, ..order }),
+        (Ok(receipt), _) => {
+            read_order(app, head, receipt.transaction_number).await.map_err(|error| head.undecided(error))
+        }
     };
+    let cluster = decided.cluster.filter(|_| answer.is_ok());
     // With a generated key, only this frontend can have sent the trade before.
-    Traded { answer, is_replay: replayed && !head.is_generated }
+    Traded { answer, is_replay: replayed && !head.is_generated, cluster }
 }
 
-/// The order of an accepted trade.
-async fn read_order(app: &App, number: u64) -> Result<OrderView, ApiError> {
-    let error = match app.gateway.read(OrderRead::ByNumber(number)).await {
-        Ok(OrderReadAnswer::Order(Some(order))) => {
-            return Ok(OrderView { transaction_number: Some(number), ..OrderView::from(&order) });
+/// The order of an accepted trade. Reads it by its key, because a restore can give its number to another order.
+async fn read_order(app: &App, head: &TradeHead, number: u64) -> Result<OrderView, ApiError> {
+    let error = match app.gateway.read(OrderRead::ByKey(head.scoped_key())).await {
+        Ok(OrderReadAnswer::Key(Some((_, Some(order))))) if order.number == number => {
+            return Ok(OrderView {
+                transaction_number: Some(number),
+                ..OrderView::seen_by(&order, head.scope.as_ref())
+            });
         }
         Ok(_) => ApiError::new(ErrorKind::Internal, "the leader does not return an accepted order"),
-        // Not the kind of the read's error: for a trade, `no_leader` would mean that it did not happen.
+        // Not the kind of the read's error: for a trade, `no_leader` would mean that this attempt had no effect.
         Err(error) => {
             let message = format!("order {number} was accepted, but cannot be read: {error}");
             ApiError::new(ErrorKind::OutcomeUnknown, message)
@@ -137,7 +168,7 @@ async fn read_order(app: &App, number: u64) -> Result<OrderView, ApiError> {
 pub(crate) fn trade_response(traded: &Traded) -> Response {
     let response = match &traded.answer {
         Ok(order) => json(StatusCode::OK, &Data { data: order }),
-        Err(error) => ApiFailure(error.clone()).not_applied().into_response(),
+        Err(error) => ApiFailure(error.clone()).into_response(),
     };
     traded.onto(response)
 }
@@ -156,12 +187,12 @@ pub(super) async fn trade(State(app): State<Arc<App>>, request: Request) -> Resp
         Err(rejection) => return *rejection,
     };
     let response = match read_json_bytes::<TRADE_BODY_BYTES_MAX>(request).await {
-        Err(failure) => failure.not_applied().into_response(),
+        Err(failure) => head.refuse(failure),
         Ok(bytes) => match parse_object::<TradeBody>(&bytes) {
             Ok(body) => trade_response(&trade_once(&app, &head, body).await),
             Err(failure) => match legacy::parse_trade(&bytes) {
                 Some(body) => legacy::trade_json(&app, &head, body).await,
-                None => failure.not_applied().into_response(),
+                None => head.refuse(failure),
             },
         },
     };
@@ -170,12 +201,13 @@ pub(super) async fn trade(State(app): State<Arc<App>>, request: Request) -> Resp
 
 pub(super) async fn batch(State(app): State<Arc<App>>, request: Request) -> Response {
     let _timer = Timer::start(&app.timings.batch);
-    trade_batch(&app, request).await.map_err(ApiFailure::not_applied).into_response()
+    trade_batch(&app, request).await.map_err(|failure| failure.undecided(true)).into_response()
 }
 
 async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure> {
     let sender = Sender::of(request.extensions());
     reject_if_match(request.headers())?;
+    let named = named_cluster(request.headers())?;
     let bytes = read_json_bytes::<BATCH_BODY_BYTES_MAX>(request).await?;
     let mut body: TradeBatchBody = parse_object(&bytes)?;
     if !(1..=BATCH_TRADES_MAX).contains(&body.orders.len()) {
@@ -187,13 +219,13 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     for trade in &mut body.orders {
         trade.key = trade.key.scoped(sender.scope());
     }
-    let decisions = app.gateway.batch(body.orders).await?;
+    let decided = versions::execute(&app.gateway, body.orders, named).await?;
     app.streams.wake();
-    let answers = decisions.iter().map(|decision| trade_answer(decision).1);
+    let answers = decided.decisions.iter().map(|decision| decided.answer(decision).1);
     let counted =
         answers.map(|answer| answer.inspect_err(|error| FAILURES.counter_of(&[error.kind.as_str()]).increment(1)));
     let answers: Vec<BatchAnswer> = counted.map(BatchAnswer::from).collect();
-    Ok(json(StatusCode::OK, &Data { data: answers }))
+    Ok(name_cluster(json(StatusCode::OK, &Data { data: answers }), decided.cluster.as_deref()))
 }
 
 async fn read_json_bytes<const MAX: usize>(request: Request) -> Result<bytes::Bytes, ApiFailure> {

@@ -2,10 +2,10 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use bazaar_domain::limits::PAGE_ORDERS_MAX;
+use bazaar_domain::{Position, limits::PAGE_ORDERS_MAX};
 use tokio::time::{sleep, timeout};
 
-use super::{Page, StreamPosition, Streams, ring::Ring};
+use super::{Page, Streams, ring::Ring};
 
 /// Shortest pause between two reads, unless the first one returned a full page.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -37,7 +37,7 @@ impl Streams {
     }
 
     /// Reads the orders after a position, until another cluster answers.
-    async fn follow_cluster(&self, StreamPosition { number: mut last, cluster }: StreamPosition) {
+    async fn follow_cluster(&self, Position { number: mut last, cluster }: Position) {
         let mut pause = PAUSE_MIN;
         loop {
             match self.page(last, PAGE_ORDERS_MAX).await {
@@ -63,7 +63,7 @@ impl Streams {
     }
 
     /// Creates an empty buffer for the orders after the newest one, and returns its position.
-    async fn start_ring(&self) -> StreamPosition {
+    async fn start_ring(&self) -> Position {
         loop {
             match self.newest().await {
                 Ok(newest) => {

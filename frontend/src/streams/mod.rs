@@ -10,15 +10,11 @@ mod subscription;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    fmt::{self, Display, Formatter},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use ::metrics::{Counter, Gauge};
 use bazaar_domain::{
-    ApiError, ErrorKind, Order,
+    ApiError, ErrorKind, Order, Position,
     internal::{OrderRead, OrderReadAnswer},
 };
 use tokio::sync::{Notify, Semaphore, watch};
@@ -31,36 +27,6 @@ use crate::{Options, gateway::Gateway, metrics};
 pub(crate) const STREAMS_MAX: usize = 1_024;
 /// Concurrent page reads for subscriptions that are behind the buffer.
 const PAGE_READS_MAX: usize = 4;
-
-/// The number of the last order that a client received. It includes the cluster, because after a restore another order
-/// can have the same number. Written `7@CLUSTER`, or `7` if the cluster is unknown.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct StreamPosition {
-    pub(crate) number: u64,
-    pub(crate) cluster: Option<Arc<str>>,
-}
-
-impl StreamPosition {
-    /// Parses the id of an event.
-    pub(crate) fn parse(id: &str) -> Option<Self> {
-        let (number, cluster) = match id.split_once('@') {
-            Some((number, cluster)) => (number, Some(cluster.into())),
-            None => (id, None),
-        };
-        // `u64::parse` accepts a leading '+'.
-        let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
-        Some(Self { number: number.parse().ok().filter(|_| is_number)?, cluster })
-    }
-}
-
-impl Display for StreamPosition {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        match &self.cluster {
-            Some(cluster) => write!(f, "{}@{cluster}", self.number),
-            None => write!(f, "{}", self.number),
-        }
-    }
-}
 
 pub(crate) struct Streams {
     gateway: Gateway,
@@ -98,17 +64,18 @@ impl Streams {
     /// `overloaded`, or the error of the request to the leader.
     pub(crate) async fn subscribe(
         self: &Arc<Self>,
-        after: Option<StreamPosition>,
+        after: Option<Position>,
         may_read: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<Subscription, ApiError> {
         let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
             return Err(ApiError::new(ErrorKind::Overloaded, "too many open order streams; try again later"));
         };
+        let is_new = after.is_none();
         let after = match after {
             Some(position) => position,
             None => self.newest().await?,
         };
-        Ok(Subscription::new(Arc::clone(self), after, Box::new(may_read), slot))
+        Ok(Subscription::new(Arc::clone(self), after, is_new, Box::new(may_read), slot))
     }
 
     /// Makes the follower read now, because there are probably new orders.
@@ -119,10 +86,10 @@ impl Streams {
     }
 
     /// The position of the newest order, with number 0 if there are no orders.
-    async fn newest(&self) -> Result<StreamPosition, ApiError> {
-        match self.read(OrderRead::Newest).await? {
+    async fn newest(&self) -> Result<Position, ApiError> {
+        match self.gateway.read_with_cluster(OrderRead::Newest).await? {
             (cluster, OrderReadAnswer::Order(order)) => {
-                Ok(StreamPosition { number: order.map_or(0, |order| order.number), cluster })
+                Ok(Position { number: order.map_or(0, |order| order.number), cluster })
             }
             _ => Err(unexpected_answer()),
         }
@@ -131,25 +98,12 @@ impl Streams {
     /// The orders after a number, without gaps.
     async fn page(&self, after: u64, limit: usize) -> Result<Page, ApiError> {
         let (cluster, OrderReadAnswer::Page { orders, more, .. }) =
-            self.read(OrderRead::After { after, limit }).await?
+            self.gateway.read_with_cluster(OrderRead::After { after, limit }).await?
         else {
             return Err(unexpected_answer());
         };
         let follows = orders.iter().zip(after..).all(|(order, previous)| order.number - 1 == previous);
         if follows { Ok(Page { cluster, orders, more }) } else { Err(unexpected_answer()) }
-    }
-
-    /// Reads orders, and returns the cluster that they belong to.
-    async fn read(&self, read: OrderRead) -> Result<(Option<Arc<str>>, OrderReadAnswer), ApiError> {
-        loop {
-            let before = self.gateway.cluster();
-            let answer = self.gateway.read(read.clone()).await?;
-            let cluster = self.gateway.cluster();
-            // The cluster is unknown until the gateway finds a leader.
-            if before.is_none() || before == cluster {
-                return Ok((cluster, answer));
-            }
-        }
     }
 }
 

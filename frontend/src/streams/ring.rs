@@ -2,11 +2,9 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use bazaar_domain::{Order, api::OrderView};
+use bazaar_domain::{Order, Position, api::OrderView};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::json;
-
-use super::StreamPosition;
 
 /// Subscriptions that are further behind read from the leader.
 pub(super) const RING_ORDERS_MAX: usize = 8_192;
@@ -32,7 +30,7 @@ pub(super) enum RingRead {
     /// The next order is no longer in the buffer.
     Behind,
     /// The subscription has not yet started with this cluster, whose newest order has this position.
-    NewCluster(StreamPosition),
+    NewCluster(Position),
 }
 
 /// The newest orders of one cluster. Invariant: their numbers have no gaps, and end with `last`.
@@ -45,7 +43,7 @@ pub(super) struct Ring {
 
 impl Ring {
     /// An empty buffer for the orders after `newest`.
-    pub(super) fn starting_after(newest: StreamPosition) -> Self {
+    pub(super) fn starting_after(newest: Position) -> Self {
         Self { cluster: newest.cluster, events: VecDeque::new(), last: newest.number }
     }
 
@@ -62,7 +60,7 @@ impl Ring {
         for order in orders {
             assert_eq!(order.number, self.last + 1, "orders have no gaps");
             self.last = order.number;
-            self.events.push_back(event(order));
+            self.events.push_back(event(order, self.cluster.clone()));
         }
         self.events.drain(..self.events.len().saturating_sub(RING_ORDERS_MAX));
     }
@@ -77,49 +75,43 @@ impl Ring {
             return RingRead::Behind;
         };
         let events = self.events.iter().skip(first).take(CHUNK_ORDERS_MAX);
-        RingRead::Chunk(chunk(number, self.cluster.clone(), events))
+        RingRead::Chunk(chunk(number, events))
     }
 }
 
-fn chunk<'a>(after: u64, cluster: Option<Arc<str>>, events: impl Iterator<Item = &'a Bytes>) -> Chunk {
+fn chunk<'a>(after: u64, events: impl Iterator<Item = &'a Bytes>) -> Chunk {
     let (mut bytes, mut count) = (BytesMut::new(), 0);
     for event in events {
         bytes.put_slice(event);
         count += 1;
     }
-    let last = after + count;
-    if cluster.is_some() {
-        bytes.put_slice(position_event(&StreamPosition { number: last, cluster }).as_bytes());
-    }
-    Chunk { bytes: bytes.freeze(), last, count }
+    Chunk { bytes: bytes.freeze(), last: after + count, count }
 }
 
 pub(super) fn chunk_of(after: u64, cluster: Option<Arc<str>>, orders: &[Order]) -> Chunk {
-    let events: Vec<Bytes> = orders.iter().map(event).collect();
-    chunk(after, cluster, events.iter())
-}
-
-/// An id without data. Clients store it and send it when they reconnect. Unlike the id of an order, it names the
-/// cluster.
-fn position_event(position: &StreamPosition) -> String {
-    format!("id: {position}\n\n")
+    let events: Vec<Bytes> = orders.iter().map(|order| event(order, cluster.clone())).collect();
+    chunk(after, events.iter())
 }
 
 /// The first chunk of a stream, so that a client that reconnects before the first order misses nothing.
-pub(super) fn start(position: &StreamPosition) -> Chunk {
-    Chunk { bytes: position_event(position).into(), last: position.number, count: 0 }
+///
+/// The event has data, because some libraries forget the id of an event without. It omits the optional space after
+/// `data:`, because the Python client that earlier versions documented takes every line with `data: ` for an order or a reset.
+pub(super) fn start(position: &Position) -> Chunk {
+    let data = json!({ "cluster_id": position.cluster.as_deref() });
+    Chunk { bytes: format!("event: start\nid: {position}\ndata:{data}\n\n").into(), last: position.number, count: 0 }
 }
 
 /// Tells the client to discard its orders, because all orders of another cluster follow.
 pub(super) fn reset(cluster: Option<Arc<str>>, message: &str) -> Chunk {
     let data = json!({ "cluster_id": cluster.as_deref(), "message": message });
-    let first = StreamPosition { number: 0, cluster };
+    let first = Position { number: 0, cluster };
     Chunk { bytes: format!("event: reset\nid: {first}\ndata: {data}\n\n").into(), last: 0, count: 0 }
 }
 
 /// Serializes an order as a server-sent event.
-fn event(order: &Order) -> Bytes {
+fn event(order: &Order, cluster: Option<Arc<str>>) -> Bytes {
     // All clients get the same bytes, so keys that belong to a token are hidden.
     let data = serde_json::to_string(&OrderView::seen_by(order, None)).expect("an order can be serialized");
-    format!("event: order\nid: {}\ndata: {data}\n\n", order.number).into()
+    format!("event: order\nid: {}\ndata: {data}\n\n", Position { number: order.number, cluster }).into()
 }

@@ -5,6 +5,7 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
+use bazaar_domain::{Position, position::is_own};
 use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::{
@@ -13,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    Page, StreamPosition, Streams,
+    Page, Streams,
     ring::{CHUNK_ORDERS_MAX, Chunk, Ring, RingRead, chunk_of, reset, start},
 };
 
@@ -32,6 +33,8 @@ pub(crate) struct Subscription {
     cluster: Option<Arc<str>>,
     /// Whether the position was checked against the current cluster.
     is_started: bool,
+    /// The event `start`, if it needs no check and was not sent yet.
+    first: Option<Chunk>,
     may_read: MayRead,
     /// When `may_read` was called last.
     checked: Instant,
@@ -42,17 +45,30 @@ pub(crate) struct Subscription {
 pub(super) type MayRead = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl Subscription {
+    /// `is_new` means that the position comes from the leader. The client has none, and must get it without delay.
     pub(super) fn new(
         streams: Arc<Streams>,
-        after: StreamPosition,
+        after: Position,
+        is_new: bool,
         may_read: MayRead,
         slot: OwnedSemaphorePermit,
     ) -> Self {
         let ring = streams.ring.subscribe();
         streams.open.increment(1);
         streams.wakeup.notify_one();
-        let StreamPosition { number: after, cluster } = after;
-        Self { streams, ring, after, cluster, is_started: false, may_read, checked: Instant::now(), _slot: slot }
+        let first = is_new.then(|| start(&after));
+        let Position { number: after, cluster } = after;
+        Self {
+            streams,
+            ring,
+            after,
+            cluster,
+            is_started: is_new,
+            first,
+            may_read,
+            checked: Instant::now(),
+            _slot: slot,
+        }
     }
 
     /// The stream's body. It ends when the frontend stops or the client loses its permission.
@@ -85,13 +101,14 @@ impl Subscription {
 
     /// Waits for the next orders. `None` if the follower has stopped.
     async fn chunk(&mut self) -> Option<Chunk> {
+        if self.first.is_some() {
+            return self.first.take();
+        }
         loop {
             let next = match &*self.ring.borrow_and_update() {
                 None => RingRead::UpToDate,
                 Some(ring) if self.is_started && ring.cluster() == self.cluster.as_ref() => ring.after(self.after),
-                Some(ring) => {
-                    RingRead::NewCluster(StreamPosition { number: ring.last(), cluster: ring.cluster().cloned() })
-                }
+                Some(ring) => RingRead::NewCluster(Position { number: ring.last(), cluster: ring.cluster().cloned() }),
             };
             let chunk = match next {
                 RingRead::Chunk(chunk) => Some(chunk),
@@ -111,11 +128,11 @@ impl Subscription {
 
     /// The first chunk of a cluster. If the client's position is not in this cluster, the client gets all orders from
     /// the start. `None` if the leader cannot be reached now.
-    async fn start(&mut self, newest: StreamPosition) -> Option<Chunk> {
-        let StreamPosition { number: mut last, cluster } = newest;
+    async fn start(&mut self, newest: Position) -> Option<Chunk> {
+        let Position { number: mut last, cluster } = newest;
         let is_other_cluster = self.cluster.is_some() && self.cluster != cluster;
-        if !is_other_cluster && self.after > last {
-            // The client can be ahead of the buffer, but not of the leader.
+        if is_other_cluster || self.after > last {
+            // The client can be ahead of the buffer, even by a restore, but not of the leader.
             let newest = self.streams.newest().await.ok().filter(|newest| newest.cluster == cluster)?;
             last = newest.number;
         }
@@ -126,6 +143,10 @@ impl Subscription {
             Some(format!(
                 "order {after} does not exist in this cluster, whose last order is {last}; all of its orders follow"
             ))
+        } else if after > 0 && !is_own(self.cluster.as_deref(), cluster.as_deref()) {
+            Some(format!(
+                "position {after} names no cluster, and this one was restored from a backup; all of its orders follow"
+            ))
         } else {
             None
         };
@@ -134,7 +155,7 @@ impl Subscription {
         self.cluster.clone_from(&cluster);
         Some(match message {
             Some(message) => reset(cluster, &message),
-            None => start(&StreamPosition { number: after, cluster }),
+            None => start(&Position { number: after, cluster }),
         })
     }
 

@@ -1,11 +1,8 @@
 //! Tests of the ring buffer.
 
-use bazaar_domain::{Cents, IdempotencyKey, Order, Quantity, Side, StockName};
+use bazaar_domain::{Cents, IdempotencyKey, Order, Position, Quantity, Side, StockName};
 
-use super::{
-    StreamPosition,
-    ring::{CHUNK_ORDERS_MAX, RING_ORDERS_MAX, Ring, RingRead, chunk_of},
-};
+use super::ring::{CHUNK_ORDERS_MAX, RING_ORDERS_MAX, Ring, RingRead, chunk_of};
 
 fn order(number: u64) -> Order {
     Order {
@@ -22,8 +19,8 @@ fn order(number: u64) -> Order {
     }
 }
 
-fn at(number: u64) -> StreamPosition {
-    StreamPosition { number, cluster: None }
+fn at(number: u64) -> Position {
+    Position { number, cluster: None }
 }
 
 fn orders(numbers: std::ops::RangeInclusive<u64>) -> Vec<Order> {
@@ -31,23 +28,10 @@ fn orders(numbers: std::ops::RangeInclusive<u64>) -> Vec<Order> {
 }
 
 #[test]
-fn an_event_has_the_orders_number_as_id() {
-    let chunk = chunk_of(6, None, &orders(7..=7));
-    let expected = "event: order\nid: 7\ndata: {\"number\":7,\"name\":\"GameStart\",\"type\":\"buy\",\"quantity\":3,\"price\":15.99,\"stock_version\":8,\"key\":\"k7\"}\n\n";
+fn an_event_has_the_orders_number_and_cluster_as_id() {
+    let chunk = chunk_of(6, Some("c".into()), &orders(7..=7));
+    let expected = "event: order\nid: 7@c\ndata: {\"number\":7,\"name\":\"GameStart\",\"type\":\"buy\",\"quantity\":3,\"price\":15.99,\"stock_version\":8,\"key\":\"k7\"}\n\n";
     assert_eq!((std::str::from_utf8(&chunk.bytes).unwrap(), chunk.last, chunk.count), (expected, 7, 1));
-    // A client reconnects with the id that follows the order.
-    let marked = chunk_of(6, Some("c".into()), &orders(7..=7));
-    assert_eq!(std::str::from_utf8(&marked.bytes).unwrap(), format!("{expected}id: 7@c\n\n"));
-}
-
-#[test]
-fn positions_are_parsed_with_and_without_a_cluster() {
-    for position in [at(7), StreamPosition { number: 0, cluster: Some("a@b".into()) }] {
-        assert_eq!(StreamPosition::parse(&position.to_string()), Some(position));
-    }
-    for malformed in ["", "@c", "+1", "-1", "x@c", "1.0", "18446744073709551616@c"] {
-        assert_eq!(StreamPosition::parse(malformed), None, "{malformed}");
-    }
 }
 
 #[test]

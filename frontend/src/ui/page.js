@@ -60,6 +60,8 @@ function showPart({ name, html }) {
 // --- Requests. They carry the client's token, if it has one. Only the session storage of this tab keeps it. ---
 
 let token = sessionStorage.getItem("token");
+// Idempotency keys belong to this name. It is null without tokens, and undefined until the frontend has sent it.
+let tokenName;
 
 function request(path, { headers, ...options } = {}) {
   const authorization = token ? { Authorization: `Bearer ${token}` } : {};
@@ -70,14 +72,17 @@ async function post(path, body, headers, timeoutMs) {
   try {
     const signal = AbortSignal.timeout(timeoutMs);
     const options = { method: "POST", signal, headers: { "Content-Type": "application/json", ...headers } };
-    return await (await request(path, { ...options, body: JSON.stringify(body) })).json();
+    const answer = await (await request(path, { ...options, body: JSON.stringify(body) })).json();
+    if (answer.data || answer.error?.kind) return answer;
   } catch {
-    return { error: { message: "no answer from the frontend; try again" } };
+    // The same as an answer that comes from a proxy.
   }
+  return { error: { message: "no answer from the frontend; try again" } };
 }
 
 function keepToken(given) {
   token = given;
+  tokenName = undefined;
   if (given) sessionStorage.setItem("token", given);
   else sessionStorage.removeItem("token");
 }
@@ -95,7 +100,8 @@ function handleRefusal(message) {
   return false;
 }
 
-function showPermissions(mayTrade) {
+function showPermissions({ may_trade: mayTrade, token_name: name }) {
+  tokenName = name ?? null;
   document.body.classList.toggle("may-trade", mayTrade);
   byId("main").hidden = false;
   byId("sign-in").hidden = mayTrade || Boolean(token);
@@ -123,7 +129,7 @@ async function readEvents(body) {
     for (const event of events.filter((text) => text.startsWith("data: "))) {
       const message = JSON.parse(event.slice("data: ".length));
       if (message.name) showPart(message);
-      else showPermissions(message.may_trade);
+      else showPermissions(message);
       updatedAt = Date.now();
     }
     showConnection();
@@ -184,8 +190,17 @@ function moveSelection(event) {
 
 // --- Trades. ---
 
-// The trade with an unknown outcome. A retry with the same key executes it at most once.
-let unknown = null;
+// A trade is saved before it is sent, and stays in the local storage until its result is known. So its key survives a
+// reload and a closed tab. Each trade has its own item, so that tabs do not overwrite each other's.
+const SAVED = "undecided-trade:";
+
+function savedTrade() {
+  const item = Object.keys(localStorage).find((name) => name.startsWith(SAVED));
+  return item ? JSON.parse(localStorage.getItem(item)) : null;
+}
+
+// The trade with an unknown outcome that this page shows: { trade, key, owner }.
+let undecided = null;
 
 // Browsers offer randomUUID only on pages with TLS.
 const newKey = () => [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
@@ -198,20 +213,67 @@ const TRADE_TIMEOUT_MS = 15_000;
 
 let isWaiting = false;
 
-// During an outage the answer takes seconds. Further clicks then have no effect, because each would be another trade.
-async function send(trade, key) {
-  if (isWaiting) return;
+// The statuses with which a leader rejects a trade.
+const REJECTIONS = [404, 409, 412, 422];
+
+const doing = ({ type, quantity, name }) => `${type === "buy" ? "buying" : "selling"} ${quantity} ${name}`;
+
+function showAnswer(text, isBad) {
+  byId("trade-answer").textContent = text;
+  byId("trade-answer").classList.toggle("bad", isBad);
+  byId("trade-again").hidden = byId("trade-forget").hidden = isWaiting || !undecided;
+}
+
+const showUndecided = (reason) => showAnswer(`outcome of ${doing(undecided.trade)} unknown (key ${undecided.key}): ${reason}`, true);
+
+function dropUndecided() {
+  localStorage.removeItem(SAVED + undecided.key);
+  undecided = null;
+}
+
+// No click makes a new trade while another one waits or is undecided: the user most likely means that one.
+function startTrade(trade) {
+  if (isWaiting || tokenName === undefined) return;
+  undecided ??= savedTrade();
+  if (!undecided) {
+    undecided = { trade, key: newKey(), owner: tokenName };
+    send({ isFirst: true });
+  } else if (doing(trade) === doing(undecided.trade)) {
+    retry();
+  } else {
+    showUndecided("try it again before you make another trade");
+  }
+}
+
+// Under another name, the same key would be a new trade.
+function retry() {
+  const { owner } = undecided;
+  if (owner === tokenName) send({ isFirst: false });
+  else showUndecided(owner ? `sign in as ${owner} to try again` : "it was sent without a token; look for it among the orders");
+}
+
+async function send({ isFirst }) {
+  const { trade, key } = undecided;
+  localStorage.setItem(SAVED + key, JSON.stringify(undecided));
   isWaiting = true;
-  byId("trade-again").hidden = true;
-  const answer = byId("trade-answer");
-  answer.textContent = `${trade.type === "buy" ? "buying" : "selling"} ${trade.quantity} ${trade.name} …`;
-  answer.classList.remove("bad");
+  showAnswer(`${doing(trade)} …`, false);
   const { data, error } = await post("/orders", trade, { "Idempotency-Key": key }, TRADE_TIMEOUT_MS);
   isWaiting = false;
-  unknown = error && error.outcome !== "not_applied" ? { trade, key } : null;
-  byId("trade-again").hidden = !unknown;
-  answer.textContent = error ? error.message : inWords(data);
-  answer.classList.toggle("bad", Boolean(error));
+  const isRejected = error?.outcome === "not_applied" && REJECTIONS.includes(error.code);
+  // The frontend cannot know that an invalid request was the first one with its key.
+  const isInvalid = isFirst && error?.kind === "invalid_request";
+  if (data || isRejected || isInvalid) {
+    dropUndecided();
+    showAnswer(error ? error.message : inWords(data), Boolean(error));
+  } else {
+    showUndecided(error.message);
+  }
+}
+
+function forgetTrade() {
+  const { trade, key } = undecided;
+  dropUndecided();
+  showAnswer(`${doing(trade)} may have happened (key ${key}); the next click makes a new trade`, true);
 }
 
 // --- The playground. ---
@@ -240,7 +302,7 @@ function handleClick(event) {
   const target = event.target.closest("button, a.cell");
   if (!target || event.ctrlKey || event.metaKey || event.shiftKey) return;
   const { trade, stock, verb, process } = target.dataset;
-  if (trade) send({ name: stock, type: trade, quantity: Number(byId("quantity").value) }, newKey());
+  if (trade) startTrade({ name: stock, type: trade, quantity: Number(byId("quantity").value) });
   if (verb) control(verb, process);
   if (target.matches("a.cell")) {
     event.preventDefault();
@@ -253,7 +315,10 @@ if (byId("part-state")) {
   document.addEventListener("click", handleClick);
   document.addEventListener("keydown", moveSelection);
   document.addEventListener("visibilitychange", () => (document.hidden ? connection.abort() : follow()));
-  byId("trade-again").addEventListener("click", () => send(unknown.trade, unknown.key));
+  byId("trade-again").addEventListener("click", retry);
+  byId("trade-forget").addEventListener("click", forgetTrade);
+  undecided = savedTrade();
+  if (undecided) showUndecided("try again; it happens at most once");
   byId("sign-out").addEventListener("click", () => {
     keepToken(null);
     location.reload();

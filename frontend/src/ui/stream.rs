@@ -45,15 +45,17 @@ impl Drop for Watcher {
     }
 }
 
-/// The first event says what the client's token permits. All others have new HTML.
+/// The first event says what the client's token permits, and the name that its keys belong to. All others have new HTML.
 pub(super) async fn events(State(ui): State<Arc<Ui>>, headers: HeaderMap) -> Response {
-    let may_trade = ui.auth.check(&headers, Permission::Trade).is_ok();
+    let trader = ui.auth.check(&headers, Permission::Trade);
+    let may_trade = trader.is_ok();
+    let token_name = trader.unwrap_or(None).map(|name| name.to_string());
     let may_read = ui.auth.still_permits(&headers, Permission::Read);
     let shutdown = ui.shutdown.clone();
     let Some(watcher) = Watcher::enter(ui) else {
         return ApiFailure::new(ErrorKind::Overloaded, "too many open dashboards; close one").into_response();
     };
-    let permissions = stream::once(async move { event(&json!({ "may_trade": may_trade })) });
+    let permissions = stream::once(async move { event(&json!({ "may_trade": may_trade, "token_name": token_name })) });
     // An open stream would delay the shutdown.
     let events = permissions.chain(updates(watcher, may_read)).take_until(async move { shutdown.cancelled().await });
     Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response()

@@ -278,7 +278,11 @@ async fn catalog_ready(State(shared): State<Arc<Shared>>) -> Response {
 async fn catalog_list(State(shared): State<Arc<Shared>>) -> Response {
     let world = shared.world();
     let views: Vec<StockView> = world.stocks.values().map(StockView::from).collect();
-    ([(headers::LOG_INDEX, world.log_index.to_string())], axum::Json(Data { data: views })).into_response()
+    (
+        [(headers::LOG_INDEX, world.log_index.to_string()), (headers::CLUSTER_ID, world.cluster_id.clone())],
+        axum::Json(Data { data: views }),
+    )
+        .into_response()
 }
 
 async fn catalog_stock(
@@ -303,7 +307,11 @@ async fn catalog_stock(
     };
     let cacheable = if world.cacheable && !stale { "yes" } else { "no" };
     let body = axum::Json(Data { data: StockView::from(stock) });
-    let head = [(headers::LOG_INDEX, world.log_index.to_string()), (headers::CACHEABLE, cacheable.into())];
+    let head = [
+        (headers::LOG_INDEX, world.log_index.to_string()),
+        (headers::CLUSTER_ID, world.cluster_id.clone()),
+        (headers::CACHEABLE, cacheable.into()),
+    ];
     let mut response = (head, body).into_response();
     if stale {
         response.headers_mut().insert(headers::CONSISTENCY, "stale".parse().unwrap());

@@ -7,6 +7,8 @@ mod fast_path;
 mod internal;
 mod legacy_forms;
 mod orders;
+mod outcomes;
+mod restores;
 mod slow;
 mod stocks;
 mod stream;

@@ -18,7 +18,7 @@ async fn the_second_lookup_is_a_hit_with_the_same_answer() {
     let second = bazaar.get("/stocks/GameStart").await;
     assert_eq!((first.status, first.header("x-cache"), first.text.as_str()), (200, "miss", GAME_START));
     assert_eq!((second.status, second.header("x-cache"), second.text.as_str()), (200, "hit", GAME_START));
-    assert_eq!((first.header("etag"), second.header("etag")), ("\"1\"", "\"1\""));
+    assert_eq!((first.header("etag"), second.header("etag")), ("\"1@bazaar-1\"", "\"1@bazaar-1\""));
     assert_eq!(second.header("content-type"), "application/json");
     assert_eq!(bazaar.shared.fetches(), 1);
 }
@@ -27,9 +27,9 @@ async fn the_second_lookup_is_a_hit_with_the_same_answer() {
 async fn a_known_version_is_answered_with_304() {
     let bazaar = bazaar().await;
     let url = format!("http://{}/stocks/GameStart", bazaar.public);
-    for tags in ["\"1\"", "W/\"1\"", "\"7\", \"1\"", "*"] {
+    for tags in ["\"1@bazaar-1\"", "W/\"1@bazaar-1\"", "\"7\", \"1@bazaar-1\"", "*"] {
         let answer = send(bazaar.client.get(&url).header("if-none-match", tags)).await;
-        assert_eq!((answer.status, answer.text.as_str(), answer.header("etag")), (304, "", "\"1\""), "{tags}");
+        assert_eq!((answer.status, answer.text.as_str(), answer.header("etag")), (304, "", "\"1@bazaar-1\""), "{tags}");
     }
     assert_eq!(send(bazaar.client.get(&url).header("if-none-match", "\"2\"")).await.status, 200);
 }
@@ -41,7 +41,7 @@ async fn after_a_restore_a_known_version_is_not_answered_with_304() {
     // The frontend notices the new cluster with its next call to the leader.
     assert_eq!(bazaar.get("/orders/1").await.status, 404);
     let url = format!("http://{}/stocks/GameStart", bazaar.public);
-    let answer = send(bazaar.client.get(&url).header("if-none-match", "\"1\"")).await;
+    let answer = send(bazaar.client.get(&url).header("if-none-match", "\"1@bazaar-1\"")).await;
     assert_eq!((answer.status, answer.text.as_str()), (200, GAME_START));
 }
 

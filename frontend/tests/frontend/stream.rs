@@ -37,11 +37,11 @@ impl Follower {
         Self { response, text: String::new() }
     }
 
-    /// The next order. Skips comments and IDs without data.
+    /// The next order. Skips comments and the event `start`.
     async fn next(&mut self) -> Event {
         loop {
             let block = self.block().await;
-            if block.contains("data: ") {
+            if !block.starts_with(':') && !block.starts_with("event: start") {
                 return event(&block);
             }
         }
@@ -78,7 +78,7 @@ fn event(block: &str) -> Event {
     let lines: Vec<&str> = block.lines().collect();
     let [event, id, data] = lines[..] else { panic!("{block}") };
     assert_eq!(event, "event: order");
-    let id = id.strip_prefix("id: ").unwrap().parse().unwrap();
+    let id = id.strip_prefix("id: ").unwrap().split_once('@').expect("the id names the cluster").0.parse().unwrap();
     let data: Value = serde_json::from_str(data.strip_prefix("data: ").unwrap()).unwrap();
     assert_eq!(data["number"], id);
     Event { id, data }
@@ -128,7 +128,7 @@ async fn a_client_that_reconnects_before_the_first_order_misses_nothing() {
     let start = first.block().await;
     drop(first);
     trade(&bazaar, 2).await;
-    assert_eq!(start, "id: 2@bazaar-1");
+    assert_eq!(start, "event: start\nid: 2@bazaar-1\ndata:{\"cluster_id\":\"bazaar-1\"}");
     assert_eq!(reopen(&bazaar, "2@bazaar-1").await.numbers(2).await, [3, 4]);
 }
 
@@ -147,11 +147,13 @@ async fn after_a_restore_every_stream_sends_a_reset_and_all_orders() {
     again.until_reset().await;
     assert_eq!(again.numbers(6).await, [1, 2, 3, 4, 5, 6]);
     assert_eq!(reopen(&bazaar, "5@restored-1").await.numbers(1).await, [6]);
-    assert_eq!(
-        reopen(&bazaar, "5").await.numbers(1).await,
-        [6],
-        "a number without a cluster refers to the current one"
-    );
+    assert_eq!(Follower::open(&bazaar, "?after=5@restored-1").await.numbers(1).await, [6]);
+    assert_eq!(reopen(&bazaar, "0").await.numbers(1).await, [1]);
+    // A number without a cluster may be from before the restore.
+    reopen(&bazaar, "5").await.until_reset().await;
+    for query in ["?after=5", "?after=5@bazaar-1"] {
+        Follower::open(&bazaar, query).await.until_reset().await;
+    }
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ const TRADE: &str = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
 const OTHER_TRADE: &str = r#"{"name":"GameStart","type":"buy","quantity":2}"#;
 
 /// A frontend with tokens. The name of each token is the token itself.
-async fn guarded(more: &str) -> (Bazaar, TempDir) {
+pub(crate) async fn guarded(more: &str) -> (Bazaar, TempDir) {
     guarded_of(Options::default(), more).await
 }
 
@@ -66,7 +66,7 @@ async fn a_trade_needs_a_token_with_permission() {
     for token in ["page", "boss"] {
         let refused = bazaar.trade_as(token, "k", TRADE).await;
         assert_eq!((refused.status, refused.kind().as_str()), (403, "forbidden"), "{token}");
-        assert_eq!(refused.json()["error"]["outcome"], "not_applied");
+        assert_eq!(refused.json()["error"]["outcome"], "unknown");
     }
     assert!(bazaar.shared.world().requests.is_empty(), "nothing reached a replica");
     assert_eq!(bazaar.trade_as("till", "k", TRADE).await.status, 200);
@@ -123,7 +123,7 @@ async fn the_dashboard_is_empty_without_a_token() {
         let url = format!("http://{}/ui/events", bazaar.public);
         let mut stream = bazaar.client.get(url).bearer_auth(token).send().await.unwrap();
         let first = stream.chunk().await.unwrap().unwrap();
-        assert!(first.starts_with(format!("data: {{\"may_trade\":{may_trade}}}").as_bytes()), "{first:?}");
+        assert!(first.starts_with(format!("data: {{\"may_trade\":{may_trade},").as_bytes()), "{first:?}");
     }
 }
 

@@ -113,13 +113,13 @@ async fn clients_do_not_notice_a_change_of_the_leader() {
 }
 
 #[tokio::test]
-async fn without_a_leader_a_trade_fails_at_its_deadline_as_not_applied() {
+async fn without_a_leader_a_trade_fails_at_its_deadline() {
     let bazaar = bazaar_with("trade_deadline_ms = 300").await;
     bazaar.shared.world().leader = None;
     let answer = bazaar.post_keyed("k1", BUY_3).await;
     assert_eq!((answer.status, answer.kind().as_str()), (503, "no_leader"));
     assert_eq!((answer.header("retry-after"), answer.header("idempotency-key")), ("1", "k1"));
-    assert_eq!(answer.json()["error"]["outcome"], "not_applied");
+    assert_eq!(answer.json()["error"]["outcome"], "unknown");
     let ready = bazaar.get("/readyz").await;
     assert_eq!((ready.status, ready.kind().as_str()), (503, "no_leader"));
 }
@@ -144,7 +144,7 @@ async fn too_many_waiting_trades_are_rejected_as_overloaded() {
         {"key":"b","name":"BoarCo","type":"buy","quantity":1},{"key":"c","name":"BoarCo","type":"buy","quantity":1}]}"#;
     let answer = bazaar.post("/orders/batch", batch).await;
     assert_eq!((answer.status, answer.kind().as_str(), answer.header("retry-after")), (503, "overloaded", "1"));
-    assert_eq!(answer.json()["error"]["outcome"], "not_applied");
+    assert_eq!(answer.json()["error"]["outcome"], "unknown");
     assert_eq!(bazaar.post("/orders", BUY_3).await.status, 200);
 }
 

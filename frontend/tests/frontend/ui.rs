@@ -92,7 +92,7 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
 async fn a_stream_begins_with_all_parts_and_continues_with_changes() {
     let bazaar = bazaar().await;
     let mut stream = Stream::open(&bazaar).await;
-    assert_eq!(stream.next().await.unwrap(), json!({ "may_trade": true }));
+    assert_eq!(stream.next().await.unwrap(), json!({ "may_trade": true, "token_name": null }));
     stream.until(|message| is_state(message, "replica 2 leads")).await;
     stream.until(|message| message["name"] == "traffic").await;
     bazaar.shared.world().leader = None;

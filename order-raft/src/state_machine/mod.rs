@@ -23,7 +23,7 @@ use std::{
 
 use anyhow::Result;
 use bazaar_domain::{
-    Order, Stock,
+    Command, Order, Stock,
     internal::{InventorySnapshot, OrderRead, OrderReadAnswer},
     order::{Decision, Outcome},
 };
@@ -223,6 +223,15 @@ impl State {
         *self.totals.write().unwrap_or_else(PoisonError::into_inner) = totals;
     }
 
+    /// Replaces the keys of a command as [`StateDb::stored_key`] says. Blocks.
+    pub fn with_stored_keys(&self, mut command: Command) -> Result<Command, StoreFault> {
+        let db = self.db()?;
+        for key in command.keys_mut() {
+            *key = db.stored_key(key)?;
+        }
+        Ok(command)
+    }
+
     /// All stocks, with their log index. Reads the database, so that apply does not wait for the copy. Blocks.
     pub fn inventory(&self) -> Result<(u64, Vec<StockRecord>), StoreFault> {
         let (position, records) = self.db()?.inventory()?;
@@ -250,7 +259,7 @@ impl State {
             OrderRead::Newest => Ok(one_order(self.db()?.order(newest)?)),
             OrderRead::ByKey(key) => {
                 let db = self.db()?;
-                let Some(stored) = db.outcome(key)? else {
+                let Some(stored) = db.outcome(&db.stored_key(key)?)? else {
                     return Ok((OrderReadAnswer::Key(None), 0));
                 };
                 let order = match stored.outcome {

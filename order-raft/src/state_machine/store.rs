@@ -254,6 +254,15 @@ impl StateDb {
         self.read(OUTCOMES, key.as_str().as_bytes())
     }
 
+    /// The key under which the outcome of a client's key is stored, or will be: its normalized form. Earlier versions
+    /// stored keys with their quotes and spaces. Such a key stays as it is, or its retry would trade a second time.
+    pub fn stored_key(&self, sent: &IdempotencyKey) -> Result<IdempotencyKey, StoreFault> {
+        match sent.normalized() {
+            Some(normalized) if self.outcome(sent)?.is_none() => Ok(normalized),
+            _ => Ok(sent.clone()),
+        }
+    }
+
     pub fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
         self.read(ORDERS, &number.to_be_bytes())
     }

@@ -79,6 +79,18 @@ fn a_replayed_key_returns_its_outcome_and_changes_nothing() {
 }
 
 #[test]
+fn a_key_that_an_earlier_version_stored_with_quotes_or_spaces_is_still_found() {
+    let (_folder, state) = open();
+    let buys = |keys: &[&str]| Command::Trades(keys.iter().map(|key| trade(key, "A", Side::Buy, 1)).collect());
+    apply(&state, 1, &listed());
+    apply(&state, 2, &buys(&["\"old\"", "padded "]));
+    let proposed = state.with_stored_keys(buys(&["\"old\"", "padded ", "\"new\""])).unwrap();
+    assert_eq!(proposed, buys(&["\"old\"", "padded ", "new"]));
+    let (found, _) = state.read(&OrderRead::ByKey(key("\"old\""))).unwrap();
+    assert!(matches!(found, OrderReadAnswer::Key(Some((_, Some(order)))) if order.key == key("\"old\"")));
+}
+
+#[test]
 fn a_key_repeated_within_one_entry_is_decided_once() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());

@@ -318,7 +318,7 @@ impl State {
         let stock = self.frontends[frontend].flights[flight].stock;
         let reading = self.catalog().ledger.lookup(name(stock), now);
         let read = reading.value.filter(|_| reading.serving == Serving::Yes)?;
-        let answer = StockAnswer::new(StockView::from(&read), reading.index);
+        let answer = StockAnswer::new(StockView::from(&read), reading.index, None);
         let flight = &mut self.frontend(frontend).flights[flight];
         if read.version >= flight.must_see {
             // The answer satisfies the lookup that sent the fetch.

@@ -240,7 +240,7 @@ impl Frontend {
         };
         let fetch = self.fetches.remove(&op).expect("it was there just now");
         let answer = reply.map(|StockReply { stock, index, cacheable }| {
-            let answer = stock.map(|stock| Arc::new(StockAnswer::new(StockView::from(&stock), index)));
+            let answer = stock.map(|stock| Arc::new(StockAnswer::new(StockView::from(&stock), index, None)));
             if let (Some(answer), Some(ticket)) = (&answer, fetch.ticket) {
                 self.cache.fill(ticket, answer, cacheable, now);
             }

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use axum::{
     Router,
     extract::{FromRequestParts, Request},
-    http::{Method, request::Parts},
+    http::request::Parts,
     middleware::{self, Next},
 };
 use bazaar_domain::KeyScope;
@@ -50,7 +50,6 @@ impl Auth {
         let auth = self.clone();
         routes.route_layer(middleware::from_fn(move |mut request: Request, next: Next| {
             let checked = wanted(&request).map_or(Ok(None), |wanted| auth.check(request.headers(), wanted));
-            let is_change = request.method() == Method::POST;
             async move {
                 match checked {
                     Ok(name) => {
@@ -59,7 +58,7 @@ impl Auth {
                     }
                     Err(ApiFailure(error)) => {
                         AUTH_REFUSALS.counter_of(&[error.kind.as_str()]).increment(1);
-                        reject(error, is_change)
+                        reject(error, &request)
                     }
                 }
             }

@@ -25,7 +25,7 @@ pub(super) fn all() -> Vec<(&'static str, Header)> {
             "Idempotency-Replayed",
             header(text_like("^true$"), "The response repeats the result of an earlier request with the same key."),
         ),
-        ("ETag", header(text_like("^\"[0-9]+\"$"), "The stock's version, in quotes.")),
+        ("ETag", header(text_like("^\"[0-9]+(@[!-~]+)?\"$"), "Names the stock's version and its cluster.")),
         (
             "X-Cache",
             header(
@@ -44,7 +44,7 @@ pub(super) fn all() -> Vec<(&'static str, Header)> {
             ),
         ),
         ("X-Accel-Buffering", header(text_like("^no$"), "Tells nginx not to buffer the response.")),
-        ("X-Cluster-Id", header(text(), "The cluster that the order numbers belong to. It changes after a restore.")),
+        ("X-Cluster-Id", header(text(), "The cluster of the order numbers and versions. A restore changes it.")),
         ("WWW-Authenticate", header(text_like("^Bearer$"), "The request needs a token.")),
         ("Allow", header(text(), "The methods that the path supports.")),
     ]

@@ -116,7 +116,7 @@ impl Routes {
             let unknown = unknown_parameter(&described, &request);
             async move {
                 match unknown {
-                    Some(error) => http::reject(error, request.method() == Method::POST),
+                    Some(error) => http::reject(error, &request),
                     None => next.run(request).await,
                 }
             }

@@ -3,7 +3,6 @@
 use axum::{
     Router,
     extract::Request,
-    http::Method,
     middleware::{self, Next},
     response::Response,
 };
@@ -37,5 +36,5 @@ async fn check(permits: fn(Identity) -> bool, request: Request, next: Next) -> R
         // The listener does not request certificates.
         None => "only processes of this cluster can send this request".to_owned(),
     };
-    reject(ApiError::new(ErrorKind::Forbidden, message), request.method() == Method::POST)
+    reject(ApiError::new(ErrorKind::Forbidden, message), &request)
 }

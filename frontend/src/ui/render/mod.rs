@@ -115,6 +115,7 @@ fn trade_controls() -> Markup {
             label for="quantity" { "Quantity" }
             input #quantity type="number" min="1" value="1";
             button #trade-again type="button" hidden { "Try again" }
+            button #trade-forget type="button" hidden { "Forget it" }
             p #trade-answer role="status" { "Choose a quantity, then buy or sell." }
         }
     }

@@ -40,6 +40,6 @@ fn cache_with_lease() -> Cache {
 
 fn fill(cache: &mut Cache, number: u64) {
     let Lookup::Miss(ticket) = cache.lookup(&name(number), NOW) else { panic!("an empty leased cache misses") };
-    let answer = Arc::new(StockAnswer::new(StockView::from(&stock(number)), 1));
+    let answer = Arc::new(StockAnswer::new(StockView::from(&stock(number)), 1, None));
     assert!(cache.fill(ticket, &answer, true, NOW), "the cache did not keep the stock");
 }

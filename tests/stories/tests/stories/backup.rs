@@ -158,6 +158,9 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
     wait_until("the last order is shown", || async { shown.output().contains("lost-3").then_some(()) }).await?;
     let version = cluster.stock("S1").await?["version"].as_u64().context("the stock has no version")?;
 
+    let lookup = format!("{}/stocks/S1", cluster.url());
+    let etag = client.get(&lookup).send().await?.headers()["etag"].clone();
+
     // The frontend keeps running, and the catalog keeps its data.
     cluster.kill(Name::Catalog);
     for id in REPLICAS.map(Name::Replica) {
@@ -189,8 +192,23 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
     // The version is the same as before the restore, but the quantity differs.
     let stock = cluster.stock("S1").await?;
     ensure!(stock["version"] == version && stock["quantity"] == LISTED_QUANTITY + 1, "{stock}");
-    let known = client.get(format!("{}/stocks/S1", cluster.url())).header("If-None-Match", format!("\"{version}\""));
+    let known = client.get(&lookup).header("If-None-Match", &etag);
     ensure!(known.send().await?.status() == 200, "an ETag from before the restore is still accepted");
+    let at_leader = format!("{}/orders", cluster.url_of(Name::Replica(cluster.leader().await?)));
+    let new_etag = client.get(&lookup).send().await?.headers()["etag"].clone();
+    for (url, tag, status) in [(&orders, &etag, 412), (&at_leader, &etag, 421), (&orders, &new_etag, 200)] {
+        let buy = client.post(url).header("If-Match", tag).header("Idempotency-Key", format!("expects-{status}"));
+        let answer = buy.body(r#"{"name":"S1","type":"buy","quantity":1}"#).send().await?;
+        ensure!(answer.status() == status, "{url} with {tag:?}: {}", answer.text().await?);
+    }
+
+    for arguments in [&["order", "5@test-cluster"][..], &["orders", "--after", "5@test-cluster"]] {
+        let error = refusal(&cluster, &[arguments, &["--url", &cluster.url()]].concat())?;
+        ensure!(error.contains("belongs to cluster test-cluster"), "{error}");
+    }
+    let resumed =
+        cluster.run_bazaar("resumed", &["orders", "--follow", "--after", "5@test-cluster", "--limit", "1"]).await?;
+    ensure!(resumed.contains("kept-1") && resumed.contains("--after 1@restored-"), "{resumed}");
     cluster.check(None).await.map(drop)
 }
 

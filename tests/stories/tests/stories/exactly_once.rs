@@ -3,6 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use bazaar_tests::{Cluster, Name, cluster::LISTED_QUANTITY, wait_until};
 use futures::future::try_join_all;
+use serde_json::{Value, json};
 
 const SENT_AT_ONCE: usize = 100;
 
@@ -70,6 +71,59 @@ async fn a_key_cannot_be_reused_for_another_trade_and_rejections_are_final() -> 
     Ok(())
 }
 
+async fn post(cluster: &Cluster, url: &str, key: Option<&str>, body: &Value) -> Result<Value> {
+    let mut request = cluster.client().post(url).json(body);
+    if let Some(key) = key {
+        request = request.header("Idempotency-Key", key);
+    }
+    Ok(bazaar_tests::openapi::send(request).await?.json().await?)
+}
+
+fn batch_of(key: &str) -> Value {
+    json!({"orders": [{"key": key, "name": "S1", "type": "buy", "quantity": 1}]})
+}
+
+#[tokio::test]
+async fn a_key_is_the_same_however_it_is_spelled_and_sent() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let batches = format!("{}/orders/batch", cluster.url());
+    let leader = format!("{}/orders", cluster.url_of(Name::Replica(cluster.leader().await?)));
+    let listings = format!("{}/admin/stocks", cluster.url_of(Name::Catalog));
+    for spelling in ["\"#\"", "#", "#  ", " #", " \" #\" "] {
+        let key = spelling.replace('#', "cart 7/a");
+        let (_, answer) = cluster.trade(&key, "S1", "buy", 1).await?;
+        ensure!(answer["data"]["number"] == 1 && answer["data"]["key"] == "cart 7/a", "{key:?}: {answer}");
+        for url in [&batches, &leader] {
+            let answer = post(&cluster, url, None, &batch_of(&key)).await?;
+            ensure!(answer["data"][0]["transaction_number"] == 1, "{key:?} at {url}: {answer}");
+        }
+        cluster.run_bazaar("order", &["order", "--key", &key]).await?;
+        let restock = json!({"key": spelling, "name": "S2", "action": "restock", "quantity": 1});
+        for header in [None, Some("\"#\"")] {
+            let answer = post(&cluster, &listings, header, &restock).await?;
+            ensure!(answer["data"]["stock_version"] == 2, "{spelling:?}: {answer}");
+        }
+    }
+    for key in ["..", &"k".repeat(255)] {
+        let quoted = cluster.trade(&format!("\"{key}\""), "S1", "buy", 1).await?;
+        same_answers(&[quoted, cluster.trade(key, "S1", "buy", 1).await?])?;
+        cluster.run_bazaar("order", &["order", "--key", key]).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_follower_does_not_deny_a_trade_that_has_happened() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    ensure!(cluster.trade("k", "S1", "buy", 1).await?.0 == 200);
+    let url = format!("{}/orders", cluster.url_of(Name::Replica(cluster.follower().await?)));
+    for (key, body) in [(Some("k"), json!({"name": "S1", "type": "buy", "quantity": 1})), (None, batch_of("k"))] {
+        let answer = post(&cluster, &url, key, &body).await?;
+        ensure!(answer["error"]["outcome"] == "unknown", "{answer}");
+    }
+    Ok(())
+}
+
 /// How many trades the frontend has sent to the leader.
 async fn sent_trades(cluster: &Cluster) -> Result<u64> {
     let text = cluster.client().get(cluster.metrics_url(Name::Frontend(1))).send().await?.text().await?;
@@ -77,7 +131,7 @@ async fn sent_trades(cluster: &Cluster) -> Result<u64> {
     Ok(line.context("the metric is missing")?.parse()?)
 }
 
-fn same_answers(answers: &[(reqwest::StatusCode, serde_json::Value)]) -> Result<()> {
+fn same_answers(answers: &[(reqwest::StatusCode, Value)]) -> Result<()> {
     let (status, body) = &answers[0];
     ensure!(*status == 200, "{status} {body}");
     for answer in answers {

@@ -232,6 +232,58 @@ async fn the_page_shows_what_the_token_permits() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
+    const BUY: &str = "[data-trade=buy][data-stock=S0]";
+    /// The next trade happens, but the page does not get the answer.
+    const LOSE_ANSWER: &str = "((real) => { window.fetch = async (path, options) => {
+        const answer = await real(path, options);
+        if (path !== '/orders') return answer;
+        window.fetch = real;
+        return new Response('{}', { status: 502 });
+    } })(window.fetch)";
+    let folder = TempDir::new()?;
+    let Some(mut fixture) = Fixture::start(&tokens_file(&folder)?).await? else { return Ok(()) };
+    let (page, url) = (&fixture.browser, format!("{}/ui", fixture.cluster.url()));
+    let says = async |text: &str| {
+        page.wait_for(text, &format!("document.querySelector('#trade-answer').innerText.includes('{text}')")).await
+    };
+    // As in a new tab, only the local storage is left.
+    let reopen = async |token: &str| {
+        page.eval("sessionStorage.clear()").await?;
+        page.go(&url).await?;
+        page.wait_for("the page asks for a token", "!document.querySelector('#sign-in').hidden").await?;
+        page.send_keys("#token", &format!("{token}\u{e007}")).await?;
+        page.wait_for("the buttons are visible", "!!document.querySelector('[data-trade]')?.offsetParent").await
+    };
+    reopen("till").await?;
+    page.eval(LOSE_ANSWER).await?;
+    page.click(BUY).await?;
+    says("outcome of buying 1 S0 unknown (key ").await?;
+    page.click("[data-trade=buy][data-stock=S1]").await?;
+    says("before you make another trade").await?;
+    fixture.cluster.kill(Name::Frontend(1));
+    page.click("#trade-again").await?;
+    says("no answer from the frontend").await?;
+    fixture.cluster.restart(Name::Frontend(1)).await?;
+
+    reopen("shop").await?;
+    page.click(BUY).await?;
+    says("sign in as till").await?;
+    reopen("till").await?;
+    says("outcome of buying 1 S0 unknown").await?;
+    page.click(BUY).await?;
+    says("order 1: bought").await?;
+
+    page.eval(LOSE_ANSWER).await?;
+    page.click(BUY).await?;
+    says("unknown").await?;
+    page.click("#trade-forget").await?;
+    page.click(BUY).await?;
+    says("order 3: bought").await?;
+    fixture.check_console().await
+}
+
+#[tokio::test]
 async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> Result<()> {
     let local = Local::prepare()?;
     fs::copy(project().join("config/stocks.toml"), local.prepared.folder().join("stocks.toml"))?;

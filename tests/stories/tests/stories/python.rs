@@ -9,6 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bazaar_tests::{
     Cluster, Name,
+    cluster::wait_success,
     process::{Process, program},
     project,
     quantities::all_orders,
@@ -41,6 +42,18 @@ for number in range(1, 1_000_000):
     if pathlib.Path(__file__).with_name("stop").exists():
         break
 threading.Event().wait()
+"#;
+
+/// Only a rejection is final, and a position names its cluster.
+const FAILING_TRADER: &str = r#"
+for key, quantity, expected in [("too-many", 10**9, Rejected), ("refused", 0, urllib.error.HTTPError)]:
+    try:
+        trade(key, name="S1", type="buy", quantity=quantity)
+        raise AssertionError(key)
+    except expected:
+        pass
+assert next(orders())["position"] == "1@test-cluster"
+assert "number" not in next(orders("1@another-cluster"))
 "#;
 
 /// Trades with the generated client.
@@ -109,6 +122,8 @@ async fn the_documented_client_survives_the_death_of_any_process() -> Result<()>
         .await
         .with_context(|| shown.output())?;
     drop(shown);
+    let failures = wait_success(start("failing.py", &format!("{client}{FAILING_TRADER}"))?).await?;
+    ensure!(failures.contains("with the key refused") && !failures.contains("too-many"), "{failures}");
 
     fs::write(cluster.folder().join("client.py"), client)?;
     let trader = start("trader.py", TRADER)?;

@@ -21,7 +21,7 @@ async fn without_a_quorum_trades_are_rejected_and_stale_lookups_succeed() -> Res
     .await?;
     let (status, body) = cluster.trade("refused", "S1", "buy", 5).await?;
     ensure!(status == 503 && body["error"]["kind"] == "no_quorum", "{status} {body}");
-    ensure!(body["error"]["outcome"] == "not_applied", "{body}");
+    ensure!(body["error"]["outcome"] == "unknown", "{body}");
     let message = body["error"]["message"].as_str().context("the error has no message")?;
     ensure!(message.contains("1 of 3 replicas"), "{message}");
     let (status, body) = cluster.get(&format!("{}/stocks/S1?consistency=stale", cluster.url())).await?;

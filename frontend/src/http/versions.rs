@@ -1,0 +1,107 @@
+//! Executes trades, and keeps a version of one cluster from matching the same number in another (ADR 0016).
+
+use std::sync::Arc;
+
+use bazaar_domain::{
+    ApiError, ErrorKind, Trade,
+    api::{TradeReceipt, trade_answer},
+    internal::{OrderRead, OrderReadAnswer},
+    order::Decision,
+    position::is_own,
+};
+use futures::future::try_join_all;
+
+use crate::gateway::Gateway;
+
+/// Versions start at 1, so the leader rejects a trade that requires this one.
+const NO_VERSION: u64 = 0;
+/// Keys of one batch that are looked up at the same time.
+const KEY_READS_MAX: usize = 64;
+
+/// What the leader has decided.
+pub(super) struct Decided {
+    /// One for each trade, in order.
+    pub(super) decisions: Vec<Decision>,
+    /// The cluster of the order numbers and versions in the decisions.
+    pub(super) cluster: Option<Arc<str>>,
+    /// Whether the required versions were not accepted as those of this cluster.
+    is_foreign: bool,
+}
+
+impl Decided {
+    /// As [`trade_answer`].
+    pub(super) fn answer(&self, decision: &Decision) -> (bool, Result<TradeReceipt, ApiError>) {
+        let (is_replay, mut answer) = trade_answer(decision);
+        if let Err(error) = &mut answer
+            && error.kind == ErrorKind::StockChanged
+            && self.is_foreign
+        {
+            // The usual message could name the very version that the client has sent.
+            error.message =
+                "the stock may have changed: the cluster was restored or replaced; look the stock up again, \
+                             and send its ETag, or its version with X-Cluster-Id"
+                    .into();
+        }
+        (is_replay, answer)
+    }
+}
+
+/// Executes trades. `named` is the cluster from which the client has the versions that they require.
+///
+/// # Errors
+/// As [`Gateway::batch`], except `wrong_cluster`.
+pub(super) async fn execute(
+    gateway: &Gateway,
+    trades: Vec<Trade>,
+    mut named: Option<Arc<str>>,
+) -> Result<Decided, ApiError> {
+    if trades.iter().all(|trade| trade.stock_version.is_none()) {
+        return submit(gateway, trades, false).await;
+    }
+    let mut was_sent = false;
+    // Each further round needs another change of the cluster.
+    loop {
+        match execute_once(gateway, trades.clone(), &mut named).await {
+            Err(error) if error.kind == ErrorKind::WrongCluster => was_sent = true,
+            result => return result.map_err(|error| error.undecided(was_sent)),
+        }
+    }
+}
+
+async fn execute_once(
+    gateway: &Gateway,
+    mut trades: Vec<Trade>,
+    named: &mut Option<Arc<str>>,
+) -> Result<Decided, ApiError> {
+    let mut current = gateway.cluster();
+    if current.is_none() || !is_own(named.as_deref(), current.as_deref()) {
+        // The client can know of a new cluster before the gateway does. A read makes the gateway find it.
+        (current, _) = gateway.read_with_cluster(OrderRead::Newest).await?;
+    }
+    if is_own(named.as_deref(), current.as_deref()) {
+        // If the cluster changes while the trades wait, even versions that named no cluster are those of the old one.
+        *named = current;
+        return submit(gateway, trades, false).await;
+    }
+    for chunk in trades.chunks_mut(KEY_READS_MAX) {
+        try_join_all(chunk.iter_mut().map(|trade| void_version(gateway, trade))).await?;
+    }
+    submit(gateway, trades, true).await
+}
+
+/// Makes the leader reject a trade that requires a version of another cluster, and store that under its key. But a trade
+/// that was decided before the backup stays as it is: its retry must get the first result, or the client would buy again.
+async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiError> {
+    if trade.stock_version.is_some() {
+        match gateway.read(OrderRead::ByKey(trade.key.clone())).await? {
+            OrderReadAnswer::Key(Some((stored, _))) if stored.fingerprint == trade.fingerprint() => {}
+            _ => trade.stock_version = Some(NO_VERSION),
+        }
+    }
+    Ok(())
+}
+
+async fn submit(gateway: &Gateway, trades: Vec<Trade>, is_foreign: bool) -> Result<Decided, ApiError> {
+    let decisions = gateway.batch(trades).await?;
+    Ok(Decided { decisions, cluster: gateway.cluster(), is_foreign })
+}

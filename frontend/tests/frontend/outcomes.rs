@@ -1,0 +1,87 @@
+//! Every refusal of every form of a trade says `not_applied` only if the request cannot be a retry.
+
+use futures::future::join_all;
+use reqwest::RequestBuilder;
+
+use crate::{
+    fakes::{Bazaar, bazaar_with, send},
+    tokens::guarded,
+};
+
+const JSON: &str = "application/json";
+const TRADE: &str = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
+const BATCH: &str = r#"{"orders":[{"key":"k","name":"GameStart","type":"buy","quantity":1}]}"#;
+const FORM: &str = "application/x-www-form-urlencoded";
+const FIELDS: &str = "name=GameStart&order_type=buy&quantity=1";
+
+/// Sends each form with and without a key, and asks for both formats of errors.
+async fn check_outcomes(bazaar: &Bazaar, status: u16, query: &str, spoil: impl Fn(RequestBuilder) -> RequestBuilder) {
+    let mut checks = Vec::new();
+    for (path, media_type, body, key, expected) in [
+        ("/orders", JSON, TRADE, None, "not_applied"),
+        ("/orders", JSON, TRADE, Some("k"), "unknown"),
+        ("/orders/batch", JSON, BATCH, None, "unknown"),
+        ("/order", FORM, FIELDS, None, "not_applied"),
+        ("/order", FORM, FIELDS, Some("k"), "unknown"),
+    ] {
+        // The legacy form ignores unknown parameters.
+        if path == "/order" && !query.is_empty() {
+            continue;
+        }
+        for (accept, field) in [(JSON, "/error/outcome"), ("application/problem+json", "/outcome")] {
+            let mut request = bazaar.post_to(&format!("{path}{query}")).header("content-type", media_type);
+            if let Some(key) = key {
+                request = request.header("idempotency-key", key);
+            }
+            let request = spoil(request.header("accept", accept).body(body));
+            checks.push(async move {
+                let answer = send(request).await;
+                let found = (answer.status, answer.json().pointer(field).cloned());
+                assert_eq!(found, (status, Some(expected.into())), "{path} with key {key:?}: {}", answer.text);
+            });
+        }
+    }
+    join_all(checks).await;
+}
+
+#[tokio::test]
+async fn an_invalid_request_says_nothing_about_its_key() {
+    let bazaar = bazaar_with("").await;
+    check_outcomes(&bazaar, 400, "?typo=1", |request| request).await;
+    check_outcomes(&bazaar, 400, "", |request| request.body("{")).await;
+    check_outcomes(&bazaar, 400, "", |request| request.header("if-match", "x")).await;
+    check_outcomes(&bazaar, 400, "", |request| request.header("host", "a b")).await;
+    check_outcomes(&bazaar, 403, "", |request| request.header("origin", "null")).await;
+    check_outcomes(&bazaar, 415, "", |request| request.header("content-encoding", "gzip")).await;
+    let too_large = bazaar.post_to("/orders").header("idempotency-key", "k").body(" ".repeat(20_000));
+    let two_keys = bazaar.post_to("/orders").header("idempotency-key", "k").header("idempotency-key", "k").body(TRADE);
+    for request in [too_large, two_keys] {
+        assert_eq!(send(request).await.json()["error"]["outcome"], "unknown");
+    }
+}
+
+#[tokio::test]
+async fn a_refused_token_says_nothing_about_the_key() {
+    let (bazaar, _folder) = guarded("").await;
+    check_outcomes(&bazaar, 401, "", |request| request.bearer_auth("revoked")).await;
+    check_outcomes(&bazaar, 403, "", |request| request.bearer_auth("page")).await;
+}
+
+#[tokio::test]
+async fn without_a_leader_nothing_is_known_about_a_key() {
+    let bazaar = bazaar_with("trade_deadline_ms = 300").await;
+    bazaar.shared.world().leader = None;
+    // A trade that is on its way to the old leader at its deadline would get 504.
+    bazaar.until_answer("/orders", TRADE, 503).await;
+    check_outcomes(&bazaar, 503, "", |request| request).await;
+    let legacy = bazaar.post_keyed("k", r#"{"stock_name":"GameStart","trade_type":"buy","quantity":1}"#).await;
+    assert!(legacy.text.contains("with the same idempotency key"), "{}", legacy.text);
+}
+
+#[tokio::test]
+async fn the_message_about_an_unknown_outcome_has_the_generated_key() {
+    let bazaar = bazaar_with("trade_deadline_ms = 300").await;
+    bazaar.shared.world().lost_answers = usize::MAX;
+    let answer = bazaar.post("/orders", TRADE).await;
+    assert!(answer.status == 504 && answer.text.contains(answer.header("idempotency-key")), "{}", answer.text);
+}
