@@ -14,6 +14,7 @@ use bazaar_service::{
     ApiFailure, Auth, Postcard, Tls, auth::tokens::Permission, describe::Routes, process::note_disk, tls::Identity,
 };
 
+pub(crate) use self::admin::new_key;
 use crate::{catalog::Catalog, leader::Leader};
 
 const FRONTEND_BODY_BYTES_MAX: usize = 4 * 1024;

@@ -12,7 +12,7 @@ use bazaar_domain::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{catalog::Catalog, demand::Demand, leader::Leader, ledger::Serving};
+use crate::{catalog::Catalog, demand::Demand, http::new_key, leader::Leader, ledger::Serving};
 
 /// Most listing changes in one log entry.
 const CHUNK_LISTINGS_MAX: usize = 1_000;
@@ -80,30 +80,30 @@ fn missing_chunks(stocks: &[Listing], records: usize, is_known: impl Fn(StockNam
 }
 
 async fn submit(leader: &Leader, chunk: &[Listing], demand: &Demand, shutdown: &CancellationToken) {
-    loop {
-        match leader.submit_within(chunk, SUBMIT_DEADLINE, demand, shutdown).await {
-            Ok(submitted) => {
-                for (listing, decision) in chunk.iter().zip(&submitted.decisions) {
-                    warn_if_rejected(listing.name, decision);
-                }
-                return;
+    let mut listings = chunk.to_vec();
+    while !listings.is_empty() {
+        match leader.submit_within(&listings, SUBMIT_DEADLINE, demand, shutdown).await {
+            Ok(submitted) => listings = listings.into_iter().zip(submitted.decisions).filter_map(to_repeat).collect(),
+            Err(error) => {
+                tracing::warn!(%error, "cannot list the initial stocks yet; retrying");
+                tokio::time::sleep(RETRY_PAUSE).await;
             }
-            Err(error) => tracing::warn!(%error, "cannot list the initial stocks yet; retrying"),
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 
-fn warn_if_rejected(stock: StockName, decision: &Decision) {
-    let reason = match decision {
-        Decision::Fresh(Outcome::Rejected(rejection)) | Decision::Replayed(Outcome::Rejected(rejection)) => {
-            (*rejection != Rejection::AlreadyListed).then(|| rejection.to_string())
+/// Returns the listing if it must be submitted again. Warns if it was rejected.
+fn to_repeat((listing, decision): (Listing, Decision)) -> Option<Listing> {
+    match decision {
+        // The keys of the file are predictable, so a client can have used one for a trade before the catalog started.
+        Decision::KeyReused => Some(Listing { key: new_key(), ..listing }),
+        Decision::Fresh(Outcome::Rejected(rejection)) | Decision::Replayed(Outcome::Rejected(rejection))
+            if rejection != Rejection::AlreadyListed =>
+        {
+            tracing::warn!(stock = %listing.name, reason = %rejection, "cannot list a stock from the stocks file");
+            None
         }
-        Decision::KeyReused => Some("it was listed before with other values".into()),
         Decision::Fresh(_) | Decision::Replayed(_) | Decision::Ordered { .. } => None,
-    };
-    if let Some(reason) = reason {
-        tracing::warn!(%stock, reason, "cannot list a stock from the stocks file");
     }
 }
 

@@ -160,8 +160,12 @@ impl Driver {
             ItemKind::Trades => Command::Trades(trades),
             ItemKind::Listings => Command::Listings(listings),
         };
-        let time = self.state.accepts_terms().then(|| Timestamp::of(SystemTime::now()));
-        let command = LogCommand::encode(&command, time);
+        let time = Timestamp::of(SystemTime::now());
+        let command = if self.state.is_upgraded() {
+            LogCommand::encode_newest(&command, time)
+        } else {
+            LogCommand::encode(&command, self.state.accepts_terms().then_some(time))
+        };
         let span = Span::part("propose", contexts.iter().filter_map(|context| context.trace.clone()));
         let shared = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
         if let Some(shared) = shared.as_ref().filter(|_| contexts.len() > 1 && tracing::enabled!(tracing::Level::DEBUG))

@@ -18,6 +18,7 @@ use axum::{
 use bazaar_domain::{
     ApiError, ErrorKind, ReplicaId,
     api::{BootstrapStep, BootstrapView, Data, Health, Role},
+    codec::ENTRY_VERSION,
     internal::{JoinReply, JoinRequest},
 };
 use bazaar_service::{
@@ -135,6 +136,7 @@ pub(crate) fn empty_health(id: ReplicaId) -> Health {
         applied: None,
         orders: 0,
         accepts_terms: Some(false),
+        entry_version: Some(ENTRY_VERSION),
         cluster_id: None,
         voters: Vec::new(),
         problems: Vec::new(),

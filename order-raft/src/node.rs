@@ -18,6 +18,7 @@ use std::{
 use bazaar_domain::{
     ApiError, Command, ErrorKind, ReplicaId, TradeFate,
     api::{Health, Role},
+    codec::ENTRY_VERSION,
     config::ClusterConfig,
     internal::{LeaseGrant, OrderRead, OrderReadAnswer, Submitted},
 };
@@ -284,6 +285,7 @@ impl Node {
             applied: status.applied.map(|id| id.index),
             orders: self.state.totals().orders,
             accepts_terms: Some(self.state.accepts_terms()),
+            entry_version: Some(ENTRY_VERSION),
             cluster_id: Some(self.cluster_id.clone()),
             voters: status.voters,
             problems: self.problems(),

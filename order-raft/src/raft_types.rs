@@ -25,7 +25,17 @@ impl PartialEq for LogCommand {
 impl Eq for LogCommand {}
 
 impl LogCommand {
-    /// `time` is when the leader received the command. Replicas of the first versions cannot read an entry with a time.
+    /// Encodes an entry of [`codec::ENTRY_VERSION`]. `time` is when the leader received the command.
+    pub fn encode_newest(command: &Command, time: Timestamp) -> Self {
+        Self { bytes: codec::encode_entry(time, command).into(), context: None }
+    }
+
+    /// Whether the trade volume rejects no trade from this entry on.
+    pub fn lifts_volume_limit(&self) -> bool {
+        self.bytes.first() == Some(&codec::ENTRY_VERSION)
+    }
+
+    /// Encodes an entry for replicas of earlier versions. Those of the first versions cannot read an entry with a time.
     pub fn encode(command: &Command, time: Option<Timestamp>) -> Self {
         let bytes = match time {
             Some(time) => codec::encode_stamped(time, command),

@@ -117,7 +117,7 @@ fn request_key(headers: &HeaderMap, in_body: Option<IdempotencyKey>) -> Result<I
     }
 }
 
-fn new_key() -> IdempotencyKey {
+pub(crate) fn new_key() -> IdempotencyKey {
     IdempotencyKey::new(&Uuid::now_v7().to_string()).expect("a UUID is a short ASCII text")
 }
 

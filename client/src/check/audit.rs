@@ -18,9 +18,9 @@ const PROBLEMS_MAX: usize = 100;
 pub struct Sums {
     pub orders: u64,
     /// Quantity bought by clients.
-    pub bought: u64,
+    pub bought: i128,
     /// Quantity sold by clients.
-    pub sold: u64,
+    pub sold: i128,
     /// The stock's version after its newest order.
     pub version: u64,
 }
@@ -76,8 +76,8 @@ impl OrderAudit {
         let sums = self.sums.entry(order.name).or_default();
         sums.orders += 1;
         match order.side {
-            Side::Buy => sums.bought += order.quantity.get(),
-            Side::Sell => sums.sold += order.quantity.get(),
+            Side::Buy => sums.bought += i128::from(order.quantity.get()),
+            Side::Sell => sums.sold += i128::from(order.quantity.get()),
         }
         // A trade gets its number and its version in the same step, so both grow together. The listing has version 1.
         if order.stock_version <= sums.version.max(1) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bazaar_domain::{ReplicaId, StockName, api::StockView};
+use bazaar_domain::{ReplicaId, StockName, api::StockView, limits::STOCK_QUANTITY_MAX};
 
 use crate::{
     admin::{Inventory, KeptStock},
@@ -52,13 +52,14 @@ fn wrong_stocks(inventory: &Inventory, sums: &BTreeMap<StockName, Sums>) -> Vec<
         let Sums { orders, bought, sold, version } = sums.get(&stock.name).copied().unwrap_or_default();
         let KeptStock { name, quantity, trade_volume, listed, version: found_version, .. } = stock;
         // 128 bits cannot overflow here, whatever a faulty replica returns.
-        let expected = i128::from(*listed) + i128::from(sold) - i128::from(bought);
-        let volume = u128::from(bought) + u128::from(sold);
-        if i128::from(*quantity) != expected {
+        let expected = i128::from(*listed) + sold - bought;
+        let volume = bought + sold;
+        // `listed` wraps around at 64 bits, and the volume stops counting at its maximum.
+        if *quantity != expected as u64 {
             Some(format!(
                 "{name}: {listed} listed + {sold} sold - {bought} bought = {expected}, but the quantity is {quantity}"
             ))
-        } else if u128::from(*trade_volume) != volume {
+        } else if i128::from(*trade_volume) != volume.min(STOCK_QUANTITY_MAX.into()) {
             Some(format!("{name}: the volume of all orders is {volume}, but trade_volume is {trade_volume}"))
         } else if *found_version < version.max(orders + 1) {
             Some(format!("{name}: has {orders} orders up to version {version}, but its version is {found_version}"))
@@ -148,6 +149,13 @@ mod tests {
 
     fn failed(copies: &StockCopies, sums: &BTreeMap<StockName, Sums>) -> Vec<String> {
         rows(copies, sums).into_iter().filter(|row| !row.passed).map(|row| row.name).collect()
+    }
+
+    #[test]
+    fn counters_at_their_limits_match_the_orders() {
+        let much_traded = KeptStock { trade_volume: STOCK_QUANTITY_MAX, ..stock() };
+        let sums = [(name(), Sums { orders: 3, bought: (1 << 64) + 10, sold: 4, version: 5 })].into();
+        assert!(failed(&copies(&much_traded), &sums).is_empty());
     }
 
     #[test]

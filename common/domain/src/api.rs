@@ -34,7 +34,7 @@ pub struct StockView {
     /// The quantity available to buy.
     #[schema(maximum = 1_000_000_000_000_000_u64, example = 100)]
     pub quantity: u64,
-    /// The total quantity bought and sold.
+    /// The total quantity bought and sold. It stops counting at its maximum; trading continues.
     #[schema(maximum = 1_000_000_000_000_000_u64, example = 0)]
     pub trade_volume: u64,
     /// Increases by one with each accepted trade or listing change.
@@ -275,6 +275,9 @@ pub struct Health {
     /// upgraded. Missing in the first versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accepts_terms: Option<bool>,
+    /// The newest version of log entries that the replica can apply. Missing before version 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub entry_version: Option<u8>,
     /// The id of the cluster. Order numbers, versions and log indexes are only comparable within one cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,

@@ -10,6 +10,9 @@ use crate::values::Timestamp;
 pub const RECORD_VERSION: u8 = 1;
 /// A record that follows a time.
 const STAMPED_VERSION: u8 = 2;
+/// The newest version of log entries. It has the layout of version 2, but from the first such entry on, the trade volume
+/// rejects no trade. A replica with the earlier rule stops at it, instead of storing other orders than the rest.
+pub const ENTRY_VERSION: u8 = 3;
 pub const RECORD_MEDIA_TYPE: &str = "application/vnd.bazaar.record";
 
 /// Callers must not replace a record that they cannot read with a default: they reject the message, or stop.
@@ -41,6 +44,13 @@ pub fn encode_stamped<T: Serialize>(time: Timestamp, value: &T) -> Vec<u8> {
     postcard::to_extend(&(time, value), bytes).expect("all records can be serialized")
 }
 
+/// Like [`encode_stamped`], as [`ENTRY_VERSION`].
+pub fn encode_entry<T: Serialize>(time: Timestamp, value: &T) -> Vec<u8> {
+    let mut bytes = encode_stamped(time, value);
+    bytes[0] = ENTRY_VERSION;
+    bytes
+}
+
 /// Decodes a record that fills `bytes`.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     match bytes.split_first().ok_or(DecodeError::Empty)? {
@@ -52,7 +62,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 /// Decodes a record with or without a time.
 pub fn decode_stamped<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Option<Timestamp>, T), DecodeError> {
     match bytes.split_first() {
-        Some((&STAMPED_VERSION, body)) => decode_body(body).map(|(time, value)| (Some(time), value)),
+        Some((&(STAMPED_VERSION | ENTRY_VERSION), body)) => decode_body(body).map(|(time, value)| (Some(time), value)),
         _ => decode(bytes).map(|value| (None, value)),
     }
 }

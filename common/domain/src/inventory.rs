@@ -17,7 +17,7 @@ pub struct Stock {
     /// The price per unit.
     pub price: Cents,
     pub quantity: u64,
-    /// The total quantity bought and sold.
+    /// The total quantity bought and sold. It stops counting at [`STOCK_QUANTITY_MAX`].
     pub trade_volume: u64,
     /// 1 when first listed, plus one for each accepted trade or listing change of this stock, also after a removal.
     pub version: u64,
@@ -51,7 +51,7 @@ pub enum Rejection {
     StockNotFound,
     #[error("insufficient quantity: {available} available")]
     InsufficientQuantity { available: u64 },
-    /// The quantity would exceed the stock's maximum, or the trade volume would exceed [`STOCK_QUANTITY_MAX`].
+    /// The quantity would exceed the stock's maximum.
     #[error("quantity limit exceeded: the maximum is {max}")]
     QuantityLimit { max: u64 },
     #[error("the stock is already listed; change its price or quantity instead")]
@@ -99,12 +99,19 @@ pub fn decide(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> 
         }
         Side::Sell => add_quantity(stock, traded)?,
     };
-    let trade_volume = stock
-        .trade_volume
-        .checked_add(traded)
-        .filter(|volume| *volume <= STOCK_QUANTITY_MAX)
-        .ok_or(Rejection::QuantityLimit { max: STOCK_QUANTITY_MAX })?;
+    // The volume is a statistic. If its limit rejected trades, one client could stop a stock for good.
+    let trade_volume = stock.trade_volume.saturating_add(traded).min(STOCK_QUANTITY_MAX);
     Ok(Stock { quantity, trade_volume, version: stock.version + 1, ..*stock })
+}
+
+/// The rule of earlier versions: like [`decide`], but it rejects a trade that the volume cannot count. Their log entries
+/// must keep their outcomes when they are applied again (ADR 0012).
+pub fn decide_with_volume_limit(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> {
+    let next = decide(stock, trade)?;
+    if stock.is_some_and(|stock| stock.trade_volume > STOCK_QUANTITY_MAX - trade.quantity.get()) {
+        return Err(Rejection::QuantityLimit { max: STOCK_QUANTITY_MAX });
+    }
+    Ok(next)
 }
 
 /// Decides a listing change and returns the new state of the stock. `records` is the number of stocks, including removed

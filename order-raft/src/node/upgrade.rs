@@ -2,7 +2,10 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use bazaar_domain::api::{Data, Health};
+use bazaar_domain::{
+    api::{Data, Health},
+    codec::ENTRY_VERSION,
+};
 use futures::{StreamExt, stream};
 use tokio_util::sync::CancellationToken;
 
@@ -15,11 +18,9 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     let check = async {
         loop {
-            if !node.state.accepts_terms() && node.admit().is_ok() && are_members_upgraded(&node).await {
-                tracing::info!(
-                    "all replicas run the new version; orders get a time, and trades can have a limit price"
-                );
-                node.state.accept_terms();
+            if !node.state.is_upgraded() && node.admit().is_ok() && are_members_upgraded(&node).await {
+                tracing::info!("all replicas run the new version; writing log entries of version {ENTRY_VERSION}");
+                node.state.set_upgraded();
             }
             tokio::time::sleep(CHECK_EVERY).await;
         }
@@ -33,8 +34,8 @@ async fn are_members_upgraded(node: &Node) -> bool {
         .all(|member| async move {
             let url = node.caller.url(&member.service, "/health");
             let health = node.caller.get_json::<Data<Health>>(&url, HEALTH_TIMEOUT).await;
-            // The first versions do not have this field.
-            health.is_ok_and(|health| health.data.accepts_terms.is_some())
+            // Earlier versions do not have this field.
+            health.is_ok_and(|health| health.data.entry_version >= Some(ENTRY_VERSION))
         })
         .await
 }

@@ -12,7 +12,7 @@ use bazaar_domain::{
     Command, IdempotencyKey, Listing, Order, Outcome, Stock, StockName, Timestamp, Trade, codec,
     digest::Digest,
     internal::{ItemStatus, PublishedEntry, PublishedItem},
-    inventory::{decide, decide_listing},
+    inventory::{decide, decide_listing, decide_with_volume_limit},
     order::{Decision, StoredOutcome},
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -41,7 +41,7 @@ pub struct StockRecord {
     pub stock: Stock,
     /// The total quantity that was listed or restocked, without what was left when the stock was removed. Negative if
     /// clients had sold more than was listed.
-    /// Invariant: `stock.quantity == listed + sold by clients - bought by clients`.
+    /// Invariant: `stock.quantity == listed + sold by clients - bought by clients`, modulo 2^64.
     #[serde(serialize_with = "write_signed", deserialize_with = "read_signed")]
     pub listed: i64,
 }
@@ -70,6 +70,8 @@ pub struct AppliedState {
     pub totals: Totals,
     /// Whether an entry with a time was applied. Then all members can read such entries.
     pub has_times: bool,
+    /// Whether an entry of [`codec::ENTRY_VERSION`] was applied. Until then, the trade rule of earlier versions holds.
+    pub is_volume_limit_lifted: bool,
 }
 
 impl fmt::Debug for AppliedState {
@@ -89,6 +91,8 @@ pub struct Changes {
     pub digests: Vec<(u64, Digest)>,
     /// Whether the first entry with a time was applied.
     pub has_first_time: bool,
+    /// Whether the first entry of [`codec::ENTRY_VERSION`] was applied.
+    pub lifts_volume_limit: bool,
 }
 
 /// The result of one entry.
@@ -114,6 +118,12 @@ pub struct Applier<'a, L> {
 impl<'a, L: OutcomeLookup> Applier<'a, L> {
     pub fn new(state: &'a mut AppliedState, stored: &'a L) -> Self {
         Self { state, stored, time: None, changes: Changes::default() }
+    }
+
+    /// Changes to the current trade rule for good. The log decides when, so that all replicas change at the same entry.
+    pub fn lift_volume_limit(&mut self) {
+        self.changes.lifts_volume_limit |= !self.state.is_volume_limit_lifted;
+        self.state.is_volume_limit_lifted = true;
     }
 
     /// Applies the command of the entry at `index`. `time` only becomes part of the orders.
@@ -179,7 +189,8 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
     fn trade(&mut self, index: u64, trade: &Trade) -> Outcome {
         let record = self.state.stocks.get_mut(&trade.name);
         let stock = record.as_deref().map(|record| &record.stock).filter(|stock| stock.is_listed());
-        let next = match decide(stock, trade) {
+        let rule = if self.state.is_volume_limit_lifted { decide } else { decide_with_volume_limit };
+        let next = match rule(stock, trade) {
             Ok(next) => next,
             Err(rejection) => return Outcome::Rejected(rejection),
         };
@@ -218,7 +229,8 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
             Ok(stock) => {
                 let (quantity, listed) = before.map_or((0, 0), |record| (record.stock.quantity, record.listed));
                 let added = stock.quantity.cast_signed() - quantity.cast_signed();
-                let record = StockRecord { stock, listed: listed + added };
+                // Nothing limits the sum of all restocks, and an overflow would stop every replica at this entry.
+                let record = StockRecord { stock, listed: listed.wrapping_add(added) };
                 self.state.stocks.insert(listing.name, record);
                 self.changes.stocks.insert(listing.name);
                 Outcome::Listed { stock_version: stock.version }

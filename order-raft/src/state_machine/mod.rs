@@ -67,8 +67,8 @@ pub struct State {
     applied: watch::Sender<Option<LogId>>,
     faults: Faults,
     snapshot_problem: Problems<()>,
-    /// See [`State::accepts_terms`].
-    accepts_terms: AtomicBool,
+    /// See [`State::is_upgraded`].
+    is_upgraded: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl State {
             applied: watch::Sender::new(applied),
             faults,
             snapshot_problem: Problems::default(),
-            accepts_terms: AtomicBool::new(false),
+            is_upgraded: AtomicBool::new(false),
         }))
     }
 
@@ -202,21 +202,26 @@ impl State {
     }
 
     /// Whether new entries can have a time, and trades can have terms. Replicas of the first versions cannot read them.
-    /// A new cluster begins with them; an older one has none until [`Self::accept_terms`].
     pub fn accepts_terms(&self) -> bool {
-        if self.accepts_terms.load(Ordering::Relaxed) {
+        self.is_upgraded() || self.inner().state.has_times
+    }
+
+    /// Whether all members can apply entries of the newest version. A new cluster begins with them; an older one has
+    /// none until [`Self::set_upgraded`].
+    pub fn is_upgraded(&self) -> bool {
+        if self.is_upgraded.load(Ordering::Relaxed) {
             return true;
         }
         let inner = self.inner();
-        if inner.state.has_times {
-            self.accept_terms();
+        if inner.state.is_volume_limit_lifted {
+            self.set_upgraded();
         }
-        inner.state.has_times || (inner.state.stocks.is_empty() && inner.state.totals.orders == 0)
+        inner.state.is_volume_limit_lifted || (inner.state.stocks.is_empty() && inner.state.totals.orders == 0)
     }
 
-    /// Called when all members can read entries with a time.
-    pub fn accept_terms(&self) {
-        self.accepts_terms.store(true, Ordering::Relaxed);
+    /// Called when all members can apply entries of the newest version.
+    pub fn set_upgraded(&self) {
+        self.is_upgraded.store(true, Ordering::Relaxed);
     }
 
     fn set_totals(&self, totals: Totals) {
@@ -391,6 +396,9 @@ fn apply_entry(
             let index = entry.log_id.index;
             let (time, decoded) =
                 command.decode().map_err(|error| StoreFault(format!("cannot apply log entry {index}: {error}")))?;
+            if command.lifts_volume_limit() {
+                applier.lift_volume_limit();
+            }
             let AppliedEntry { decisions, published, statuses } = applier.apply(index, time, decoded)?;
             Ok((decisions, Some(RecentEntry { published, statuses, context: command.context.clone() })))
         }

@@ -34,13 +34,15 @@ pub(super) const ORDERS: &str = "orders";
 pub(super) const OUTCOMES: &str = "outcomes";
 /// Stock name -> [`StockRecord`].
 pub(super) const STOCKS: &str = "stocks";
-/// Position, totals, digests by big-endian order number, and [`TIMES_KEY`].
+/// Position, totals, digests by big-endian order number, [`TIMES_KEY`] and [`VOLUME_KEY`].
 pub(super) const META: &str = "meta";
 
 pub(super) const POSITION_KEY: &[u8] = b"position";
 pub(super) const TOTALS_KEY: &[u8] = b"totals";
 /// Exists if an entry with a time was applied.
 const TIMES_KEY: &[u8] = b"times";
+/// Exists if the volume limit was lifted.
+const VOLUME_KEY: &[u8] = b"volume-limit-lifted";
 const DIGEST_KEY_PREFIX: &[u8] = b"digest/";
 pub(crate) const FAMILIES: [&str; 4] = [ORDERS, OUTCOMES, STOCKS, META];
 
@@ -219,7 +221,8 @@ impl StateDb {
         let (_, stocks) = self.inventory()?;
         let stocks = stocks.into_iter().map(|record| (record.stock.name, record)).collect();
         let has_times = self.read::<()>(META, TIMES_KEY)?.is_some();
-        Ok(AppliedState { stocks, totals: self.totals()?, has_times })
+        let is_volume_limit_lifted = self.read::<()>(META, VOLUME_KEY)?.is_some();
+        Ok(AppliedState { stocks, totals: self.totals()?, has_times, is_volume_limit_lifted })
     }
 
     /// All stocks, sorted by name, with their log position.
@@ -413,6 +416,9 @@ pub(super) fn put_rows(
     }
     for (number, digest) in &changes.digests {
         put(META, &digest_key(*number), &codec::encode(digest));
+    }
+    if changes.lifts_volume_limit {
+        put(META, VOLUME_KEY, &codec::encode(&()));
     }
     if changes.has_first_time {
         put(META, TIMES_KEY, &codec::encode(&()));

@@ -7,6 +7,7 @@ use bazaar_domain::{
     Trade,
     digest::Digest,
     internal::{OrderRead, OrderReadAnswer},
+    limits::STOCK_QUANTITY_MAX,
     order::{Decision, Outcome},
 };
 use openraft::{EntryPayload, RaftSnapshotBuilder, storage::RaftStateMachine, vote::RaftLeaderId};
@@ -130,6 +131,45 @@ fn an_order_keeps_its_time_and_reference() {
     let (answer, _) = state.read(&OrderRead::ByNumber(1)).unwrap();
     let OrderReadAnswer::Order(Some(order)) = answer else { panic!("{answer:?}") };
     assert_eq!((order.time, order.reference), (time, reference));
+}
+
+/// Sets counters of the stock A that only millions of trades could reach.
+fn change_record(state: &State, change: impl FnOnce(&mut StockRecord)) {
+    change(state.inner.write().unwrap().state.stocks.get_mut(&name("A")).unwrap());
+}
+
+#[test]
+fn a_full_volume_rejects_trades_only_in_entries_of_earlier_versions() {
+    let (folder, state) = open();
+    assert!(state.is_upgraded(), "a new cluster starts with the current rule");
+    apply(&state, 1, &listed());
+    change_record(&state, |record| record.stock.trade_volume = STOCK_QUANTITY_MAX - 1);
+    let (buy, time) = (|key| Command::Trades(vec![trade(key, "A", Side::Buy, 2)]), Timestamp::from_millis(1));
+    let decide = |index, command| {
+        let entry = Entry { log_id: log_id(index), payload: EntryPayload::Normal(command) };
+        state.apply(&[&entry]).unwrap()[0].decisions[0]
+    };
+    let rejected = Outcome::Rejected(Rejection::QuantityLimit { max: STOCK_QUANTITY_MAX });
+    assert_eq!(decide(2, LogCommand::encode(&buy("first"), None)), Decision::Fresh(rejected));
+    assert_eq!(decide(3, LogCommand::encode(&buy("second"), Some(time))), Decision::Fresh(rejected));
+    assert!(!state.is_upgraded(), "other members may have the earlier rule");
+    assert!(matches!(decide(4, LogCommand::encode_newest(&buy("third"), time)), Decision::Ordered { .. }));
+    assert_eq!(decide(5, LogCommand::encode_newest(&buy("second"), time)), Decision::Replayed(rejected));
+    drop(state);
+    let state = State::open(folder.path()).unwrap();
+    assert!(state.is_upgraded(), "a later leader need not ask members that may be down");
+    let stock = state.inventory().unwrap().1[0].stock;
+    assert_eq!((stock.quantity, stock.trade_volume), (98, STOCK_QUANTITY_MAX));
+}
+
+#[test]
+fn a_stock_can_be_restocked_however_much_was_listed_before() {
+    let (_folder, state) = open();
+    apply(&state, 1, &listed());
+    change_record(&state, |record| record.listed = i64::MAX);
+    let restock = Listing { key: key("more"), name: name("A"), change: ListingChange::Restock { quantity: 1 } };
+    let decisions = apply(&state, 2, &Command::Listings(vec![restock]));
+    assert_eq!(decisions, [Decision::Fresh(Outcome::Listed { stock_version: 2 })]);
 }
 
 #[test]

@@ -71,7 +71,8 @@ fn neither_quantity_nor_volume_can_overflow() {
     let limit = Err(Rejection::QuantityLimit { max: STOCK_QUANTITY_MAX });
     assert_eq!(decide(Some(&full), &trade(Side::Sell, 1)), limit);
     let much_traded = Stock { trade_volume: STOCK_QUANTITY_MAX, ..stock(10, None) };
-    assert_eq!(decide(Some(&much_traded), &trade(Side::Buy, 1)), limit);
+    let after = Stock { quantity: 9, version: 2, ..much_traded };
+    assert_eq!(decide(Some(&much_traded), &trade(Side::Buy, 1)), Ok(after), "a full volume does not stop trading");
     let restock = listing(ListingChange::Restock { quantity: u64::MAX });
     assert_eq!(decide_listing(Some(&full), 1, &restock), limit);
 }

@@ -60,7 +60,7 @@ impl InMemory {
         let records: Vec<StockRecord> = rows.of_family(STOCKS);
         let stocks = records.into_iter().map(|record| (record.stock.name, record)).collect();
         let recent = RecentEntries::starting_at(index_of(position.last_applied));
-        Self { rows, state: AppliedState { stocks, totals, has_times: false }, position, recent }
+        Self { rows, state: AppliedState { stocks, totals, ..AppliedState::default() }, position, recent }
     }
 }
 
