@@ -14,6 +14,8 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     CallError, Caller, RequestContext, RequestId,
+    fair::Pool,
+    open_files,
     payload::named_cluster,
     traces::{Span, TRACEPARENT},
 };
@@ -33,6 +35,9 @@ const RETRY_TIME_MAX: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(25);
 /// Other lookups wait for their turn, so that the retries do not overload the catalog.
 const CONCURRENT_RETRIES_MAX: usize = 16;
+/// Each request needs a connection. Without a limit, lookups could take those that the catalog needs for the leader and
+/// for leases.
+const CONCURRENT_REQUESTS_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Consistency {
@@ -66,6 +71,7 @@ pub(crate) struct StockList {
 pub(crate) struct Catalog {
     caller: Caller,
     address: Address,
+    requests: Pool,
     retries: Arc<Semaphore>,
     /// The configured answer to lookups while the catalog has no lease.
     fallback: ReadConsistency,
@@ -73,7 +79,8 @@ pub(crate) struct Catalog {
 
 impl Catalog {
     pub(crate) fn new(caller: Caller, address: Address, fallback: ReadConsistency) -> Self {
-        Self { caller, address, retries: Arc::new(Semaphore::new(CONCURRENT_RETRIES_MAX)), fallback }
+        let requests = Pool::new(open_files::percent(8).min(CONCURRENT_REQUESTS_MAX));
+        Self { caller, address, requests, retries: Arc::new(Semaphore::new(CONCURRENT_RETRIES_MAX)), fallback }
     }
 
     /// # Errors
@@ -143,6 +150,8 @@ impl Catalog {
     }
 
     async fn ask(&self, path: &str, consistency: Consistency, id: &RequestId) -> Result<(HeaderMap, Bytes), AskError> {
+        let _turn =
+            self.requests.take(1).await.ok_or_else(|| AskError::Final(unavailable(&"too many lookups are waiting")))?;
         let query = if consistency == Consistency::Stale { "?consistency=stale" } else { "" };
         let url = self.caller.url(&self.address, &format!("{path}{query}"));
         let timeout = if path == STOCKS { LIST_TIMEOUT } else { LOOKUP_TIMEOUT };

@@ -11,6 +11,7 @@ pub mod gateway;
 mod http;
 mod lease;
 mod lookup;
+mod memory;
 pub mod metrics;
 mod origin_policy;
 mod streams;
@@ -19,7 +20,10 @@ mod ui;
 use std::{
     net::SocketAddr,
     path::Path,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize},
+    },
     time::Duration,
 };
 
@@ -38,6 +42,7 @@ use crate::{
     http::{App, Timings, answers::AnswerCounters, fast_path::PublicFastPath},
     lease::LeaseRenewer,
     lookup::Lookups,
+    memory::BodyMemory,
     origin_policy::OriginPolicy,
     streams::Streams,
     ui::{Collector, Ui},
@@ -117,6 +122,10 @@ pub async fn run(
         auth,
         timings,
         answers,
+        batches: BodyMemory::default(),
+        pages: BodyMemory::default(),
+        lists: BodyMemory::default(),
+        list_bytes: AtomicUsize::new(http::FIRST_LIST_BYTES),
         was_ready: AtomicBool::new(false),
     });
 

@@ -51,6 +51,7 @@ pub fn routes(node: Arc<Node>, tls: &Tls) -> Router {
     let routes = Routes::default()
         .get("/orders", describe::order_page(), order_page)
         .get("/orders/{number}", describe::order(), order)
+        .wrapped(|routes| tls.only(|who| matches!(who, Identity::Frontend | Identity::Operator), routes))
         .merge(from_frontends)
         .merge(from_catalog)
         .with_state(Arc::clone(&node));

@@ -87,7 +87,9 @@ impl Intake {
         let mut effects = Vec::new();
         match event {
             Event::Submit { request, kind, items } => {
-                if self.items.saturating_add(items) > INTAKE_ITEMS_MAX {
+                // A request must leave room for another of its size. So the batches of some frontends are rejected
+                // before the single trades of others.
+                if items > (INTAKE_ITEMS_MAX - self.items) / 2 {
                     return vec![Effect::Overloaded { request }];
                 }
                 self.items += items;
@@ -270,10 +272,19 @@ mod tests {
     #[test]
     fn a_failed_proposal_is_unknown_and_frees_its_place_in_the_queue() {
         let mut intake = leading();
-        intake.step(submit(1, INTAKE_ITEMS_MAX));
-        assert_eq!(intake.step(submit(2, 1)), [Effect::Overloaded { request: 2 }]);
+        intake.step(submit(1, INTAKE_ITEMS_MAX / 2));
+        assert_eq!(intake.step(submit(2, INTAKE_ITEMS_MAX / 2)), [Effect::Overloaded { request: 2 }]);
         assert_eq!(intake.step(Event::ProposalFailed { proposal: 0 }), [Effect::Unknown { request: 1 }]);
-        assert_eq!(proposed(&intake.step(submit(3, 1))), [&[3][..]]);
+        assert_eq!(proposed(&intake.step(submit(3, INTAKE_ITEMS_MAX / 2))), [&[3][..]]);
+    }
+
+    #[test]
+    fn large_requests_leave_room_for_smaller_ones() {
+        let (mut intake, mut requests) = (leading(), 0..);
+        for items in [8_192, 1_024, 16, 1] {
+            let is_taken = |&request: &u64| intake.step(submit(request, items)) != [Effect::Overloaded { request }];
+            assert!(requests.by_ref().take_while(is_taken).count() > 0, "{items}");
+        }
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub struct ClusterConfig {
     pub raft: RaftTuning,
     /// Enables TLS on all listeners, and client certificates between the processes.
     pub tls: Option<TlsConfig>,
-    /// Requires tokens from clients.
+    /// Requires tokens from clients. Needs TLS.
     pub auth: Option<AuthConfig>,
     /// Allows unencrypted listeners that other machines can reach.
     #[serde(default)]
@@ -59,7 +59,7 @@ pub struct FrontendConfig {
     /// How long to retry a trade before the client gets an error.
     pub trade_deadline_ms: u64,
     pub read_consistency: ReadConsistency,
-    /// Trades and order reads that can wait at the same time. More are rejected with `overloaded`.
+    /// Trades and orders to read that can wait at the same time. Each client gets a share.
     pub queued_trades_max: usize,
     /// Concurrent client connections; 20,000 if not set.
     pub connections_max: Option<usize>,

@@ -175,6 +175,11 @@ async fn handle(mut request: Request, next: Next, is_public: bool) -> Response {
             let error = ApiError::new(ErrorKind::HeaderTooLarge, "request header is larger than 64 KiB");
             return reject(error, &request);
         }
+        // Browsers name the origin of every POST. Without TLS, any page could otherwise trade through 127.0.0.1.
+        if !is_public && request.method() == Method::POST && request.headers().contains_key(header::ORIGIN) {
+            let message = "web pages cannot use this listener; send the request without the header Origin";
+            return reject(ApiError::new(ErrorKind::Forbidden, message), &request);
+        }
         next.run(request).await
     };
     let mut response = context.scope(response.instrument(log_span)).await;

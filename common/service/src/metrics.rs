@@ -179,7 +179,7 @@ metric_table! {
         BUILD_INFO: gauge_named "bazaar_build_info" ["version"] "Always 1. The label contains the version.";
         CONNECTIONS: gauge_named "bazaar_http_connections" "Open HTTP connections on all listeners.";
         REFUSED_CONNECTIONS: counter_named "bazaar_http_refused_connections_total"
-            "Connections rejected because a listener has reached its limit.";
+            "Connections rejected or closed because their address has its share of a listener.";
         AUTH_REFUSALS: counter_named "bazaar_auth_refusals_total" ["kind"]
             "Requests rejected by the token check (unauthenticated, forbidden).";
         CERTIFICATE_NOT_AFTER: gauge_named "bazaar_tls_certificate_not_after_seconds" ["file"]

@@ -25,7 +25,7 @@ pub struct SecurityArgs {
     /// Private key of the public listener's certificate.
     #[arg(long, env = "BAZAAR_TLS_PUBLIC_KEY", value_name = "FILE", requires = "tls_public_certificate")]
     pub tls_public_key: Option<String>,
-    /// File with the tokens of clients. Requests then need a token.
+    /// File with the tokens of clients. Requests then need a token. Needs TLS.
     #[arg(long, env = "BAZAAR_TOKENS", value_name = "FILE")]
     pub tokens: Option<String>,
     /// Allow unencrypted connections from other machines.
@@ -74,12 +74,24 @@ impl SecurityArgs {
             (Some(authority), Some(certificate), Some(key)) => {
                 Ok(Some(TlsConfig { authority, certificate, key, public_certificate, public_key }))
             }
-            (None, None, None) => Ok(None),
+            (None, None, None) if public_certificate.is_none() => Ok(None),
             _ => bail!(
                 "incomplete TLS settings; set --tls-authority, --tls-certificate and --tls-key, or the section [tls]"
             ),
         }
     }
+}
+
+/// Fails if tokens are on without TLS. Only certificates tell the processes from strangers, so anyone could bypass the
+/// tokens on an internal listener.
+pub(crate) fn check_tokens(config: &ClusterConfig) -> Result<()> {
+    if config.auth.is_some() && config.tls.is_none() {
+        bail!(
+            "tokens need TLS, because without certificates anyone can trade through the internal listeners; enable \
+             [tls] in the configuration ('bazaar certs init' creates the files), or remove [auth] and --tokens"
+        );
+    }
+    Ok(())
 }
 
 /// Fails if other machines can reach the address without TLS, unless `--insecure` allows it.
@@ -133,6 +145,9 @@ mod tests {
         let file = |name: &str| Some(name.to_owned());
         let half = SecurityArgs { tls_authority: file("a"), tls_key: file("k"), ..SecurityArgs::default() };
         assert!(applied(&half, "").unwrap_err().to_string().contains("incomplete"));
+        let public =
+            SecurityArgs { tls_public_certificate: file("c"), tls_public_key: file("k"), ..SecurityArgs::default() };
+        assert!(applied(&public, "").unwrap_err().to_string().contains("incomplete"));
         let complete = SecurityArgs { tls_certificate: file("c"), ..half };
         assert_eq!(applied(&complete, "").unwrap().tls.unwrap().certificate, "c");
         assert_eq!(applied(&SecurityArgs::default(), "").unwrap().tls, None);

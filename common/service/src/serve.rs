@@ -1,9 +1,18 @@
 //! An HTTP/1.1 server with limits on connections, headers and time, and with a graceful shutdown.
 
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    future::poll_fn,
+    io,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use axum::{Extension, Router, response::Response};
-use hyper::server::conn::http1;
+use hyper::{
+    server::conn::http1,
+    service::{Service, service_fn},
+};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
@@ -11,11 +20,12 @@ use hyper_util::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
-    sync::{OwnedSemaphorePermit, Semaphore},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
+    connections::Slots,
+    fair::{Client, Pool},
     fast_path::{self, FastPath, Head, InternalFastPath, Outcome},
     http::{self, RequestId},
     metrics::{CONNECTIONS, REFUSED_CONNECTIONS},
@@ -29,8 +39,8 @@ use crate::{
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, for example without free file descriptors, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// Connections that can receive the response [`OVERLOADED`] at the same time. More are closed without a response.
-const REJECTIONS_MAX: usize = 256;
+/// Connections that wait for a slot or receive the response [`OVERLOADED`]. More are closed without a response.
+const WAITING_MAX: usize = 256;
 /// How much to read from a client that still sends while its connection is closed.
 const UNREAD_BYTES_MAX: u64 = 1024 * 1024;
 /// How long a client can take to receive the last response before its connection is closed.
@@ -47,7 +57,7 @@ cache-control: no-store\r\nconnection: close\r\ncontent-length: 107\r\n\r\n\
 /// The limits of a listener.
 #[derive(Debug, Clone, Copy)]
 pub struct HttpLimits {
-    /// Concurrent connections.
+    /// Concurrent connections. One address gets at most seven eighths of them.
     pub connections_max: usize,
     /// How long a request's header can take to arrive, and how long a connection can be idle. Must be longer than the idle
     /// timeout of load balancers (usually 60 s), or they send requests to a connection that is just being closed.
@@ -100,8 +110,8 @@ pub async fn serve_with_fast_path<E: FastPath>(
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     let listener = listener.into();
-    let slots = Arc::new(Semaphore::new(limits.connections_max));
-    let rejections = Arc::new(Semaphore::new(open_files::percent(5).min(REJECTIONS_MAX)));
+    let slots = Slots::new(limits.connections_max, shutdown.clone());
+    let waiting = Pool::new(open_files::percent(5).min(WAITING_MAX));
     let connections = TaskTracker::new();
     loop {
         let accepted = tokio::select! {
@@ -116,21 +126,22 @@ pub async fn serve_with_fast_path<E: FastPath>(
                 continue;
             }
         };
-        match Arc::clone(&slots).try_acquire_owned() {
-            Ok(slot) => {
-                let server = Server { routes: routes.clone(), limits, shutdown: shutdown.clone() };
-                connections.spawn(serve_connection(stream, listener.acceptor(), fast_path.clone(), server, slot));
-            }
-            Err(_) => {
-                REFUSED_CONNECTIONS.counter().increment(1);
-                // A client that expects TLS could not read the response.
-                if listener.acceptor().is_none()
-                    && let Ok(permit) = Arc::clone(&rejections).try_acquire_owned()
-                {
-                    connections.spawn(reject(stream, permit));
-                }
-            }
+        let client = Client::of(&stream);
+        let slot = slots.try_take(&client);
+        let place = if slot.is_none() { waiting.try_take_one(&client) } else { None };
+        if slot.is_none() && place.is_none() {
+            REFUSED_CONNECTIONS.counter().increment(1);
+            continue;
         }
+        let (slots, routes, shutdown) = (slots.clone(), routes.clone(), shutdown.clone());
+        let (acceptor, fast_path) = (listener.acceptor(), fast_path.clone());
+        connections.spawn(client.scope(async move {
+            let slot = if slot.is_some() { slot } else { slots.replace_oldest().await };
+            let Some(slot) = slot else { return reject(stream, acceptor).await };
+            drop(place);
+            let server = Server { routes, limits, shutdown, closing: slot.closing.clone() };
+            serve_connection(stream, acceptor, fast_path, server).await;
+        }));
     }
     // Otherwise new connections would wait for the end of the process, and then be reset.
     drop(listener);
@@ -162,6 +173,8 @@ struct Server {
     routes: Router,
     limits: HttpLimits,
     shutdown: CancellationToken,
+    /// Ends the connection after its current request. The shutdown cancels it too.
+    closing: CancellationToken,
 }
 
 /// Counts a connection until it is dropped.
@@ -181,13 +194,7 @@ impl Drop for ConnectionGuard {
     }
 }
 
-async fn serve_connection<E: FastPath>(
-    stream: TcpStream,
-    acceptor: Option<TlsAcceptor>,
-    fast_path: E,
-    server: Server,
-    _slot: OwnedSemaphorePermit,
-) {
+async fn serve_connection<E: FastPath>(stream: TcpStream, acceptor: Option<TlsAcceptor>, fast_path: E, server: Server) {
     let _guard = ConnectionGuard::new();
     // Otherwise Nagle's algorithm and delayed acks together delay small responses by 40 ms.
     let _ = stream.set_nodelay(true);
@@ -212,7 +219,7 @@ fn set_ack_timeout(stream: &TcpStream, timeout: Duration) {
 
 async fn serve_tls<E: FastPath>(stream: TcpStream, acceptor: TlsAcceptor, mut fast_path: E, mut server: Server) {
     // There is no request yet, so the shutdown need not wait for the handshake.
-    let Some(accepted) = server.shutdown.clone().run_until_cancelled_owned(acceptor.accept(stream)).await else {
+    let Some(accepted) = server.closing.clone().run_until_cancelled_owned(acceptor.accept(stream)).await else {
         return;
     };
     match accepted {
@@ -233,7 +240,7 @@ async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin, E: FastPath>(mut stream
         return server.serve(stream).await;
     }
     let HttpLimits { header_read_timeout, write_stall_max, .. } = server.limits;
-    match fast_path::serve(&mut stream, &fast_path, header_read_timeout, write_stall_max, &server.shutdown).await {
+    match fast_path::serve(&mut stream, &fast_path, header_read_timeout, write_stall_max, &server.closing).await {
         Ok(Outcome::Closed) => close(&mut stream).await,
         Ok(Outcome::ForServer(unread)) => server.serve(Rewound::new(unread, stream)).await,
         Err(error) => tracing::debug!(%error, "connection closed early"),
@@ -258,18 +265,40 @@ impl Server {
     }
 
     async fn serve_http(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> hyper::Result<()> {
+        let (routes, has_request) = (TowerToHyperService::new(self.routes.clone()), AtomicBool::new(false));
+        let has_had_turn = AtomicBool::new(false);
+        let service = service_fn(|request| {
+            has_request.store(true, Ordering::Relaxed);
+            // The HTTP server would answer many pipelined requests in a row, while all other connections wait.
+            let must_yield = has_had_turn.swap(true, Ordering::Relaxed);
+            let response = routes.call(request);
+            async move {
+                if must_yield {
+                    tokio::task::yield_now().await;
+                }
+                response.await
+            }
+        });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.limits.header_read_timeout)
             .max_buf_size(self.limits.header_bytes_max)
             .half_close(true)
-            .serve_connection(TokioIo::new(stream), TowerToHyperService::new(self.routes.clone()));
+            .serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
+        let serving = poll_fn(|context| {
+            has_had_turn.store(false, Ordering::Relaxed);
+            connection.as_mut().poll(context)
+        });
         tokio::select! {
             // Checked first, so that a request that has already arrived gets a response.
             biased;
-            result = connection.as_mut() => result,
-            () = self.shutdown.cancelled() => {
+            result = serving => result,
+            () = self.closing.cancelled() => {
+                // The HTTP server would wait for the rest of a first header, which a client may never send.
+                if !has_request.load(Ordering::Relaxed) {
+                    return Ok(());
+                }
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
@@ -277,8 +306,12 @@ impl Server {
     }
 }
 
-async fn reject(stream: TcpStream, _permit: OwnedSemaphorePermit) {
-    respond_and_close(stream, OVERLOADED).await;
+async fn reject(stream: TcpStream, acceptor: Option<TlsAcceptor>) {
+    REFUSED_CONNECTIONS.counter().increment(1);
+    // A client that expects TLS could not read the response.
+    if acceptor.is_none() {
+        respond_and_close(stream, OVERLOADED).await;
+    }
 }
 
 async fn respond_and_close(mut stream: TcpStream, response: &[u8]) {

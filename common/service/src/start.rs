@@ -76,6 +76,7 @@ impl CommonArgs {
     pub fn load_config(&self) -> Result<ClusterConfig> {
         let mut config = read_cluster_config(&self.config)?;
         self.security.apply(&mut config, |file| self.beside_config(file))?;
+        security::check_tokens(&config)?;
         Ok(config)
     }
 

@@ -14,9 +14,9 @@ use bazaar_domain::{
     config::ClusterConfig,
     internal::{FROM_FRONTEND, ORDERS_PATH, READS_PATH, Submitted},
 };
-use bazaar_service::{CallError, Caller, Clock, RequestContext, RequestId, request_log, traces::Span};
+use bazaar_service::{CallError, Caller, Clock, RequestContext, RequestId, fair::Share, request_log, traces::Span};
 use tokio::{
-    sync::{OwnedSemaphorePermit, mpsc, oneshot},
+    sync::{mpsc, oneshot},
     task::JoinSet,
 };
 
@@ -70,18 +70,18 @@ pub(super) struct PendingAnswer {
     attempts: u32,
     reply: oneshot::Sender<Result<Answer, ApiError>>,
     /// Held until there is an answer, even if the client has disconnected.
-    _permit: OwnedSemaphorePermit,
+    _places: Option<Share>,
 }
 
 impl PendingAnswer {
     /// For the current request.
     pub(super) fn new(
         reply: oneshot::Sender<Result<Answer, ApiError>>,
-        permit: OwnedSemaphorePermit,
+        places: Option<Share>,
         cluster: Option<Arc<str>>,
     ) -> Self {
         let context = RequestContext::current();
-        Self { arrived: Instant::now(), cluster, context, shared: None, attempts: 0, reply, _permit: permit }
+        Self { arrived: Instant::now(), cluster, context, shared: None, attempts: 0, reply, _places: places }
     }
 
     /// Logs slow and failed requests, and ends their spans. The log line connects the ID of the client's request with
@@ -146,7 +146,7 @@ pub(super) struct Driver {
     caller: Caller,
     clock: Clock,
     addresses: BTreeMap<ReplicaId, Addresses>,
-    /// Bounded by the permits that they hold.
+    /// Bounded by the places that they hold.
     pending: HashMap<WorkId, PendingAnswer>,
     next_work: WorkId,
     /// Running health checks and calls. Bounded by the state machine.
@@ -196,7 +196,7 @@ impl Driver {
     }
 
     /// Runs until the last handle is dropped.
-    pub(super) async fn run(mut self, mut submissions: mpsc::Receiver<(Work, PendingAnswer)>) {
+    pub(super) async fn run(mut self, mut submissions: mpsc::UnboundedReceiver<(Work, PendingAnswer)>) {
         let mut arrivals = Vec::with_capacity(ARRIVALS_PER_STEP_MAX);
         loop {
             let now = self.clock.now();

@@ -20,9 +20,12 @@ use bazaar_domain::{
     internal::{OrderRead, OrderReadAnswer},
     order::Decision,
 };
-use bazaar_service::{Caller, Clock};
+use bazaar_service::{
+    Caller, Clock,
+    fair::{Pool, Share},
+};
 use tokio::{
-    sync::{Semaphore, mpsc, oneshot},
+    sync::{mpsc, oneshot},
     task::JoinHandle,
 };
 
@@ -55,20 +58,20 @@ fn locked(status: &SharedStatus) -> MutexGuard<'_, GatewayStatus> {
 /// Handle to the gateway; cheap to clone. The driver's task ends when the last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct Gateway {
-    inbox: mpsc::Sender<(Work, PendingAnswer)>,
-    /// One permit for each trade or read that can wait.
-    permits: Arc<Semaphore>,
-    waiting_max: usize,
+    /// Bounded by the places, and for [`Work::Leader`] by the number of connections.
+    inbox: mpsc::UnboundedSender<(Work, PendingAnswer)>,
+    /// One place for each trade that can wait, and for each order that a read can return.
+    places: Pool,
     status: SharedStatus,
 }
 
 impl Gateway {
     pub(crate) fn start(config: &ClusterConfig, caller: Caller, clock: Clock) -> (Self, JoinHandle<()>) {
-        let waiting_max = config.frontend.queued_trades_max.clamp(1, Semaphore::MAX_PERMITS);
-        let (inbox, submissions) = mpsc::channel(waiting_max);
+        let places = Pool::new(config.frontend.queued_trades_max.max(1));
+        let (inbox, submissions) = mpsc::unbounded_channel();
         let status = SharedStatus::default();
         let task = tokio::spawn(driver::Driver::new(config, caller, clock, Arc::clone(&status)).run(submissions));
-        (Self { inbox, permits: Arc::new(Semaphore::new(waiting_max)), waiting_max, status }, task)
+        (Self { inbox, places, status }, task)
     }
 
     pub(crate) fn status(&self) -> GatewayStatus {
@@ -136,7 +139,7 @@ impl Gateway {
     /// The current leader. If it is unknown, waits for the end of the search.
     ///
     /// # Errors
-    /// `overloaded`, `no_leader` or `no_quorum`.
+    /// `no_leader` or `no_quorum`.
     pub(crate) async fn leader(&self) -> Result<LeaderView, ApiError> {
         match self.submit(Work::Leader).await? {
             Answer::Leader(view) => Ok(view),
@@ -145,25 +148,28 @@ impl Gateway {
     }
 
     pub(crate) fn update_gauges(&self) {
-        metrics::GATEWAY_WAITING.gauge().set((self.waiting_max - self.permits.available_permits()) as f64);
-        metrics::GATEWAY_WAITING_MAX.gauge().set(self.waiting_max as f64);
+        metrics::GATEWAY_WAITING.gauge().set(self.places.used() as f64);
+        metrics::GATEWAY_WAITING_MAX.gauge().set(self.places.size() as f64);
+    }
+
+    async fn take_places(&self, work: &Work) -> Result<Share, ApiError> {
+        if work.count() <= self.places.size()
+            && let Some(places) = self.places.take(work.size()).await
+        {
+            return Ok(places);
+        }
+        metrics::GATEWAY_OVERLOADED.counter().increment(1);
+        Err(ApiError::new(ErrorKind::Overloaded, "too many requests are waiting for the leader; try again"))
     }
 
     async fn submit(&self, work: Work) -> Result<Answer, ApiError> {
         // Before anything can wait: this is the cluster against which the caller has checked the required versions.
         let cluster = self.cluster();
-        let items = u32::try_from(work.count()).unwrap_or(u32::MAX);
-        let Ok(permit) = Arc::clone(&self.permits).try_acquire_many_owned(items) else {
-            metrics::GATEWAY_OVERLOADED.counter().increment(1);
-            return Err(ApiError::new(
-                ErrorKind::Overloaded,
-                "too many requests are waiting for the leader; try again",
-            ));
-        };
+        // The gateway knows the leader without a call. So `/readyz` needs no place, and succeeds while the queue is full.
+        let places = if work == Work::Leader { None } else { Some(self.take_places(&work).await?) };
         let (reply, answer) = oneshot::channel();
         let is_trade = matches!(work, Work::Trades(_));
-        // The channel cannot be full: it has one place for each permit.
-        if self.inbox.try_send((work, PendingAnswer::new(reply, permit, cluster))).is_err() {
+        if self.inbox.send((work, PendingAnswer::new(reply, places, cluster))).is_err() {
             return Err(ApiError::new(ErrorKind::NoLeader, "this frontend is stopping; try again"));
         }
         answer.await.unwrap_or_else(|_| Err(shutdown_error(is_trade)))

@@ -38,5 +38,6 @@ fn file(path: &str, config: &Arc<Config<'static>>) -> Result<Response, ApiFailur
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
     ];
-    Ok((content_type, policy, file.bytes.into_owned()).into_response())
+    // Without a copy: the files are large, and everyone may request them.
+    Ok((content_type, policy, file.bytes).into_response())
 }

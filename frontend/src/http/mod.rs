@@ -14,7 +14,10 @@ mod trades;
 mod versions;
 
 use std::{
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize},
+    },
     time::Instant,
 };
 
@@ -37,11 +40,15 @@ use crate::{
     catalog::Catalog,
     gateway::Gateway,
     lookup::Lookups,
+    memory::BodyMemory,
     metrics,
     origin_policy::OriginPolicy,
     streams::Streams,
     ui::{self, Ui},
 };
+
+/// The assumed size of the list of stocks, until one was fetched.
+pub(crate) const FIRST_LIST_BYTES: usize = 4 * 1024 * 1024;
 
 /// What the handlers need.
 pub(crate) struct App {
@@ -52,6 +59,14 @@ pub(crate) struct App {
     pub(crate) auth: Auth,
     pub(crate) timings: Timings,
     pub(crate) answers: answers::AnswerCounters,
+    /// For batches of trades.
+    pub(crate) batches: BodyMemory,
+    /// For pages of orders.
+    pub(crate) pages: BodyMemory,
+    /// For lists of all stocks.
+    pub(crate) lists: BodyMemory,
+    /// The size of the last list of stocks, as an estimate for the next one.
+    pub(crate) list_bytes: AtomicUsize,
     /// Whether lookups have ever worked. From then on, the order leader answers them if the catalog fails.
     pub(crate) was_ready: AtomicBool,
 }

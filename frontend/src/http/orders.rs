@@ -17,11 +17,11 @@ use bazaar_domain::{
 use bazaar_service::{
     ApiFailure, Query,
     auth::Sender,
-    payload::{name_cluster, named_cluster},
+    payload::{json_line, name_cluster, named_cluster},
 };
 use serde::Deserialize;
 
-use super::{App, Timer, json, legacy, path_text};
+use super::{App, Timer, json, json_bytes, legacy, path_text};
 
 pub(super) async fn one(
     State(app): State<Arc<App>>,
@@ -96,6 +96,8 @@ fn order_number(text: &str) -> Result<Option<u64>, ApiFailure> {
 
 /// Most orders that one request for the orders of a stock searches. There is no index by stock.
 const SEARCHED_ORDERS_MAX: usize = 20_000;
+/// About the size of an order with a long key in JSON.
+const ORDER_BYTES: usize = 512;
 
 #[derive(Debug, Deserialize)]
 pub(super) struct PageQuery {
@@ -123,10 +125,11 @@ pub(super) async fn page(
     if !(1..=PAGE_ORDERS_MAX).contains(&limit) {
         return Err(ApiFailure::invalid(format!("limit: expected 1 to {PAGE_ORDERS_MAX}, got {limit}")));
     }
+    let memory = app.pages.reserve(limit * ORDER_BYTES).await?;
     let (orders, next_after, log_index) = read_page(&mut reader, query.after.unwrap_or(0), limit, query.name).await?;
     let page =
         OrderPage { data: orders.iter().map(|order| OrderView::seen_by(order, sender.scope())).collect(), next_after };
-    let mut response = json(StatusCode::OK, &page);
+    let mut response = json_bytes(StatusCode::OK, memory.until_sent(json_line(&page)));
     response.headers_mut().insert(headers::LOG_INDEX, HeaderValue::from(log_index));
     Ok(reader.onto(response))
 }

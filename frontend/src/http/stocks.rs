@@ -1,6 +1,6 @@
 //! `GET /stocks/{name}` and `GET /stocks`
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use axum::{
     body::Body,
@@ -125,10 +125,12 @@ pub(super) async fn list(
         return legacy::flat_stock(&app, &name, consistency, &id, request.headers()).await;
     }
     let _timer = Timer::start(&app.timings.list);
+    let memory = app.lists.reserve(app.list_bytes.load(Ordering::Relaxed)).await?;
     let stocks = app.catalog.stocks(consistency, &id);
     let leader = fallback::stocks(&app.gateway);
     let stocks = fallback::catalog_or_leader(fallback::LIST_PATIENCE, stocks, leader).await?;
-    let mut response = json_bytes(StatusCode::OK, stocks.body);
+    app.list_bytes.store(stocks.body.len(), Ordering::Relaxed);
+    let mut response = json_bytes(StatusCode::OK, memory.until_sent(stocks.body));
     if let Some(log_index) = stocks.log_index {
         response.headers_mut().insert(headers::LOG_INDEX, log_index);
     }

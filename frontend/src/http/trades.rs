@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::{
+    body::HttpBody,
     extract::{FromRequest, Request, State},
     http::{HeaderValue, StatusCode},
     response::{IntoResponse, Response},
@@ -17,15 +18,19 @@ use bazaar_domain::{
 use bazaar_service::{
     ApiFailure, Payload,
     auth::Sender,
+    offload,
     payload::{
-        accept_media_type, idempotency_key, name_cluster, named_cluster, parse_object, reject_if_match,
+        accept_media_type, idempotency_key, json_line, name_cluster, named_cluster, parse_object, reject_if_match,
         required_version,
     },
 };
 use uuid::Uuid;
 
-use super::{App, Timer, json, legacy, versions};
+use super::{App, Timer, json, json_bytes, legacy, versions};
 use crate::metrics::FAILURES;
+
+/// Larger batches are parsed on another thread, so that other requests do not wait for them.
+const INLINE_BATCH_BYTES_MAX: usize = 128 * 1024;
 
 /// What the headers of a request say about its trade.
 pub(crate) struct TradeHead {
@@ -208,8 +213,15 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     let sender = Sender::of(request.extensions());
     reject_if_match(request.headers())?;
     let named = named_cluster(request.headers())?;
+    // Before the body is read, so that a batch costs nothing while it waits for its turn.
+    let announced = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+    let memory = app.batches.reserve(announced.unwrap_or(usize::MAX).min(BATCH_BODY_BYTES_MAX)).await?;
     let bytes = read_json_bytes::<BATCH_BODY_BYTES_MAX>(request).await?;
-    let mut body: TradeBatchBody = parse_object(&bytes)?;
+    let mut body: TradeBatchBody = if bytes.len() > INLINE_BATCH_BYTES_MAX {
+        offload(move || parse_object(&bytes)).await?
+    } else {
+        parse_object(&bytes)?
+    };
     if !(1..=BATCH_TRADES_MAX).contains(&body.orders.len()) {
         return Err(ApiFailure::invalid(format!(
             "orders: expected 1 to {BATCH_TRADES_MAX} trades, got {}",
@@ -225,7 +237,8 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     let counted =
         answers.map(|answer| answer.inspect_err(|error| FAILURES.counter_of(&[error.kind.as_str()]).increment(1)));
     let answers: Vec<BatchAnswer> = counted.map(BatchAnswer::from).collect();
-    Ok(name_cluster(json(StatusCode::OK, &Data { data: answers }), decided.cluster.as_deref()))
+    let body = memory.until_sent(json_line(&Data { data: answers }));
+    Ok(name_cluster(json_bytes(StatusCode::OK, body), decided.cluster.as_deref()))
 }
 
 async fn read_json_bytes<const MAX: usize>(request: Request) -> Result<bytes::Bytes, ApiFailure> {

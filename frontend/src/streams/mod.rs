@@ -17,7 +17,8 @@ use bazaar_domain::{
     ApiError, ErrorKind, Order, Position,
     internal::{OrderRead, OrderReadAnswer},
 };
-use tokio::sync::{Notify, Semaphore, watch};
+use bazaar_service::fair::{Client, Pool};
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::ring::Ring;
@@ -34,8 +35,8 @@ pub(crate) struct Streams {
     ring: watch::Sender<Option<Ring>>,
     /// Wakes the follower before its next regular read.
     wakeup: Notify,
-    slots: Arc<Semaphore>,
-    page_reads: Semaphore,
+    slots: Pool,
+    page_reads: Pool,
     keep_alive_every: Duration,
     shutdown: CancellationToken,
     open: Gauge,
@@ -48,8 +49,8 @@ impl Streams {
             gateway,
             ring: watch::Sender::new(None),
             wakeup: Notify::new(),
-            slots: Arc::new(Semaphore::new(options.streams_max)),
-            page_reads: Semaphore::new(PAGE_READS_MAX),
+            slots: Pool::new(options.streams_max),
+            page_reads: Pool::new(PAGE_READS_MAX),
             keep_alive_every: options.keep_alive_every,
             shutdown,
             open: metrics::STREAMS_OPEN.gauge(),
@@ -67,7 +68,7 @@ impl Streams {
         after: Option<Position>,
         may_read: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<Subscription, ApiError> {
-        let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() else {
+        let Some(slot) = self.slots.try_take_one(&Client::current()) else {
             return Err(ApiError::new(ErrorKind::Overloaded, "too many open order streams; try again later"));
         };
         let is_new = after.is_none();

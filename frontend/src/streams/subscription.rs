@@ -6,10 +6,11 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use bazaar_domain::{Position, position::is_own};
+use bazaar_service::fair::Share;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::{
-    sync::{OwnedSemaphorePermit, watch},
+    sync::watch,
     time::{Instant, sleep, timeout},
 };
 
@@ -38,7 +39,7 @@ pub(crate) struct Subscription {
     may_read: MayRead,
     /// When `may_read` was called last.
     checked: Instant,
-    _slot: OwnedSemaphorePermit,
+    slot: Share,
 }
 
 /// Whether the client still has permission: its token can be revoked or expire while the stream is open.
@@ -46,29 +47,13 @@ pub(super) type MayRead = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl Subscription {
     /// `is_new` means that the position comes from the leader. The client has none, and must get it without delay.
-    pub(super) fn new(
-        streams: Arc<Streams>,
-        after: Position,
-        is_new: bool,
-        may_read: MayRead,
-        slot: OwnedSemaphorePermit,
-    ) -> Self {
+    pub(super) fn new(streams: Arc<Streams>, after: Position, is_new: bool, may_read: MayRead, slot: Share) -> Self {
         let ring = streams.ring.subscribe();
         streams.open.increment(1);
         streams.wakeup.notify_one();
         let first = is_new.then(|| start(&after));
         let Position { number: after, cluster } = after;
-        Self {
-            streams,
-            ring,
-            after,
-            cluster,
-            is_started: is_new,
-            first,
-            may_read,
-            checked: Instant::now(),
-            _slot: slot,
-        }
+        Self { streams, ring, after, cluster, is_started: is_new, first, may_read, checked: Instant::now(), slot }
     }
 
     /// The stream's body. It ends when the frontend stops or the client loses its permission.
@@ -80,10 +65,12 @@ impl Subscription {
     async fn next(&mut self) -> Option<Bytes> {
         let keep_alive_every = self.streams.keep_alive_every;
         let shutdown = self.streams.shutdown.clone();
+        // The body is sent after the handler has returned, outside the scope of the client's token.
+        let client = self.slot.client().clone();
         let chunk = tokio::select! {
             biased;
             () = shutdown.cancelled() => return None,
-            chunk = timeout(keep_alive_every, self.chunk()) => chunk,
+            chunk = timeout(keep_alive_every, client.scope(self.chunk())) => chunk,
         };
         // Check by time, because a busy stream is never idle.
         if self.checked.elapsed() >= keep_alive_every {
@@ -161,7 +148,7 @@ impl Subscription {
 
     /// Reads orders from the leader that are no longer in the buffer. `None` if that fails.
     async fn catch_up(&self) -> Option<Chunk> {
-        let _permit = self.streams.page_reads.acquire().await.ok()?;
+        let _turn = self.streams.page_reads.take(1).await?;
         match self.streams.page(self.after, CHUNK_ORDERS_MAX).await {
             Ok(Page { cluster, orders, .. }) => {
                 (cluster == self.cluster && !orders.is_empty()).then(|| chunk_of(self.after, cluster, &orders))

@@ -22,15 +22,12 @@ mod traffic;
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use bazaar_domain::{ReplicaId, health::State};
-use bazaar_service::{Auth, Caller};
+use bazaar_service::{Auth, Caller, fair::Pool};
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
@@ -43,7 +40,7 @@ pub(crate) use self::{
     routes::{disabled_routes, routes},
 };
 use self::{control::Control, parts::Parts};
-use crate::Options;
+use crate::{Options, memory::BodyMemory};
 
 /// Interval between updates.
 const UPDATE_EVERY: Duration = Duration::from_secs(1);
@@ -60,10 +57,10 @@ const FIRST_UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Ui {
     auth: Auth,
     parts: watch::Sender<Parts>,
-    /// The number of open event streams.
-    watchers: AtomicUsize,
-    /// The limit of open event streams.
-    pages_max: usize,
+    /// One unit for each open event stream.
+    watchers: Pool,
+    /// For decoded log entries.
+    entries: BodyMemory,
     /// Wakes the collecting task.
     wakeup: Notify,
     /// When a client last requested the page or opened a stream.
@@ -87,12 +84,12 @@ impl Ui {
         let ui = Arc::new(Self {
             auth,
             parts: watch::Sender::default(),
-            watchers: AtomicUsize::new(0),
+            watchers: Pool::new(options.pages_max),
+            entries: BodyMemory::default(),
             wakeup: Notify::new(),
             last_visit: Mutex::default(),
             caller,
             admins: Mutex::new(collector.admins()),
-            pages_max: options.pages_max,
             control: options.playground.clone().map(Control::new),
             shutdown: shutdown.clone(),
         });
@@ -127,7 +124,7 @@ impl Ui {
 
     fn is_watched(&self) -> bool {
         let visit = *self.last_visit.lock().unwrap_or_else(PoisonError::into_inner);
-        self.watchers.load(Ordering::Relaxed) > 0 || visit.is_some_and(|visit| visit.elapsed() < STOP_AFTER)
+        self.watchers.used() > 0 || visit.is_some_and(|visit| visit.elapsed() < STOP_AFTER)
     }
 
     fn register_visit(&self) {

@@ -10,7 +10,7 @@ use axum::{
     response::{Html, IntoResponse, Redirect, Response},
     routing::{get, post},
 };
-use bazaar_domain::{ErrorKind, ReplicaId};
+use bazaar_domain::{ErrorKind, ReplicaId, limits::BATCH_BODY_BYTES_MAX};
 use bazaar_service::{ApiFailure, auth::tokens::Permission};
 
 use super::{Ui, control, log_entry, render, stream};
@@ -73,6 +73,8 @@ async fn entry(
     let Some(admin) = admin else {
         return Err(ApiFailure::new(ErrorKind::NotFound, format!("replica {replica} does not exist")));
     };
+    // An entry can hold a whole batch. This also keeps clients from taking all connections of the admin listener.
+    let _memory = ui.entries.reserve(2 * BATCH_BODY_BYTES_MAX).await?;
     Ok(match log_entry::fetch(&ui.caller, &admin, index).await {
         Ok(entry) => Html(render::entry_page(replica, index, Ok(&entry)).into_string()).into_response(),
         Err(error) => {

@@ -1,10 +1,6 @@
 //! `GET /ui/events`: server-sent events that update an open dashboard.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
     extract::State,
@@ -15,35 +11,21 @@ use axum::{
     },
 };
 use bazaar_domain::ErrorKind;
-use bazaar_service::{ApiFailure, auth::tokens::Permission};
+use bazaar_service::{
+    ApiFailure,
+    auth::tokens::Permission,
+    fair::{Client, Share},
+};
 use futures::{Stream, StreamExt, stream};
 use serde::Serialize;
 use serde_json::json;
+use tokio::sync::watch;
 
-use super::Ui;
+use super::{Ui, parts::Parts};
 
 pub(crate) const WATCHERS_MAX: usize = 64;
 /// An idle stream sends a comment this often, so that both sides notice a broken connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
-
-/// Counts an open dashboard until it is dropped.
-struct Watcher(Arc<Ui>);
-
-impl Watcher {
-    /// `None` if too many dashboards are open.
-    fn enter(ui: Arc<Ui>) -> Option<Self> {
-        let watcher = Self(ui);
-        let others = watcher.0.watchers.fetch_add(1, Ordering::Relaxed);
-        watcher.0.register_visit();
-        (others < watcher.0.pages_max).then_some(watcher)
-    }
-}
-
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        self.0.watchers.fetch_sub(1, Ordering::Relaxed);
-    }
-}
 
 /// The first event says what the client's token permits, and the name that its keys belong to. All others have new HTML.
 pub(super) async fn events(State(ui): State<Arc<Ui>>, headers: HeaderMap) -> Response {
@@ -52,22 +34,25 @@ pub(super) async fn events(State(ui): State<Arc<Ui>>, headers: HeaderMap) -> Res
     let token_name = trader.unwrap_or(None).map(|name| name.to_string());
     let may_read = ui.auth.still_permits(&headers, Permission::Read);
     let shutdown = ui.shutdown.clone();
-    let Some(watcher) = Watcher::enter(ui) else {
+    let Some(watcher) = ui.watchers.try_take_one(&Client::current()) else {
         return ApiFailure::new(ErrorKind::Overloaded, "too many open dashboards; close one").into_response();
     };
+    ui.register_visit();
     let permissions = stream::once(async move { event(&json!({ "may_trade": may_trade, "token_name": token_name })) });
     // An open stream would delay the shutdown.
-    let events = permissions.chain(updates(watcher, may_read)).take_until(async move { shutdown.cancelled().await });
+    let events = permissions
+        .chain(updates(ui.parts.subscribe(), watcher, may_read))
+        .take_until(async move { shutdown.cancelled().await });
     Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response()
 }
 
 /// All parts of the dashboard, then those that change. A slow client skips intermediate states, so nothing is queued for it.
 /// Ends when the client's token was revoked or has expired.
 fn updates(
-    watcher: Watcher,
+    mut parts: watch::Receiver<Parts>,
+    watcher: Share,
     may_read: impl Fn() -> bool + Send,
 ) -> impl Stream<Item = Result<Event, Infallible>> + Send {
-    let mut parts = watcher.0.parts.subscribe();
     parts.mark_changed();
     stream::unfold((watcher, parts, may_read, 0), async |(watcher, mut parts, may_read, seen)| {
         parts.changed().await.ok().filter(|()| may_read())?;

@@ -1,7 +1,7 @@
 //! A fake catalog and three fake order replicas with real listeners. Tests can read and change their state.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     ops::Bound,
     sync::{
@@ -57,6 +57,10 @@ pub(crate) struct World {
     pub(crate) catalog_is_current: bool,
     /// The leader executes this many calls with trades, but answers them with an error.
     pub(crate) lost_answers: usize,
+    /// The leader rejects all calls as `overloaded`, so their requests stay in the frontend's queue.
+    pub(crate) is_overloaded: bool,
+    /// The keys of the trades in those calls.
+    pub(crate) refused_keys: BTreeSet<String>,
     pub(crate) subscribed: Option<SubscribeRequest>,
     pub(crate) unsubscribed: Option<UnsubscribeRequest>,
     /// The number of trades in each call.
@@ -136,6 +140,8 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         cacheable: true,
         catalog_is_current: true,
         lost_answers: 0,
+        is_overloaded: false,
+        refused_keys: BTreeSet::new(),
         subscribed: None,
         unsubscribed: None,
         requests: Vec::new(),
@@ -384,6 +390,10 @@ async fn submit(
     if world.leader != Some(id) {
         return Err(not_leader(world.leader));
     }
+    if world.is_overloaded {
+        world.refused_keys.extend(trades.iter().map(|trade| trade.key.as_str().to_owned()));
+        return Err(ApiFailure::new(ErrorKind::Overloaded, "overloaded"));
+    }
     let decisions = world.execute(&trades);
     if world.lost_answers > 0 {
         world.lost_answers -= 1;
@@ -475,6 +485,9 @@ async fn reads(
     world.check_cluster(&head)?;
     if world.leader != Some(id) {
         return Err(not_leader(world.leader));
+    }
+    if world.is_overloaded {
+        return Err(ApiFailure::new(ErrorKind::Overloaded, "overloaded"));
     }
     world.reads += reads.len();
     Ok(Postcard(reads.iter().map(|read| world.read(read)).collect()))

@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod description;
+mod fairness;
 mod fakes;
 mod fast_path;
 mod internal;

@@ -29,7 +29,7 @@ pub(crate) async fn guarded(more: &str) -> (Bazaar, TempDir) {
     guarded_of(Options::default(), more).await
 }
 
-async fn guarded_of(options: Options, more: &str) -> (Bazaar, TempDir) {
+pub(crate) async fn guarded_of(options: Options, more: &str) -> (Bazaar, TempDir) {
     let dir = TempDir::new().unwrap();
     let entry = |(name, scope): (&str, &str)| {
         format!("[[token]]\nname = \"{name}\"\nhash = \"{}\"\nscopes = [\"{scope}\"]\n", hash(name))

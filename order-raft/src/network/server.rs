@@ -4,6 +4,8 @@ use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use bazaar_service::{
+    fair::{Client, Pool, Share},
+    open_files,
     rate_limit::RateLimit,
     tls::{HandshakeError, Identity, Listener, Peer, Stream, TlsAcceptor},
 };
@@ -17,11 +19,7 @@ use openraft::{
     },
     storage::RaftStateMachine,
 };
-use tokio::{
-    net::TcpStream,
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::timeout,
-};
+use tokio::{net::TcpStream, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
@@ -40,8 +38,8 @@ use crate::{
     snapshot_dir::SnapshotDir,
 };
 
-/// Each peer needs about five connections.
-const PEER_CONNECTIONS_MAX: usize = 64;
+/// Each peer needs about five connections. One address can take seven eighths, and the rest must suffice for all peers.
+const PEER_CONNECTIONS_MAX: usize = 192;
 /// Most concurrent calls per connection.
 const CALLS_IN_FLIGHT_MAX: usize = 64;
 /// Time for the TLS handshake and the hello.
@@ -175,20 +173,21 @@ pub async fn serve_peers<P: RaftPeer>(
     let (refusals, warnings) = (Problems::default(), RateLimit::new(1, WARN_INTERVAL));
     let server =
         Arc::new(Server { identity, peer, liveness, audit, frontends, incoming, on_snapshot, refusals, warnings });
-    let slots = Arc::new(Semaphore::new(PEER_CONNECTIONS_MAX));
+    let slots = Pool::new(open_files::percent(25).min(PEER_CONNECTIONS_MAX));
     let connections = TaskTracker::new();
     loop {
         let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
-        match (accepted, Arc::clone(&slots).try_acquire_owned()) {
-            (Ok(stream), Ok(slot)) => {
+        // By address, so that a stranger's unfinished handshakes cannot lock out the replicas.
+        match accepted.map(|stream| (slots.try_take_one(&Client::of(&stream)), stream)) {
+            Ok((Some(slot), stream)) => {
                 let acceptor = listener.acceptor();
                 connections.spawn(serve_connection(Arc::clone(&server), stream, acceptor, slot, shutdown.clone()));
             }
-            (Ok(_), Err(_)) => server.warn("rejected a connection: too many peer connections are open"),
-            (Err(error), _) => {
+            Ok((None, _)) => server.warn("rejected a connection: too many peer connections are open"),
+            Err(error) => {
                 server.warn(&format!("cannot accept a connection: {error}"));
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
@@ -231,7 +230,7 @@ async fn serve_connection<P: RaftPeer>(
     server: Arc<Server<P>>,
     stream: TcpStream,
     acceptor: Option<TlsAcceptor>,
-    _slot: OwnedSemaphorePermit,
+    _slot: Share,
     shutdown: CancellationToken,
 ) {
     let from = stream.peer_addr().map_or_else(|_| "an unknown address".to_owned(), |address| address.to_string());

@@ -408,7 +408,10 @@ impl Cluster {
             Name::Frontend(_) => &[0, 1, 2],
             Name::Replica(_) => &[0, 2],
         };
-        listeners.iter().map(|listener| format!("http://{}", self.address(first_port(name) + listener))).collect()
+        listeners
+            .iter()
+            .map(|listener| format!("{}://{}", self.scheme(), self.address(first_port(name) + listener)))
+            .collect()
     }
 
     /// Starts all processes with these environment variables and waits until they are ready.

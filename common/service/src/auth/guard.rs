@@ -11,7 +11,7 @@ use axum::{
 use bazaar_domain::KeyScope;
 
 use super::{Auth, tokens::Permission};
-use crate::{ApiFailure, http::reject, metrics::AUTH_REFUSALS};
+use crate::{ApiFailure, fair::Client, http::reject, metrics::AUTH_REFUSALS};
 
 /// The name of the token that a request was sent with, if it needed one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,8 +53,9 @@ impl Auth {
             async move {
                 match checked {
                     Ok(name) => {
+                        let client = name.clone().map_or_else(Client::current, Client::Token);
                         request.extensions_mut().insert(Sender(name));
-                        next.run(request).await
+                        client.scope(next.run(request)).await
                     }
                     Err(ApiFailure(error)) => {
                         AUTH_REFUSALS.counter_of(&[error.kind.as_str()]).increment(1);

@@ -144,6 +144,10 @@ where
             if is_last {
                 return Ok(Outcome::Closed);
             }
+            if position < unread.len() {
+                // A client that sends requests without waiting for the responses must not keep the only thread.
+                tokio::task::yield_now().await;
+            }
         }
         unread.clear();
         unread.shrink_to(BUFFER_BYTES_KEPT);

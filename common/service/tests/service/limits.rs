@@ -16,7 +16,7 @@ use bazaar_service::{
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpSocket, TcpStream},
     time::timeout,
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -287,21 +287,52 @@ async fn a_request_with_an_ambiguous_host_is_rejected_and_cannot_hide_another() 
     assert!(older.starts_with("HTTP/1.0 200 "), "HTTP/1.0 does not require a host: {older}");
 }
 
+/// Sends bytes from the address 127.0.0.`host`.
+async fn connect_from(host: u8, listening: &Listening, bytes: &[u8]) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+    let mut stream = socket.connect(listening.address).await.unwrap();
+    stream.write_all(bytes).await.unwrap();
+    stream
+}
+
+const LAST_REQUEST: &[u8] = b"GET /routed HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+
 #[tokio::test]
-async fn connections_beyond_the_limit_are_rejected_until_others_close() {
-    let listening = listening(HttpLimits { connections_max: 50, ..HttpLimits::default() }).await;
+async fn idle_connections_make_room_for_new_ones_of_their_address() {
+    let [fast, routed] = ["fast", "routed"].map(|path| format!("GET /{path} HTTP/1.1\r\nhost: x\r\n\r\n"));
+    for sent in ["", "GET /rou", &fast, &routed, &format!("{routed}GET /rou")] {
+        let listening = listening(HttpLimits { connections_max: 8, ..HttpLimits::default() }).await;
+        let mut other = connect_from(2, &listening, b"").await;
+        let mut idle = Vec::new();
+        for _ in 0..12 {
+            idle.push(connect_from(1, &listening, sent.as_bytes()).await);
+        }
+        assert_eq!(statuses(&until_closed(&listening, LAST_REQUEST).await), ["200"], "{sent}");
+        rest_of(&mut idle[0]).await;
+        other.write_all(LAST_REQUEST).await.unwrap();
+        assert_eq!(statuses(&rest_of(&mut other).await), ["200"], "{sent}");
+    }
+}
+
+#[tokio::test]
+async fn an_address_whose_connections_are_all_busy_is_rejected_and_others_are_served() {
+    let listening = listening(HttpLimits { connections_max: 8, ..HttpLimits::default() }).await;
     let request = b"GET /fast HTTP/1.1\r\nhost: x\r\n\r\n";
-    let mut idle = Vec::new();
-    for _ in 0..50 {
-        let mut stream = TcpStream::connect(listening.address).await.unwrap();
-        stream.write_all(request).await.unwrap();
-        // The response shows that the connection was accepted.
+    let mut busy = Vec::new();
+    for _ in 0..7 {
+        let head = b"POST /take HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
+        let mut stream = connect_from(1, &listening, head).await;
+        // The response shows that the handler waits for the body.
         stream.read_exact(&mut [0; 8]).await.unwrap();
-        idle.push(stream);
+        busy.push(stream);
     }
     let answer = until_closed(&listening, b"").await;
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("\"kind\":\"overloaded\""), "{answer}");
-    drop(idle);
+    assert_eq!(statuses(&rest_of(&mut connect_from(2, &listening, LAST_REQUEST).await).await), ["200"]);
+    busy[0].write_all(b"x").await.unwrap();
+    assert_eq!(statuses(&rest_of(&mut busy[0]).await), ["200"], "a request in progress is answered");
+    drop(busy);
     let served = async {
         loop {
             let mut stream = TcpStream::connect(listening.address).await.unwrap();

@@ -12,20 +12,26 @@ impl Cluster {
     /// Starts a cluster with certificates from `bazaar certs init`.
     pub async fn start_with_tls(frontends: u16, extra_config: &str) -> Result<Self> {
         let mut cluster = Self { frontends, ..Self::prepare(extra_config)? };
-        cluster.make_certificates("init")?;
+        cluster.enable_tls()?;
+        cluster.launch_all().await?;
+        Ok(cluster)
+    }
+
+    /// Creates certificates for the processes in the configuration. Call it before any process starts.
+    pub fn enable_tls(&mut self) -> Result<()> {
+        self.make_certificates("init")?;
         let [authority, certificate, key] =
             ["authority.pem", "{process}.pem", "{process}.key"].map(|file| format!("certs/{file}"));
         write!(
-            cluster.extra_config,
+            self.extra_config,
             "\n[tls]\nauthority = \"{authority}\"\ncertificate = \"{certificate}\"\nkey = \"{key}\""
         )?;
-        cluster.write_config(&REPLICAS)?;
-        cluster.uses_tls = true;
-        let operator = (cluster.certificate("operator.pem"), cluster.certificate("operator.key"));
-        let connector = Connector::load(cluster.certificate("authority.pem"), Some(operator))?;
-        cluster.client = connector.client_builder().timeout(REQUEST_TIMEOUT).build()?;
-        cluster.launch_all().await?;
-        Ok(cluster)
+        self.write_config(&REPLICAS)?;
+        self.uses_tls = true;
+        let operator = (self.certificate("operator.pem"), self.certificate("operator.key"));
+        let connector = Connector::load(self.certificate("authority.pem"), Some(operator))?;
+        self.client = connector.client_builder().timeout(REQUEST_TIMEOUT).build()?;
+        Ok(())
     }
 
     /// Path of a file in the folder `certs`.

@@ -1,11 +1,12 @@
-//! A cluster with the highest number of stocks.
+//! A cluster with the highest number of stocks, or the highest volume.
 
 use std::{fmt::Write as _, fs};
 
 use anyhow::{Result, ensure};
-use bazaar_domain::limits::STOCKS_MAX;
+use bazaar_domain::limits::{STOCK_QUANTITY_MAX, STOCKS_MAX, TRADE_QUANTITY_MAX};
 use bazaar_tests::{Cluster, Name};
 use futures::future::try_join_all;
+use serde_json::json;
 
 /// Simultaneous readers of each listener.
 const READERS: usize = 4;
@@ -34,4 +35,23 @@ async fn reading_all_stocks_causes_no_election() -> Result<()> {
     let after = cluster.get(&health).await?.1;
     ensure!(after["data"]["term"] == before["data"]["term"], "an election took place: {before} became {after}");
     Ok(())
+}
+
+#[tokio::test]
+async fn a_stock_with_a_full_volume_can_be_traded() -> Result<()> {
+    const BATCH: u64 = 2_000;
+    let cluster = Cluster::start().await?;
+    let trade = |number: u64| {
+        let side = if number.is_multiple_of(2) { "sell" } else { "buy" };
+        json!({"key": number.to_string(), "name": "S1", "type": side, "quantity": TRADE_QUANTITY_MAX})
+    };
+    for batch in 0..STOCK_QUANTITY_MAX / TRADE_QUANTITY_MAX / BATCH {
+        let orders: Vec<_> = (batch * BATCH..(batch + 1) * BATCH).map(trade).collect();
+        let request = cluster.client().post(format!("{}/orders/batch", cluster.url()));
+        request.json(&json!({ "orders": orders })).send().await?.error_for_status()?;
+    }
+    let (status, answer) = cluster.trade("later", "S1", "buy", 1).await?;
+    ensure!(status == 200, "{answer}");
+    ensure!(cluster.stock("S1").await?["trade_volume"] == STOCK_QUANTITY_MAX, "the volume is not at its maximum");
+    cluster.check(None).await.map(drop)
 }

@@ -1,5 +1,6 @@
 //! End-to-end tests with real processes.
 
+mod access;
 mod backup;
 mod bad_input;
 mod bootstrap;

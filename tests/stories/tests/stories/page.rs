@@ -42,7 +42,10 @@ struct Fixture {
 impl Fixture {
     /// Prints the reason and returns `None` if Chromium is not installed.
     async fn start(extra_config: &str) -> Result<Option<Self>> {
-        let cluster = Cluster::start_with(extra_config).await?;
+        Self::open(Cluster::start_with(extra_config).await?).await
+    }
+
+    async fn open(cluster: Cluster) -> Result<Option<Self>> {
         let Some(browser) = Browser::open(cluster.folder()).await? else { return Ok(None) };
         browser.set_appearance(WIDE, "light").await?;
         browser.go(&format!("{}/ui", cluster.url())).await?;
@@ -200,7 +203,8 @@ async fn a_visitor_trades_with_a_quantity_and_reads_the_result_in_words() -> Res
 #[tokio::test]
 async fn the_page_shows_what_the_token_permits() -> Result<()> {
     let folder = TempDir::new()?;
-    let Some(fixture) = Fixture::start(&tokens_file(&folder)?).await? else { return Ok(()) };
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let Some(fixture) = Fixture::open(cluster).await? else { return Ok(()) };
     let page = &fixture.browser;
     let sign_in = async |token: &str| {
         page.wait_for("the page asks for a token", "!document.querySelector('#sign-in').hidden").await?;
@@ -242,7 +246,8 @@ async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
         return new Response('{}', { status: 502 });
     } })(window.fetch)";
     let folder = TempDir::new()?;
-    let Some(mut fixture) = Fixture::start(&tokens_file(&folder)?).await? else { return Ok(()) };
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let Some(mut fixture) = Fixture::open(cluster).await? else { return Ok(()) };
     let (page, url) = (&fixture.browser, format!("{}/ui", fixture.cluster.url()));
     let says = async |text: &str| {
         page.wait_for(text, &format!("document.querySelector('#trade-answer').innerText.includes('{text}')")).await

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use bazaar_tests::{process::binary, wait_until};
+use bazaar_tests::{Cluster, Name, process::binary, wait_until};
 use serde_json::Value;
 
 use crate::local_cluster::{Finished, Local, run};
@@ -81,4 +81,18 @@ async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_
     succeeds(&cluster, "stocks restock NewCo 3")?;
     succeeds(&cluster, "check")?;
     Ok(())
+}
+
+#[tokio::test]
+async fn a_trade_with_the_key_of_an_initial_listing_does_not_prevent_it() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    for name in cluster.names().filter(|name| *name != Name::Catalog) {
+        cluster.launch(name, true)?;
+    }
+    wait_until("the key has an outcome", || async {
+        cluster.trade("initial-listing:S1", "S1", "buy", 1).await.ok().filter(|(status, _)| *status == 404)
+    })
+    .await?;
+    cluster.restart(Name::Catalog).await?;
+    cluster.stock("S1").await.map(drop)
 }

@@ -105,10 +105,11 @@ pub(crate) fn tokens_file(folder: &TempDir) -> Result<String> {
     let entry = |(name, scope): (&str, &str)| {
         format!("[[token]]\nname = \"{name}\"\nhash = \"{}\"\nscopes = [\"{scope}\"]\n", hash(name))
     };
+    let expired = entry(("expired", "trade")) + "expires = 2020-01-01\n";
     let file = folder.path().join("tokens.toml");
     std::fs::write(
         &file,
-        [("till", "trade"), ("shop", "trade"), ("guest", "read"), ("boss", "admin")].map(entry).concat(),
+        [("till", "trade"), ("shop", "trade"), ("guest", "read"), ("boss", "admin")].map(entry).concat() + &expired,
     )?;
     Ok(format!("[auth]\ntokens = \"{}\"\n", file.display()))
 }

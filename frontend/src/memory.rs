@@ -1,0 +1,28 @@
+//! Limits the memory for large bodies of requests and responses. This also limits the work on them that other requests
+//! wait for.
+
+use bazaar_domain::{ApiError, ErrorKind};
+use bazaar_service::fair::{Pool, Share};
+
+const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// The memory for one kind of body. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct BodyMemory(Pool);
+
+impl Default for BodyMemory {
+    fn default() -> Self {
+        Self(Pool::new(BODIES_BYTES_MAX))
+    }
+}
+
+impl BodyMemory {
+    /// Waits until the current client may have another body of about this size.
+    ///
+    /// # Errors
+    /// `overloaded`.
+    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Share, ApiError> {
+        let message = "too many large requests are in progress; send fewer at a time";
+        self.0.take(bytes).await.ok_or_else(|| ApiError::new(ErrorKind::Overloaded, message))
+    }
+}

@@ -1,0 +1,110 @@
+//! A client that takes all it can get leaves enough for the others.
+
+use std::{net::Ipv4Addr, time::Duration};
+
+use bazaar_frontend::Options;
+use reqwest::{Client, RequestBuilder};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    task::JoinSet,
+};
+
+use crate::{
+    fakes::{Bazaar, bazaar, bazaar_of, bazaar_with},
+    tokens::guarded_of,
+};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A client with another address than [`Bazaar::client`].
+fn other_client() -> Client {
+    bazaar_service::tls::http_client().local_address(Some(Ipv4Addr::new(127, 0, 0, 2).into())).build().unwrap()
+}
+
+fn batch(name: &str, trades: usize) -> Value {
+    let trade = |number| json!({"key": format!("{name}.{number}"), "name": "BoarCo", "type": "sell", "quantity": 1});
+    json!({ "orders": (0..trades).map(trade).collect::<Vec<_>>() })
+}
+
+async fn status(request: RequestBuilder) -> u16 {
+    request.timeout(TIMEOUT).send().await.unwrap().status().as_u16()
+}
+
+/// Sends more requests than the queue of 64 places takes, while the leader takes none. Then `other` must
+/// get a place, and the frontend must be ready.
+async fn floods_the_queue(greedy: impl Fn(&Bazaar) -> RequestBuilder, other: Client) {
+    let bazaar = bazaar_with("queued_trades_max = 64\ntrade_deadline_ms = 60000").await;
+    bazaar.shared.world().is_overloaded = true;
+    let mut flood: JoinSet<u16> = (0..70).map(|_| status(greedy(&bazaar))).collect();
+    assert_eq!(flood.join_next().await.unwrap().unwrap(), 503);
+    for path in ["/readyz", "/leader"] {
+        assert_eq!(bazaar.get(path).await.status, 200, "{path}");
+    }
+    let request = other.post(format!("http://{}/orders/batch", bazaar.public)).json(&batch("other", 1));
+    let trade = tokio::spawn(status(request));
+    bazaar.until("the trade reaches the leader", |world| world.refused_keys.contains("other.0")).await;
+    bazaar.shared.world().is_overloaded = false;
+    assert_eq!(trade.await.unwrap(), 200);
+}
+
+#[tokio::test]
+async fn batches_and_pages_leave_room_for_single_trades_even_from_the_same_address() {
+    let same = || bazaar_service::tls::http_client().build().unwrap();
+    let batches = |trades| move |bazaar: &Bazaar| bazaar.post_to("/orders/batch").json(&batch("greedy", trades));
+    tokio::join!(
+        floods_the_queue(batches(64), same()),
+        floods_the_queue(batches(8), same()),
+        floods_the_queue(batches(2), same()),
+        floods_the_queue(|bazaar| bazaar.client.get(format!("http://{}/orders", bazaar.public)), same()),
+    );
+}
+
+#[tokio::test]
+async fn single_trades_and_reads_leave_room_for_other_clients() {
+    let trade = json!({"name": "BoarCo", "type": "sell", "quantity": 1});
+    tokio::join!(
+        floods_the_queue(|bazaar| bazaar.post_to("/orders").json(&trade), other_client()),
+        floods_the_queue(|bazaar| bazaar.client.get(format!("http://{}/orders/1", bazaar.public)), other_client()),
+    );
+}
+
+#[tokio::test]
+async fn unfinished_batches_take_only_their_share_of_the_memory() {
+    let bazaar = bazaar().await;
+    let head = "POST /orders/batch HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 4194304\r\n\r\n";
+    let mut open = Vec::new();
+    for expected in ["100"; 8].into_iter().chain(["503"]) {
+        let (mut stream, mut answer) = (TcpStream::connect(bazaar.public).await.unwrap(), [0; 12]);
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream.read_exact(&mut answer).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&answer), format!("HTTP/1.1 {expected}"));
+        open.push(stream);
+    }
+    assert_eq!(status(bazaar.post_to("/orders/batch").json(&batch("small", 10))).await, 200);
+    let large = other_client().post(format!("http://{}/orders/batch", bazaar.public)).json(&batch("large", 8_192));
+    assert_eq!(status(large).await, 200);
+}
+
+/// Opens streams until one is rejected. Then `other` must get one.
+async fn takes_all_streams(greedy: impl Fn() -> RequestBuilder, other: RequestBuilder) {
+    let mut open = Vec::new();
+    for _ in 0..9 {
+        open.push(greedy().send().await.unwrap());
+    }
+    assert_eq!((open[0].status().as_u16(), open[8].status().as_u16()), (200, 503));
+    assert_eq!(status(other).await, 200);
+}
+
+#[tokio::test]
+async fn streams_are_shared_between_addresses_and_between_tokens() {
+    let options = || Options { streams_max: 8, pages_max: 8, ..Options::default() };
+    let (open, (guarded, _dir)) = (bazaar_of(options(), "").await, guarded_of(options(), "").await);
+    for path in ["/orders/stream", "/ui/events"] {
+        let url = format!("http://{}{path}", open.public);
+        takes_all_streams(|| open.client.get(&url), other_client().get(&url)).await;
+        let with = |token| guarded.client.get(format!("http://{}{path}", guarded.public)).bearer_auth(token);
+        takes_all_streams(|| with("till"), with("shop")).await;
+    }
+}
