@@ -10,6 +10,11 @@ use bazaar_domain::{limits::BATCH_TRADES_MAX, order::Decision};
 
 /// Most entries that are proposed but not applied yet.
 const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
+/// While so many items are proposed but not applied, only small requests are proposed. Two full entries keep the replicas
+/// busy. More would only delay other requests, heartbeats and health checks.
+const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
+/// Too few for small requests alone to reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
+const SMALL_REQUEST_ITEMS_MAX: usize = 256;
 /// Most items (trades, listing changes) that wait for an entry or an answer.
 const INTAKE_ITEMS_MAX: usize = 262_144;
 
@@ -150,12 +155,15 @@ impl Intake {
     }
 
     fn propose(&mut self, effects: &mut Vec<Effect>) {
-        while self.proposed.len() < PROPOSALS_IN_FLIGHT_MAX
-            && let Some(first) = self.queue.pop_front()
-        {
+        while self.proposed.len() < PROPOSALS_IN_FLIGHT_MAX && !self.queue.is_empty() {
+            let proposed: usize = self.proposed.values().flatten().map(|waiting| waiting.items).sum();
+            let has_room = proposed < PROPOSED_ITEMS_MAX;
+            let position = self.queue.iter().position(|waiting| has_room || waiting.items <= SMALL_REQUEST_ITEMS_MAX);
+            let Some(first) = position.and_then(|position| self.queue.remove(position)) else { return };
             let mut items = first.items;
             let mut requests = vec![first];
-            while let Some(next) = self.queue.front()
+            while has_room
+                && let Some(next) = self.queue.front()
                 && next.kind == first.kind
                 && items + next.items <= BATCH_TRADES_MAX
             {
@@ -276,6 +284,16 @@ mod tests {
         assert_eq!(intake.step(submit(2, INTAKE_ITEMS_MAX / 2)), [Effect::Overloaded { request: 2 }]);
         assert_eq!(intake.step(Event::ProposalFailed { proposal: 0 }), [Effect::Unknown { request: 1 }]);
         assert_eq!(proposed(&intake.step(submit(3, INTAKE_ITEMS_MAX / 2))), [&[3][..]]);
+    }
+
+    #[test]
+    fn a_small_request_passes_batches_that_wait() {
+        let mut intake = leading();
+        intake.step(submit(0, 8_192));
+        intake.step(submit(1, 8_192));
+        assert_eq!(intake.step(submit(2, 8_000)), []);
+        assert_eq!(proposed(&intake.step(submit(3, 1))), [&[3][..]]);
+        assert_eq!(proposed(&intake.step(applied(0, 10, 8_192))), [&[2][..]]);
     }
 
     #[test]

@@ -112,6 +112,8 @@ pub struct LeaderProbe {
     unreachable_leader: Option<UnreachableLeader>,
     next_probe: ProbeId,
     searches: u64,
+    /// The number of the last search before the leader was lost.
+    searches_before_loss: u64,
 }
 
 impl LeaderProbe {
@@ -135,6 +137,7 @@ impl LeaderProbe {
             unreachable_leader: None,
             next_probe: 0,
             searches: 0,
+            searches_before_loss: 0,
         }
     }
 
@@ -175,6 +178,7 @@ impl LeaderProbe {
     ) {
         if self.route.is_some_and(|route| route.replica == replica) {
             self.route = None;
+            self.searches_before_loss = self.searches;
             self.start_search(hint, now, effects);
         }
     }
@@ -306,9 +310,13 @@ impl LeaderProbe {
         // The ID must be valid in a header.
         let cluster = health.cluster_id.as_deref().filter(|id| is_cluster_id(id));
         let is_other = self.cluster.is_some() && self.cluster.as_deref() != cluster;
-        // The replica may have failed since an earlier search asked it, so such an answer counts only if its term is
-        // higher. Terms of different clusters cannot be compared.
-        if is_current || (!is_other && health.term > self.known_term) {
+        // A leader that is busy with other clients answers after the end of each search. It would never be found again
+        // unless a late answer counted, provided that the question was asked after the leader was lost.
+        let is_after_loss = matches!(probe.purpose, Purpose::Search(number) if number > self.searches_before_loss);
+        let still_leads = self.route.is_none() && is_after_loss && health.term == self.known_term;
+        // The replica may have failed since any other question, so such an answer counts only if its term is higher.
+        // Terms of different clusters cannot be compared.
+        if is_current || (!is_other && (still_leads || health.term > self.known_term)) {
             self.known_term = health.term;
             if self.cluster.as_deref() != cluster {
                 self.cluster = cluster.map(Arc::from);

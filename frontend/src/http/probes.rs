@@ -1,6 +1,9 @@
 //! `GET /leader` and `GET /readyz`.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
 
 use axum::{
     extract::{Request, State},
@@ -12,6 +15,11 @@ use bazaar_service::{ApiFailure, RequestId};
 
 use super::{App, Timer, json, request_id};
 
+/// How long a frontend that was ready looks for the leader before it says that it is not. A busy leader can miss a health
+/// check, and balancers would then drop all frontends at once. Shorter than their usual timeout of a second.
+const LEADER_PATIENCE: Duration = Duration::from_millis(700);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
 pub(super) async fn leader(State(app): State<Arc<App>>) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.leader);
     let view = app.gateway.leader().await?;
@@ -21,7 +29,13 @@ pub(super) async fn leader(State(app): State<Arc<App>>) -> Result<Response, ApiF
 /// Ready if there is a leader for trades, and once the catalog has been able to answer lookups. After that, the leader
 /// answers them while the catalog cannot: a frontend must stay behind its load balancer then.
 pub(crate) async fn readyz(State(app): State<Arc<App>>, request: Request) -> Result<&'static str, ApiFailure> {
-    app.gateway.leader().await?;
+    let started = Instant::now();
+    while let Err(error) = app.gateway.leader().await {
+        if !app.was_ready.load(Ordering::Relaxed) || started.elapsed() >= LEADER_PATIENCE {
+            return Err(error.into());
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
     if !app.was_ready.load(Ordering::Relaxed) {
         check_lookups(&app, &request_id(&request)).await?;
         app.was_ready.store(true, Ordering::Relaxed);

@@ -187,6 +187,16 @@ fn a_late_answer_to_an_earlier_search_does_not_restore_a_failed_leader() {
 }
 
 #[test]
+fn a_busy_leader_is_found_again_although_it_answers_after_the_search() {
+    let mut harness = Harness::with_leader();
+    harness.trade("k");
+    harness.call_fails(CallError::Timeout);
+    harness.run_to(200);
+    harness.probe_answers(3, leader(3, 5));
+    assert_eq!(harness.machine.leader(), Some(3));
+}
+
+#[test]
 fn a_leader_with_a_higher_term_replaces_the_current_one() {
     let mut harness = Harness::new();
     harness.run_to(30);
