@@ -70,10 +70,9 @@ const REPLICA_ADMIN: &[Rule] = &[
     (&["GET /health", "GET /ping", "GET /metrics"], CLUSTER, None),
     (&["GET /admin/raft", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator], None),
     (&["GET /admin/inventory", "GET /admin/backup", "GET /admin/members", "GET /admin/founding"], &[Operator], None),
-    (&["GET /admin/read-index"], &[Operator, Replica2, Replica3], None),
     (&["POST /admin/snapshot", "POST /admin/transfer"], &[Operator], Some(Admin)),
     (&["POST /admin/members", "POST /admin/founding"], &[Operator], Some(Admin)),
-    (&["POST /admin/join", "POST /admin/rejoin"], REPLICA, None),
+    (&["POST /admin/join", "POST /admin/rejoin", "GET /admin/read-index"], REPLICA, None),
 ];
 const JOINING_SERVICE: &[Rule] = &[(&["GET /livez", "GET /readyz", "GET /health", "GET /metrics"], CLUSTER, None)];
 const JOINING_ADMIN: &[Rule] = &[
