@@ -85,7 +85,9 @@ impl Status {
         }
         let (state, start) = state_and_start(&stat).with_context(|| format!("cannot parse /proc/{pid}/stat"))?;
         let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        let has_exited = matches!(state, 'Z' | 'X' | 'x');
+        // The state is that of the main thread. Another one may still wait for the disk, and keeps the ports open.
+        let has_other_threads = || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1);
+        let has_exited = matches!(state, 'Z' | 'X' | 'x') && !has_other_threads();
         Ok((!has_exited).then(|| Self { state, started: format!("{start} {}", boot.trim()) }))
     }
 }

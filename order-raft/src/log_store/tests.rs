@@ -200,7 +200,7 @@ async fn the_error_for_a_missing_entry_names_the_log_and_the_index() {
     assert_eq!(indexes(&log.try_get_log_entries(5..8).await.unwrap()), [5, 6, 7]);
     let error = log.try_get_log_entries(2..8).await.unwrap_err().to_string();
     assert!(error.contains("entry 4 is missing"), "{error}");
-    assert!(error.contains(&path(&folder).to_str().unwrap()), "{error}");
+    assert!(error.contains(path(&folder).to_str().unwrap()), "{error}");
     assert_eq!(*fatal.lock().unwrap(), [error]);
 }
 
