@@ -339,7 +339,7 @@ fn next_step(error: &ApiError) -> Option<&'static str> {
         ErrorKind::StockNotFound => Some("list all stocks with 'bazaar stocks'"),
         ErrorKind::KeyNotFound => Some("no trade was decided under this key yet"),
         ErrorKind::OrderNotFound => Some("list the newest orders with 'bazaar orders'"),
-        ErrorKind::Unauthenticated | ErrorKind::Forbidden => Some("check --token"),
+        ErrorKind::Unauthenticated | ErrorKind::Forbidden => Some("check --token or BAZAAR_TOKEN"),
         kind if kind.status() == 503 => Some("see 'bazaar status'"),
         _ => None,
     }

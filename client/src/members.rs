@@ -145,7 +145,7 @@ pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
     run(context, MembersArgs { command: MembersCommand::Replace { id } }).await
 }
 
-/// Fails unless the replica is a member and the others have a majority without it.
+/// Fails unless the replica is a member, the others have a majority without it, and the caller may change the members.
 pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> {
     let cluster = Cluster::new(context)?;
     cluster.must_be_member(id).await?;
@@ -161,7 +161,9 @@ pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> 
         );
         bail!(CliError::new(Exit::Unavailable, why));
     }
-    Ok(())
+    // Promoting a voter changes nothing, but needs the same certificate and token as the replacement.
+    let other = voters.iter().find(|member| member.id != id).context("a majority has another voter")?;
+    cluster.change(&MemberChange::Promote { id: other.id }).await.map(drop)
 }
 
 struct Cluster {
@@ -185,7 +187,8 @@ impl Cluster {
         }
         for replica in &self.replicas {
             if let Ok(members) = replica.members().await {
-                return Ok(members);
+                // The replica still names the last leader that it knew.
+                return Ok(Members { leader: None, ..members });
             }
         }
         bail!(CliError::new(Exit::Unavailable, "no replica answers; see 'bazaar status'"))

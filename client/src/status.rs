@@ -231,7 +231,7 @@ fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)]) -> Vec<Str
     match blocker {
         Some(Blocker::Quorum) if steps.is_empty() => {
             steps.push(
-                "too many replicas have no usable data; start them with their old data, or see: bazaar recover --help"
+                "too many replicas have no usable data; check that their disks are mounted, or see: bazaar recover --help"
                     .into(),
             );
         }
@@ -403,6 +403,12 @@ async fn problem(replica: &Replica, health: &Result<Health, Failure>, members: &
     {
         return Some(problem.clone());
     }
+    if health.ready && health.damaged_copies > 0 {
+        return Some(format!(
+            "replica {} was repaired; check its disk, then delete the folders damaged-N in its data directory",
+            replica.id
+        ));
+    }
     if health.ready || health.has_no_data() {
         return None;
     }
@@ -470,7 +476,7 @@ mod tests {
         assert!(looking.contains("start replica-3") && looking.contains("try again"), "{looking}");
         assert!(!steps(Some(Blocker::Frontend), &[("frontend", stopped)]).contains("try again"));
         let no_data = steps(Some(Blocker::Quorum), &[("replica-1", empty), ("replica-2", empty)]);
-        assert!(no_data.contains("old data") && !no_data.contains("replace"), "{no_data}");
+        assert!(no_data.contains("bazaar recover") && !no_data.contains("replace"), "{no_data}");
     }
 
     #[tokio::test]

@@ -77,7 +77,7 @@ pub async fn wait(
         .merge(tls.only(|who| who == ProcessIdentity::Operator, bootstrap))
         .with_state(Arc::clone(&waiting));
     let admin = health.clone().merge(joining);
-    serve_without_raft(listeners, tls, health.fallback(not_joined), admin.fallback(not_joined), &joined).await?;
+    serve_without_raft(listeners, tls, health, admin, &joined).await?;
     let identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner).clone();
     Ok(Some(identity).filter(|identity| identity.cluster_id.is_some()))
 }
@@ -140,6 +140,7 @@ pub(crate) fn empty_health(id: ReplicaId) -> Health {
         cluster_id: None,
         voters: Vec::new(),
         problems: Vec::new(),
+        damaged_copies: 0,
     }
 }
 

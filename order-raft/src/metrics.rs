@@ -9,7 +9,7 @@ use std::{
 use bazaar_domain::{ReplicaId, api::Role};
 use bazaar_service::{metric_table, process::note_disk};
 
-use crate::{admin::Admin, node::Node, repair};
+use crate::{admin::Admin, node::Node};
 
 metric_table! {
     /// The metrics of an order replica.
@@ -86,6 +86,7 @@ fn update_status(admin: &Admin) {
     COMMITTED_INDEX.gauge().set(health.committed.unwrap_or(0) as f64);
     SNAPSHOT_INDEX.gauge().set(status.snapshot.map_or(0, |id| id.index) as f64);
     VOTERS.gauge().set(status.voters.len() as f64);
+    DAMAGED_COPIES.gauge().set(health.damaged_copies as f64);
     PROBLEMS.gauge().set(health.problems.len() as f64);
     ORDERS.gauge().set(health.orders as f64);
     let leads = status.role == Role::Leader;
@@ -122,6 +123,5 @@ fn update_files(admin: &Admin) {
     if let Ok(bytes) = admin.state.file_bytes() {
         STATE_BYTES.gauge().set(bytes as f64);
     }
-    DAMAGED_COPIES.gauge().set(repair::copies(&admin.data) as f64);
     SNAPSHOT_AGE.gauge().set(admin.state.snapshot_age().map_or(f64::NAN, |age| age.as_secs_f64()));
 }

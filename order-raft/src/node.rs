@@ -11,6 +11,7 @@ pub(crate) mod run;
 mod upgrade;
 
 use std::{
+    path::PathBuf,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
@@ -40,6 +41,7 @@ use crate::{
     log_store::LogStore,
     network::{PeerLiveness, PeerNetwork, Reachability},
     raft_types::{RaftId, RaftMetrics, TypeConfig},
+    repair,
     replica_status::ReplicaStatus,
     state_machine::{State, adapter::StateMachine, applied_state::StoreFault},
 };
@@ -63,6 +65,8 @@ pub struct Node {
     raft: OrderRaft,
     /// The applied state.
     state: Arc<State>,
+    /// The data directory.
+    data: PathBuf,
     log: LogStore,
     audit: Arc<Audit>,
     gate: Arc<Gate>,
@@ -154,6 +158,10 @@ impl Node {
         self.admit()?;
         // An admitted leader has applied the entries of all earlier leaders, so it knows how they have spelled the keys.
         if command.keys_mut().any(|key| key.normalized().is_some()) {
+            // If a replica of an earlier version took over, it would not find the key under its new spelling.
+            if !self.state.is_upgraded() {
+                return Err(ApiError::upgrading());
+            }
             let state = Arc::clone(&self.state);
             let normalized = bazaar_service::offload(move || state.with_stored_keys(command)).await;
             command = normalized.map_err(|StoreFault(fault)| ApiError::new(ErrorKind::Internal, fault))?;
@@ -289,19 +297,20 @@ impl Node {
             cluster_id: Some(self.cluster_id.clone()),
             voters: status.voters,
             problems: self.problems(),
+            damaged_copies: repair::copies(&self.data),
         }
     }
 
     /// Why this replica is not a follower on which the cluster can rely; `None` if it is one.
     pub(crate) fn why_not_following(&self) -> Option<String> {
-        if !self.hears_leader() {
+        if self.rejoins && self.status().role == Role::Learner {
+            Some("it is being repaired, and has no vote yet".into())
+        } else if !self.hears_leader() {
             Some(self.why_no_leader())
         } else if self.log.unsynced_for() > STALL_MAX {
             Some("its disk does not complete writes".into())
         } else if !self.audit.keeps_up() {
             Some("it lacks entries that the leader has committed; if this lasts, check its disk and network".into())
-        } else if self.rejoins && self.status().role == Role::Learner {
-            Some("it is being repaired, and has no vote yet".into())
         } else {
             None
         }

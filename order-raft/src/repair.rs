@@ -184,8 +184,12 @@ pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request:
     while let Some(reply) = replies.next().await {
         match reply {
             Ok(reply) => return Ok(reply),
+            // Only a leader's answer explains more. A replica without data does not have this route.
             Err(CallError::Answered(error))
-                if !matches!(error.kind, ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum) =>
+                if !matches!(
+                    error.kind,
+                    ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::NotFound
+                ) =>
             {
                 obstacle = format!("the repair waits for the leader: {}", error.message);
             }

@@ -133,6 +133,7 @@ async fn health(State(leader): State<Arc<FakeLeader>>) -> Json<Data<Health>> {
             orders: 0,
             accepts_terms: Some(true),
             problems: Vec::new(),
+            damaged_copies: 0,
             entry_version: None,
             cluster_id,
             voters: Vec::new(),

@@ -351,6 +351,7 @@ mod tests {
             orders: 5,
             accepts_terms: Some(true),
             problems: Vec::new(),
+            damaged_copies: 0,
             entry_version: None,
             cluster_id: None,
             voters: Vec::new(),

@@ -68,6 +68,8 @@ pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: 
     if let Some(recorded) = recorded_cluster
         && let Some(current) = context.frontend.cluster_id().await
         && recorded != current
+        // After a restore or a recovery, the records show which orders have survived.
+        && !current.starts_with(bazaar_domain::api::RESTORED_CLUSTER)
     {
         let details = format!("they belong to cluster {recorded}, but this is cluster {current}; start a new file");
         foreign = Some(Row::fail("records belong to this cluster", details));

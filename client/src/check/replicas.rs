@@ -15,8 +15,12 @@ pub type OrderCounts = Vec<(ReplicaId, Result<u64, String>)>;
 
 pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
     let counts = replicas.iter().map(async |replica| {
-        let health = replica.health().await;
-        (replica.id, health.map(|health| health.orders).map_err(|failure| failure.to_string()))
+        let count = match replica.health().await {
+            Ok(health) if health.is_damaged() => Err("damaged; see 'bazaar status'".to_owned()),
+            Ok(health) => Ok(health.orders),
+            Err(failure) => Err(failure.to_string()),
+        };
+        (replica.id, count)
     });
     join_all(counts).await
 }

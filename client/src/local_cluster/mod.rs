@@ -18,7 +18,7 @@ use bazaar_domain::{
     config::ClusterConfig,
 };
 use clap::Args;
-use futures::future::{select_ok, try_join_all};
+use futures::future::{join_all, select_ok, try_join_all};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
@@ -282,6 +282,11 @@ impl LocalCluster {
             && health(&self.context, config, id).await.is_some_and(|health| health.is_damaged())
         {
             print_note(&format!("{name} does not vote: {failure}"));
+            let all = join_all(config.replicas.iter().map(|replica| health(&self.context, config, replica.id))).await;
+            if all.iter().flatten().filter(|health| health.role == Role::Joining).count() * 2 >= all.len() {
+                let why = "most replicas have no usable data, so the cluster cannot start; see: bazaar recover --help";
+                bail!(CliError::new(Exit::Unavailable, why));
+            }
             return Ok(None);
         }
         // Only a process that answers has started. Without a majority of the replicas, it cannot become ready.

@@ -31,7 +31,7 @@ async fn every_exit_code_comes_with_the_next_step() {
     ended(&bazaar(&fake, &["order", "77"]).await, 5, "bazaar orders");
     ended(&bazaar(&fake, &buy("999999999")).await, 5, "use a new --key");
     fake.state().refused_trades = 1;
-    ended(&bazaar(&fake, &buy("1")[..4]).await, 3, "bazaar status");
+    ended(&bazaar(&fake, &buy("1")[..4]).await, 4, "--key");
     fake.state().refused_trades = 1;
     ended(&bazaar(&fake, &buy("1")).await, 4, "--key 'k'");
     fake.state().unknown_trades = 1;

@@ -127,8 +127,8 @@ fn error(kind: ErrorKind) -> Response {
     let mut body = json!({"error": {"code": kind.status(), "message": "for a test", "kind": kind}});
     // Only trades get errors of these kinds here.
     match kind {
-        ErrorKind::NoLeader | ErrorKind::InsufficientQuantity => body["error"]["outcome"] = "not_applied".into(),
-        ErrorKind::OutcomeUnknown => body["error"]["outcome"] = "unknown".into(),
+        ErrorKind::InsufficientQuantity => body["error"]["outcome"] = "not_applied".into(),
+        ErrorKind::NoLeader | ErrorKind::OutcomeUnknown => body["error"]["outcome"] = "unknown".into(),
         _ => {}
     }
     (status, Json(body)).into_response()

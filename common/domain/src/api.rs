@@ -287,6 +287,9 @@ pub struct Health {
     /// What this replica knows to be wrong with itself or with other replicas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ReplicaProblem>,
+    /// The number of folders with the files of earlier repairs, which an operator should look at and delete.
+    #[serde(default)]
+    pub damaged_copies: usize,
 }
 
 impl Health {

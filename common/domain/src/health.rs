@@ -266,6 +266,7 @@ mod tests {
             orders: 9,
             accepts_terms: Some(true),
             problems: Vec::new(),
+            damaged_copies: 0,
             entry_version: None,
             cluster_id: None,
             voters: Vec::new(),

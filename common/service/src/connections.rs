@@ -55,13 +55,17 @@ impl Slots {
     pub(crate) async fn replace_oldest(&self) -> Option<Slot> {
         let client = Client::current();
         let closing = async {
+            let mut excess = self.pool.excess(&client);
             loop {
                 let oldest = self.open().by_client.get_mut(&client).and_then(BTreeMap::pop_first);
                 if let Some((_, closing)) = oldest {
                     REFUSED_CONNECTIONS.counter().increment(1);
                     closing.cancel();
                 }
-                tokio::time::sleep(CLOSE_NEXT_AFTER).await;
+                excess = excess.saturating_sub(1);
+                if excess == 0 {
+                    tokio::time::sleep(CLOSE_NEXT_AFTER).await;
+                }
             }
         };
         tokio::select! {

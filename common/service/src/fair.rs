@@ -16,6 +16,10 @@ use tokio::{net::TcpStream, sync::Notify, time::timeout};
 pub const WAIT_MAX: Duration = Duration::from_secs(2);
 /// A request is small if this many of its size fit into the pool.
 const SMALL_PER_POOL: usize = 512;
+/// A client's only request leaves at least this fraction of the pool, for single units.
+const RESERVES_PER_POOL: usize = 64;
+/// A client may hold so many single units for each free one.
+const SINGLES_PER_FREE: usize = 7;
 
 tokio::task_local! {
     static CURRENT: Client;
@@ -62,7 +66,7 @@ impl Client {
 ///
 /// What a client may hold depends on what is still free. Alone, it gets half of the pool for large requests, two thirds
 /// for small ones, and seven eighths for single units. So others find room, and so do its own smaller requests. Clients
-/// that all want more end up with equal shares.
+/// that all want more of the same size end up with equal shares.
 #[derive(Debug, Clone)]
 pub struct Pool(Arc<Shared>);
 
@@ -106,6 +110,16 @@ impl Pool {
         self.try_take(client, 1)
     }
 
+    /// How many single units the client must return before it can take one. Its share shrinks when others take more.
+    pub fn excess(&self, client: &Client) -> usize {
+        let state = self.state();
+        let held = state.held.get(client).copied().unwrap_or(0);
+        // Each returned unit also becomes a free one.
+        (held + 1 + SINGLES_PER_FREE)
+            .saturating_sub(state.free.saturating_mul(SINGLES_PER_FREE))
+            .div_ceil(SINGLES_PER_FREE + 1)
+    }
+
     /// Takes units for the [current client](Client::current). `None` if its turn does not come within [`WAIT_MAX`]. A
     /// request counts as at most a third of the pool, or it would have to wait until nobody else holds anything.
     pub async fn take(&self, units: usize) -> Option<Share> {
@@ -139,7 +153,9 @@ impl Pool {
         let held = state.held.get(client).copied().unwrap_or(0) + units;
         let held_max = match units {
             // The last unit goes to a client that has none.
-            1 => free.saturating_mul(7).max(1),
+            1 => free.saturating_mul(SINGLES_PER_FREE).max(1),
+            // The client holds nothing else. Without this rule, the small requests of a few others would keep it out.
+            _ if held == units && free > self.size() / RESERVES_PER_POOL => units,
             _ if units <= self.size() / SMALL_PER_POOL => free.saturating_mul(2),
             _ => free,
         };
@@ -244,6 +260,24 @@ mod tests {
             assert!(pool.try_take(&client(2), largest).is_some(), "{units}");
             assert_eq!(pool.try_take_one(&client(1)).is_some(), units > 1, "{units}");
         }
+    }
+
+    #[test]
+    fn small_batches_of_two_clients_leave_room_for_a_full_batch_of_a_third() {
+        let pool = Pool::new(SIZE);
+        let _held: Vec<_> = (1..=2).cycle().map_while(|number| pool.try_take(&client(number), 128)).collect();
+        assert!(pool.try_take(&client(3), 8_192).is_some());
+    }
+
+    #[test]
+    fn a_client_gets_a_unit_again_exactly_when_it_has_returned_its_excess() {
+        let pool = Pool::new(1_000);
+        let (mut first, _second) = (fill(&pool, &client(1), 1), fill(&pool, &client(2), 1));
+        for _ in 0..pool.excess(&client(1)) {
+            assert!(pool.try_take_one(&client(1)).is_none());
+            first.pop();
+        }
+        assert!(pool.try_take_one(&client(1)).is_some());
     }
 
     #[test]

@@ -183,6 +183,7 @@ fn health(id: ReplicaId, role: Role, leads: Option<ReplicaId>, term: u64) -> Res
         orders: 3,
         accepts_terms: Some(true),
         problems: Vec::new(),
+        damaged_copies: 0,
         entry_version: None,
         cluster_id: None,
         voters: Vec::new(),

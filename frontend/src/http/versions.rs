@@ -39,7 +39,7 @@ impl Decided {
             // The usual message could name the very version that the client has sent.
             error.message =
                 "the stock may have changed: the cluster was restored or replaced; look the stock up again, \
-                             and send its ETag, or its version with X-Cluster-Id"
+                             and send its ETag, or its version with X-Cluster-Id, with a new key"
                     .into();
         }
         (is_replay, answer)

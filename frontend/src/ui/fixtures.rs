@@ -35,6 +35,7 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         orders: 38,
         accepts_terms: Some(true),
         problems: Vec::new(),
+        damaged_copies: 0,
         entry_version: None,
         cluster_id: None,
         voters: Vec::new(),

@@ -369,6 +369,7 @@ async fn health(State((id, shared)): State<Replica>) -> axum::Json<Data<Health>>
             orders: world.orders.len() as u64,
             accepts_terms: world.accepts_terms,
             problems: Vec::new(),
+            damaged_copies: 0,
             entry_version: None,
             cluster_id: Some(world.cluster_id.clone()),
             voters: Vec::new(),

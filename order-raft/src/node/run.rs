@@ -243,6 +243,7 @@ async fn start(
         cluster_id: cluster_id.clone(),
         config: Arc::clone(&config),
         rejoins: identity.rejoins,
+        data: data.to_owned(),
         log,
         audit: Arc::new(Audit::new(Arc::clone(&state))),
         raft: raft.clone(),

@@ -300,6 +300,7 @@ impl Replica {
             orders: self.state.totals().orders,
             accepts_terms: Some(true),
             problems: Vec::new(),
+            damaged_copies: 0,
             entry_version: None,
             cluster_id: Some(CLUSTER.into()),
             voters: Vec::new(),

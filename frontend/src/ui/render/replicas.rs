@@ -17,7 +17,7 @@ const ROWS: [Row; 8] = [
     ("Last entry", |replica| Some(grouped(replica.health.as_ref().ok()?.last_log_index?))),
     ("Committed", |replica| Some(grouped(replica.health.as_ref().ok()?.committed?))),
     ("Applied", |replica| Some(grouped(replica.health.as_ref().ok()?.applied?))),
-    ("Orders", |replica| Some(grouped(replica.health.as_ref().ok()?.orders))),
+    ("Orders", |replica| Some(grouped(replica.health.as_ref().ok().filter(|health| !health.is_damaged())?.orders))),
     ("Digest", |replica| Some(replica.digest.as_ref()?.chars().take(DIGEST_CHARS_SHOWN).collect())),
 ];
 

@@ -10,7 +10,8 @@ pub(in crate::ui) const STOCKS_SHOWN: usize = 50;
 
 pub(super) fn table(view: &View) -> Markup {
     html! {
-        @if view.stocks.is_empty() { p { "No stocks yet." } }
+        @if view.stocks.is_empty() && view.condition.blocker.is_some() { p { "The stocks appear when there is a leader." } }
+        @else if view.stocks.is_empty() { p { "No stocks yet." } }
         @else {
             table {
                 thead { tr {

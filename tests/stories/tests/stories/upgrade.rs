@@ -24,14 +24,20 @@ fn acknowledged(records: &Path) -> usize {
     std::fs::read_to_string(records).unwrap_or_default().lines().count()
 }
 
-async fn upgrade(order: [Name; 5]) -> Result<()> {
+/// Starts a cluster of the earlier version, if there is one.
+async fn start_previous() -> Result<Option<Cluster>> {
     let Some(previous) = std::env::var_os(PREVIOUS).map(PathBuf::from) else {
         println!("skipped: {PREVIOUS} is not set; run scripts/check-upgrade");
-        return Ok(());
+        return Ok(None);
     };
     let mut cluster = Cluster::prepare("")?;
     cluster.programs = Some(previous);
     cluster.launch_all().await?;
+    Ok(Some(cluster))
+}
+
+async fn upgrade(order: [Name; 5]) -> Result<()> {
+    let Some(mut cluster) = start_previous().await? else { return Ok(()) };
     let records = cluster.folder().join("acknowledged");
     let arguments = ["workload", "--requests", ENDLESS, "--clients", "4", "--prob", "0.5", "--records"];
     let clients = cluster.start_bazaar("workload", &[&arguments[..], &[&records.to_string_lossy()]].concat())?;
@@ -69,4 +75,21 @@ async fn replicas_first() -> Result<()> {
 #[tokio::test]
 async fn replicas_last() -> Result<()> {
     upgrade([Name::Frontend(1), Name::Catalog, Name::Replica(3), Name::Replica(2), Name::Replica(1)]).await
+}
+
+#[tokio::test]
+async fn a_quoted_key_buys_once_while_leaders_of_both_versions_take_turns() -> Result<()> {
+    let Some(mut cluster) = start_previous().await? else { return Ok(()) };
+    cluster.programs = None;
+    cluster.stop(Name::Replica(1)).await?;
+    cluster.restart(Name::Replica(1)).await?;
+    for leader in [1, 2, 1, 3] {
+        cluster.transfer(leader).await?;
+        let request = cluster.client().post(format!("{}/orders", cluster.url_of(Name::Replica(leader))));
+        let trade = json!({"name": "S1", "type": "buy", "quantity": 1});
+        request.header("Idempotency-Key", "\"cart\"").json(&trade).send().await?;
+    }
+    let (_, page) = cluster.get(&format!("{}/orders", cluster.url())).await?;
+    ensure!(page["data"].as_array().is_some_and(|orders| orders.len() == 1), "{page}");
+    Ok(())
 }

@@ -37,6 +37,7 @@ async fn without_a_quorum_a_damaged_replica_says_why_it_waits_and_keeps_its_file
     repaired(&cluster, 2, 1).await?;
     ensure!(fs::read(data.join("damaged-1").join(file.strip_prefix(&data)?))? == damaged, "the old log was changed");
     ensure!(cluster.events(2).await?.iter().any(|event| matches!(event, EventDetails::SetAside { .. })));
+    cluster.wait_status("replica 2 was repaired; check its disk").await?;
     ensure!(metrics(&cluster, 2).await?.contains("bazaar_order_damaged_copies 1"));
     cluster.check(Some(&records)).await.map(drop)
 }
@@ -175,7 +176,6 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     ensure!(metrics(&cluster, 1).await?.contains("bazaar_order_diverged 1"));
     ensure!(cluster.process(name)?.output().contains("ERROR replica 1 has different orders"));
     ensure!(cluster.get(&format!("{}/orders/1", cluster.url_of(name))).await?.0 == 503);
-    cluster.kill(name);
     check_the_rest(&cluster, &records).await?;
     cluster.replace(1).await?;
     cluster.check(Some(&records)).await.map(drop)
