@@ -237,6 +237,13 @@ pub async fn ready(caller: &Caller, base: &str) -> Result<(), Failure> {
     successful(response).await.map(drop)
 }
 
+/// Whether the frontend at `base` says that it cannot reach a replica.
+pub async fn is_cut_off(caller: &Caller, base: &str, replica: ReplicaId) -> bool {
+    let request = caller.http().get(format!("{base}/readyz?replica={replica}")).timeout(LOOK_TIMEOUT);
+    let Ok(response) = names::send(request).await else { return false };
+    successful(response).await.is_err_and(|failure| failure.kind() == Some(bazaar_domain::ErrorKind::NoQuorum))
+}
+
 /// Waits until one replica leads and all others follow it closely. Returns the leader.
 pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
     let deadline = Instant::now() + HEALTHY_TIMEOUT;

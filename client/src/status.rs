@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Result, bail};
 use bazaar_domain::{
     ErrorKind, ReplicaId,
-    api::{Health, MemberView, Role},
+    api::{Health, MemberView, ReplicaProblem, Role},
     config::ClusterConfig,
     health::{Blocker, ClusterHealth, FrontendReport, ReplicaReport, State, assess, is_removed, voters},
 };
@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use crate::{
     Context,
-    admin::{Replica, ready},
+    admin::{Replica, is_cut_off, ready},
     exit::{CliError, Exit, Failure},
     output::{Report, or_dash, table, table_text, verdict_cell, wrapped},
 };
@@ -271,6 +271,7 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
         .collect();
     healths.extend(join_all(unconfigured.values().map(Replica::health)).await);
     replicas.extend(unconfigured.into_values());
+    join_all(healths.iter_mut().flatten().map(|health| check_links(context, &frontends, health))).await;
     let members = members(&replicas, &healths).await;
     let problems = replicas.iter().zip(&healths).map(|(replica, health)| problem(replica, health, &members));
     let problems = join_all(problems).await;
@@ -326,6 +327,18 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
         silent,
         next_steps: next_steps(blocker, &outages),
         wide: false,
+    }
+}
+
+/// Adds a problem to a follower that no working frontend reaches, because it could not serve them as the leader.
+async fn check_links(context: &Context, frontends: &[FrontendRow], health: &mut Health) {
+    if health.role != Role::Follower {
+        return;
+    }
+    let (id, working) = (health.id, frontends.iter().filter(|row| row.takes_trades));
+    let cut_off = join_all(working.map(|row| is_cut_off(context.frontend.caller(), &row.url, id))).await;
+    if !cut_off.is_empty() && !cut_off.contains(&false) {
+        health.problems.push(ReplicaProblem { id, problem: format!("no frontend reaches replica {id}") });
     }
 }
 

@@ -118,6 +118,7 @@ pub async fn run(
         lookups,
         catalog,
         gateway,
+        replicas: http::ReplicaLinks::new(tls.caller(), &config),
         streams: Arc::clone(&streams),
         auth,
         timings,

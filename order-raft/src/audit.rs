@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
@@ -19,8 +19,6 @@ pub(crate) const STALL_MAX: Duration = Duration::from_millis(2_500);
 /// What this replica knows about another voter.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PeerRecord {
-    /// Whether it answered the last question.
-    pub(crate) has_answered: bool,
     /// When the first of the questions was asked that it has not answered.
     pub(crate) unanswered_since: Option<Instant>,
     /// The result of the last comparison with it.
@@ -33,13 +31,15 @@ pub(crate) struct PeerRecord {
 #[derive(Debug)]
 pub struct Audit {
     pub(crate) state: Arc<State>,
+    /// This replica is finding out whether it can leave for a repair. Meanwhile, others must not count on it.
+    pub(crate) is_leaving: AtomicBool,
     peers: Mutex<BTreeMap<RaftId, PeerRecord>>,
     progress: Mutex<Progress>,
 }
 
 impl Audit {
     pub fn new(state: Arc<State>) -> Self {
-        Self { state, peers: Mutex::default(), progress: Mutex::default() }
+        Self { state, is_leaving: false.into(), peers: Mutex::default(), progress: Mutex::default() }
     }
 
     pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<RaftId, PeerRecord>> {

@@ -11,7 +11,11 @@ use bazaar_service::data_dir::write_durably;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::{disk::DAMAGED, log_store::LogStore, raft_types::RaftId};
+use crate::{
+    disk::DAMAGED,
+    log_store::{LogStore, SYNC_MARK_FILE},
+    raft_types::RaftId,
+};
 
 pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// The directory of the Raft log. It is created after the identity.
@@ -46,6 +50,7 @@ impl Identity {
     /// replica with the same number may have voted before.
     pub fn establish(data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<Self> {
         let file = data.join(IDENTITY_FILE);
+        let has_run = [LOG_FOLDER, SYNC_MARK_FILE, "state"].iter().any(|name| data.join(name).exists());
         let identity = match fs::read(&file) {
             Ok(bytes) => {
                 let found: Self = serde_json::from_slice(&bytes)
@@ -66,8 +71,8 @@ impl Identity {
                     .ok_or_else(|| anyhow!("{} is damaged: implausible start count; {DAMAGED}", file.display()))?;
                 Self { starts, ..found }
             }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound && data.join(LOG_FOLDER).exists() => {
-                bail!("{} is missing, but the replica has a Raft log; {DAMAGED}", file.display())
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_run => {
+                bail!("{} is missing, but the replica has other files; {DAMAGED}", file.display())
             }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self {
                 cluster_id: bootstrap.map(str::to_owned),

@@ -87,6 +87,7 @@ fn update_status(admin: &Admin) {
     SNAPSHOT_INDEX.gauge().set(status.snapshot.map_or(0, |id| id.index) as f64);
     VOTERS.gauge().set(status.voters.len() as f64);
     DAMAGED_COPIES.gauge().set(health.damaged_copies as f64);
+    DAMAGED.gauge().set(f64::from(admin.state.old_damage().is_some()));
     PROBLEMS.gauge().set(health.problems.len() as f64);
     ORDERS.gauge().set(health.orders as f64);
     let leads = status.role == Role::Leader;

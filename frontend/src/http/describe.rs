@@ -197,6 +197,8 @@ pub(super) fn leader() -> Operation {
 
 pub(crate) fn readyz() -> Operation {
     Operation::new("readyz", "probes", "Check whether the service is ready")
+        .query("replica", "Check only that this frontend reaches the replica with this id.", whole_to(0, u64::MAX))
+        .fails(&[ErrorKind::NotFound])
         .answers("Trades and lookups work.", Body::line("ready"))
         .fails(&LEADER_FAILS)
         .fails(&[ErrorKind::CatalogUnavailable])

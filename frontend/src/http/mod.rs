@@ -36,6 +36,7 @@ use bazaar_service::{
 };
 use serde::Serialize;
 
+pub(crate) use self::probes::ReplicaLinks;
 use crate::{
     catalog::Catalog,
     gateway::Gateway,
@@ -55,6 +56,7 @@ pub(crate) struct App {
     pub(crate) lookups: Arc<Lookups>,
     pub(crate) catalog: Catalog,
     pub(crate) gateway: Gateway,
+    pub(crate) replicas: ReplicaLinks,
     pub(crate) streams: Arc<Streams>,
     pub(crate) auth: Auth,
     pub(crate) timings: Timings,

@@ -1,6 +1,7 @@
 //! `GET /leader` and `GET /readyz`.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -10,8 +11,10 @@ use axum::{
     http::StatusCode,
     response::Response,
 };
-use bazaar_domain::{ErrorKind, api::Data};
-use bazaar_service::{ApiFailure, RequestId};
+use bazaar_domain::{ErrorKind, ReplicaId, api::Data, config::ClusterConfig};
+use bazaar_service::{ApiFailure, Caller, Query, RequestId};
+use serde::{Deserialize, de::IgnoredAny};
+use tokio::sync::Mutex;
 
 use super::{App, Timer, json, request_id};
 
@@ -19,6 +22,8 @@ use super::{App, Timer, json, request_id};
 /// check, and balancers would then drop all frontends at once. Shorter than their usual timeout of a second.
 const LEADER_PATIENCE: Duration = Duration::from_millis(700);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Shorter than the timeout of `bazaar status`.
+const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn leader(State(app): State<Arc<App>>) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.leader);
@@ -26,9 +31,53 @@ pub(super) async fn leader(State(app): State<Arc<App>>) -> Result<Response, ApiF
     Ok(json(StatusCode::OK, &Data { data: view }))
 }
 
+#[derive(Deserialize)]
+pub(crate) struct ReadyQuery {
+    replica: Option<ReplicaId>,
+}
+
+/// Tests the links to the replicas for `bazaar status`. The gateway uses only that to the leader, so it would notice a
+/// broken link to a follower only after a failover.
+pub(crate) struct ReplicaLinks {
+    caller: Caller,
+    /// The URL of each replica's health. It is locked during a call, so that clients cannot flood the replica.
+    urls: BTreeMap<ReplicaId, Mutex<String>>,
+}
+
+impl ReplicaLinks {
+    pub(crate) fn new(caller: Caller, config: &ClusterConfig) -> Self {
+        let urls = config
+            .replicas
+            .iter()
+            .map(|replica| (replica.id, Mutex::new(caller.url(&replica.service, "/health"))))
+            .collect();
+        Self { caller, urls }
+    }
+
+    async fn check(&self, id: ReplicaId) -> Result<(), ApiFailure> {
+        let Some(url) = self.urls.get(&id) else {
+            return Err(ApiFailure::new(
+                ErrorKind::NotFound,
+                format!("replica {id} is not in the configuration of this frontend"),
+            ));
+        };
+        match self.caller.get_json::<IgnoredAny>(&url.lock().await, LINK_TIMEOUT).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(ApiFailure::new(ErrorKind::NoQuorum, format!("this frontend cannot reach replica {id}"))),
+        }
+    }
+}
+
 /// Ready if there is a leader for trades, and once the catalog has been able to answer lookups. After that, the leader
 /// answers them while the catalog cannot: a frontend must stay behind its load balancer then.
-pub(crate) async fn readyz(State(app): State<Arc<App>>, request: Request) -> Result<&'static str, ApiFailure> {
+pub(crate) async fn readyz(
+    State(app): State<Arc<App>>,
+    Query(query): Query<ReadyQuery>,
+    request: Request,
+) -> Result<&'static str, ApiFailure> {
+    if let Some(id) = query.replica {
+        return app.replicas.check(id).await.map(|()| "ready\n");
+    }
     let started = Instant::now();
     while let Err(error) = app.gateway.leader().await {
         if !app.was_ready.load(Ordering::Relaxed) || started.elapsed() >= LEADER_PATIENCE {

@@ -120,7 +120,7 @@ pub(crate) async fn trade_once(app: &App, head: &TradeHead, body: TradeBody) -> 
     };
     app.streams.wake();
     let decision = *decided.decisions.first().expect("there is one decision for each trade");
-    let (replayed, receipt) = decided.answer(&decision);
+    let (replayed, receipt) = decided.answer(0);
     let answer = match (receipt, decision) {
         (Err(error), _) => Err(error),
         (Ok(receipt), Decision::Ordered { price, time, .. }) => {
@@ -233,7 +233,7 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     }
     let decided = versions::execute(&app.gateway, body.orders, named).await?;
     app.streams.wake();
-    let answers = decided.decisions.iter().map(|decision| decided.answer(decision).1);
+    let answers = (0..decided.decisions.len()).map(|position| decided.answer(position).1);
     let counted =
         answers.map(|answer| answer.inspect_err(|error| FAILURES.counter_of(&[error.kind.as_str()]).increment(1)));
     let answers: Vec<BatchAnswer> = counted.map(BatchAnswer::from).collect();

@@ -24,17 +24,17 @@ pub(super) struct Decided {
     pub(super) decisions: Vec<Decision>,
     /// The cluster of the order numbers and versions in the decisions.
     pub(super) cluster: Option<Arc<str>>,
-    /// Whether the required versions were not accepted as those of this cluster.
-    is_foreign: bool,
+    /// The positions of the trades whose required version was not accepted as one of this cluster, in order.
+    voided: Vec<usize>,
 }
 
 impl Decided {
-    /// As [`trade_answer`].
-    pub(super) fn answer(&self, decision: &Decision) -> (bool, Result<TradeReceipt, ApiError>) {
-        let (is_replay, mut answer) = trade_answer(decision);
+    /// As [`trade_answer`], for the trade at this position.
+    pub(super) fn answer(&self, position: usize) -> (bool, Result<TradeReceipt, ApiError>) {
+        let (is_replay, mut answer) = trade_answer(&self.decisions[position]);
         if let Err(error) = &mut answer
             && error.kind == ErrorKind::StockChanged
-            && self.is_foreign
+            && self.voided.binary_search(&position).is_ok()
         {
             // The usual message could name the very version that the client has sent.
             error.message =
@@ -56,7 +56,7 @@ pub(super) async fn execute(
     mut named: Option<Arc<str>>,
 ) -> Result<Decided, ApiError> {
     if trades.iter().all(|trade| trade.stock_version.is_none()) {
-        return submit(gateway, trades, false).await;
+        return submit(gateway, trades).await;
     }
     let mut was_sent = false;
     // Each further round needs another change of the cluster.
@@ -81,12 +81,12 @@ async fn execute_once(
     if is_own(named.as_deref(), current.as_deref()) {
         // If the cluster changes while the trades wait, even versions that named no cluster are those of the old one.
         *named = current;
-        return submit(gateway, trades, false).await;
+        return submit(gateway, trades).await;
     }
     for chunk in trades.chunks_mut(KEY_READS_MAX) {
         try_join_all(chunk.iter_mut().map(|trade| void_version(gateway, trade))).await?;
     }
-    submit(gateway, trades, true).await
+    submit(gateway, trades).await
 }
 
 /// Makes the leader reject a trade that requires a version of another cluster, and store that under its key. But a trade
@@ -101,7 +101,8 @@ async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiErr
     Ok(())
 }
 
-async fn submit(gateway: &Gateway, trades: Vec<Trade>, is_foreign: bool) -> Result<Decided, ApiError> {
+async fn submit(gateway: &Gateway, trades: Vec<Trade>) -> Result<Decided, ApiError> {
+    let voided = (0..trades.len()).filter(|position| trades[*position].stock_version == Some(NO_VERSION)).collect();
     let decisions = gateway.batch(trades).await?;
-    Ok(Decided { decisions, cluster: gateway.cluster(), is_foreign })
+    Ok(Decided { decisions, cluster: gateway.cluster(), voided })
 }

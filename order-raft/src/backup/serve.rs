@@ -69,9 +69,7 @@ fn prepare(admin: &Admin) -> Result<Outgoing, ApiFailure> {
     })?;
     // The checksums of the archive would vouch for a damaged file, and only the restore would fail.
     if let Err(damage) = StateDb::verify(&checkpoint.dir.path) {
-        if admin.node.is_expendable() {
-            admin.state.fail(&damage);
-        }
+        admin.state.note_old_damage(&damage);
         return Err(failed(&anyhow::Error::msg(damage)));
     }
     let manifest = manifest_of(&admin.node, &checkpoint.dir).map_err(|error| failed(&error))?;

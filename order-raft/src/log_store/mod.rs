@@ -235,6 +235,13 @@ impl LogStore {
         self.read_disk(&(start..end), MESSAGE_ENTRIES_BYTES_MAX)
     }
 
+    /// Reads about 1 MiB of entries from the disk, from the index `start` on, which verifies their checksums. Returns the
+    /// index at which to continue; `None` at the end. Raft does not need these entries now, so an error is not fatal.
+    pub(crate) fn scrub(&self, start: u64) -> io::Result<Option<u64>> {
+        let entries = self.read_unchecked(&(start..), MESSAGE_ENTRIES_BYTES_MAX)?;
+        Ok(entries.last().map(|entry| entry.log_id.index + 1))
+    }
+
     /// Makes all writes durable. The database closes when the last clone is dropped.
     pub async fn close(self) -> io::Result<()> {
         self.flushed().await

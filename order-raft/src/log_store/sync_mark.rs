@@ -125,8 +125,7 @@ impl SyncMarkFile {
         let in_thread = Arc::clone(&shared);
         thread::Builder::new().name("sync-mark".into()).spawn(move || {
             if let Err(error) = in_thread.keep_synced(mark, &dropped) {
-                let (log, error) = (in_thread.log.display(), disk::io_with_advice(&error));
-                fatal.report(format!("cannot sync the Raft log in {log}: {error}"));
+                fatal.report(error);
             }
         })?;
         Ok(Self { shared, _keeps_syncing: keeps_syncing })
@@ -153,20 +152,35 @@ impl SyncMarkFile {
 }
 
 impl Shared {
+    /// Whether RocksDB's write-ahead log is gone. Writes and syncs of a deleted file succeed, so the replica would go on
+    /// acknowledging entries that no restart finds. Other errors, such as too many open files, prove nothing.
+    fn is_log_deleted(&self) -> bool {
+        match fs::read_dir(&self.log) {
+            Ok(mut files) => files.all(|file| file.is_ok_and(|file| file.path().extension() != Some("log".as_ref()))),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
     /// Syncs the file until the sender of `dropped` is dropped.
-    fn keep_synced(&self, mut synced: SyncMark, dropped: &mpsc::Receiver<()>) -> io::Result<()> {
+    fn keep_synced(&self, mut synced: SyncMark, dropped: &mpsc::Receiver<()>) -> Result<(), String> {
+        let failed =
+            |error| format!("cannot sync the Raft log in {}: {}", self.log.display(), disk::io_with_advice(&error));
         while dropped.recv_timeout(SYNC_EVERY) == Err(RecvTimeoutError::Timeout) {
+            // Twice, because a listing can miss both files while RocksDB replaces one by the next.
+            if self.is_log_deleted() && self.is_log_deleted() {
+                return Err(damaged(&self.log, "its files were deleted while it was in use").to_string());
+            }
             let written = lock(&self.written);
             if *written == synced {
                 if lock(&self.synced_at).elapsed() < IDLE_SYNC_EVERY {
                     continue;
                 }
                 // Without a write, the sync would not reach the disk.
-                self.file.write_all_at(&written.encode(), 0)?;
+                self.file.write_all_at(&written.encode(), 0).map_err(failed)?;
             }
             synced = *written;
             drop(written);
-            self.file.sync_data()?;
+            self.file.sync_data().map_err(failed)?;
             *lock(&self.synced_at) = Instant::now();
         }
         Ok(())

@@ -50,6 +50,7 @@ const BACKOFF_MS_MAX: u64 = 200;
 /// Pause after a peer rejected a snapshot. Each attempt reads the whole snapshot, and the cause, such as a full disk,
 /// rarely goes away quickly.
 const REJECTED_SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
+const SUMMARY_PADDING: &[u8] = &[0; 2_048];
 
 /// Each purpose has its own connection, so that no call waits for one with another purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -163,7 +164,7 @@ impl PeerNetwork {
     ) -> impl Future<Output = Result<Option<Summary>, String>> + use<> {
         let link = self.link(target, member, Purpose::Election);
         async move {
-            match link.call(Call::Summary { is_first }, limit).await {
+            match link.call(Call::Summary { is_first, padding: SUMMARY_PADDING.into() }, limit).await {
                 Ok(Answer::Summary(summary)) => Ok(Some(*summary)),
                 Ok(_) | Err(CallError::Broken(_)) => Ok(None),
                 Err(error) => Err(error.to_string()),

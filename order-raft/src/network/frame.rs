@@ -83,6 +83,8 @@ pub(super) enum Call {
     Summary {
         /// This is the first question since the sender started.
         is_first: bool,
+        /// Makes the call larger than an Ethernet frame, so that it fails on a link that loses large packets.
+        padding: Bytes,
     },
 }
 

@@ -141,7 +141,7 @@ fn calls() -> Vec<Call> {
         Call::LeaderLost(vote()),
         Call::OfferToLead,
         Call::Forgotten(log_id(2, 7)),
-        Call::Summary { is_first: true },
+        Call::Summary { is_first: true, padding: vec![0; 8].into() },
     ]
 }
 

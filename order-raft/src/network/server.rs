@@ -1,6 +1,11 @@
 //! The server side: accepts connections from peers and executes their calls.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use anyhow::{Result, anyhow, bail, ensure};
 use bazaar_service::{
@@ -329,7 +334,8 @@ impl<P: RaftPeer> Server<P> {
                 ));
                 Ok(Answer::Noted)
             }
-            Call::Summary { is_first } => {
+            Call::Summary { is_first, .. } => {
+                ensure!(!self.audit.is_leaving.load(Ordering::SeqCst), "this replica is leaving for a repair");
                 // The peer did not answer because it was down. Do not report that as a broken link.
                 if is_first && let Some(peer) = self.audit.peers().get_mut(&from) {
                     peer.unanswered_since = None;

@@ -6,7 +6,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::Node;
 use crate::{
     audit::{self, STALL_MAX},
-    disk::{DAMAGED, DIVERGED},
+    disk::{self, DAMAGED, DIVERGED},
     metrics,
     network::PeerNetwork,
     raft_types::{RaftId, StoredMembership},
@@ -27,34 +27,58 @@ use crate::{
 };
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
+/// Two damaged replicas would otherwise pass the leadership back and forth without end.
+const HANDOVERS_MAX: u32 = 5;
 /// Pause between two scrubs. The first one begins at the start, because files are often damaged during an outage.
 const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
 /// A scrub reads about 1 MiB after each of these pauses, so that trades hardly notice it.
 const SCRUB_PAUSE: Duration = Duration::from_millis(50);
 
-/// Runs until `shutdown`. The stores stop the replica themselves if a read fails.
-pub(super) async fn run(node: Arc<Node>, mut network: PeerNetwork, shutdown: CancellationToken) {
-    let comparing = async {
-        let mut greeted = BTreeSet::new();
-        while compare_with_voters(&node, &mut network, &mut greeted).await.is_ok() {
-            sleep(ASK_EVERY).await;
-        }
-    };
+/// Runs until `shutdown`.
+pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: CancellationToken) {
     let scrubbing = async {
-        while scrub(&node).await.is_ok() {
-            tracing::info!("read all stored orders and log entries; their checksums are correct");
+        loop {
+            match scrub(&node).await {
+                Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
+                Err(error) if disk::is_untrusted(&error.to_string()) => node.state.note_old_damage(&error.to_string()),
+                Err(error) => tracing::error!(%error, "cannot verify the stored data"),
+            }
             sleep(SCRUB_EVERY).await;
         }
     };
-    shutdown.run_until_cancelled(async { tokio::join!(comparing, scrubbing) }).await;
+    shutdown.run_until_cancelled(async { tokio::join!(watch_voters(&node, network), scrubbing) }).await;
 }
 
-/// `greeted` has the voters that know that this process has started.
-async fn compare_with_voters(
-    node: &Node,
-    network: &mut PeerNetwork,
-    greeted: &mut BTreeSet<RaftId>,
-) -> Result<(), StoreFault> {
+async fn watch_voters(node: &Node, mut network: PeerNetwork) {
+    let mut greeted = BTreeSet::new();
+    let (mut has_reported, mut handovers) = (false, 0);
+    loop {
+        // A replica with old damage leaves if the others that answer are a quorum. It stops answering before it asks, so
+        // two replicas never both leave counting on each other.
+        let damage = node.state.old_damage();
+        node.audit.is_leaving.store(damage.is_some(), Ordering::SeqCst);
+        let are_others_a_quorum = compare_with_voters(node, &mut network, &mut greeted).await;
+        match damage {
+            Some(damage) if are_others_a_quorum => return node.state.fail(&damage),
+            Some(damage) if !has_reported => {
+                has_reported = true;
+                tracing::error!("{damage}, but keeps its vote until the others are a quorum");
+            }
+            // Another replica may be able to read what this one cannot. A failure is recorded as an event.
+            Some(_) if node.admit().is_ok() && handovers < HANDOVERS_MAX => {
+                handovers += 1;
+                let _ = node.hand_over("it has damaged data").await;
+            }
+            _ => {}
+        }
+        node.audit.is_leaving.store(false, Ordering::SeqCst);
+        // Each replica has its own pace, so that two that want to leave do not block each other again.
+        sleep(ASK_EVERY + Duration::from_millis(node.id() % 10 * 10)).await;
+    }
+}
+
+/// Returns whether the voters that answered are a quorum. `greeted` has those that know that this process has started.
+async fn compare_with_voters(node: &Node, network: &mut PeerNetwork, greeted: &mut BTreeSet<RaftId>) -> bool {
     let membership = node.raft_metrics().membership_config;
     let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
     node.audit.peers().retain(|id, _| voters.contains(id));
@@ -69,16 +93,18 @@ async fn compare_with_voters(
             questions.push(async move { (id, question.await) });
         }
     }
+    let mut answered = 0;
     for (id, answer) in join_all(questions).await {
-        node.audit.peers().entry(id).or_default().has_answered = answer.is_ok();
         let Ok(summary) = answer else { continue };
         greeted.insert(id);
         node.audit.peers().entry(id).or_default().unanswered_since = None;
         let Some(summary) = summary else { continue };
+        answered += 1;
         if is_replaced(node.raft_id, &node.state.summary().position.membership, &summary.position.membership) {
             node.state.fail(&format!("its data directory is an old copy, from before it was replaced; {DAMAGED}"));
         }
-        compare(node, id, summary).await?;
+        // The store has recorded a failed read.
+        let _ = compare(node, id, summary).await;
     }
     // If two replicas differ, either may be wrong. A replica stops only if it contradicts a majority.
     let peers = node.audit.peers();
@@ -89,7 +115,7 @@ async fn compare_with_voters(
         let orders = node.state.totals().orders;
         node.state.fail(&format!("{DIVERGED} (replicas {}); it has {orders} orders", others.join(", ")));
     }
-    Ok(())
+    answered > voters.len() / 2
 }
 
 async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), StoreFault> {
@@ -129,18 +155,18 @@ fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership)
 /// leads, and then no quorum may be left to repair it.
 async fn scrub(node: &Node) -> anyhow::Result<()> {
     let end = node.log.positions().last.map(|id| id.index);
-    let mut after = None;
-    while after < end {
-        pause_scrub(node).await;
+    let mut next = Some(0);
+    while let Some(start) = next
+        && next <= end
+    {
+        sleep(SCRUB_PAUSE).await;
         let log = node.log.clone();
-        let entries = offload(move || log.entries(after, usize::MAX)).await?;
-        let Some(last) = entries.last() else { break };
-        after = Some(last.log_id.index);
+        next = offload(move || log.scrub(start)).await?;
     }
     for family in FAMILIES {
         let mut next = Some(Vec::new());
         while let Some(key) = next {
-            pause_scrub(node).await;
+            sleep(SCRUB_PAUSE).await;
             let db = node.state.db()?;
             next = offload(move || db.scrub(family, &key)).await?;
         }
@@ -148,27 +174,15 @@ async fn scrub(node: &Node) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Also waits until damage could be repaired.
-async fn pause_scrub(node: &Node) {
-    sleep(SCRUB_PAUSE).await;
-    while !node.is_expendable() {
-        sleep(ASK_EVERY).await;
-    }
-}
-
 impl Node {
-    /// Whether the other voters that answer are a quorum. If not, this replica must not stop for a damaged order that
-    /// nobody needs right now: that would end all trades, and nothing could repair it.
-    pub(crate) fn is_expendable(&self) -> bool {
-        let answering = self.audit.peers().values().filter(|peer| peer.has_answered).count();
-        answering > self.status().voters.len() / 2
-    }
-
     /// Why replicas, including this one, cannot be relied on right now.
     pub(super) fn problems(&self) -> Vec<ReplicaProblem> {
         let own = self.id();
         let mut problems = Vec::new();
         let mut add = |id, problem| problems.push(ReplicaProblem { id, problem });
+        if self.state.old_damage().is_some() {
+            add(own, format!("replica {own} has damaged data, and votes until the others can repair it"));
+        }
         if self.log.unsynced_for() > STALL_MAX {
             add(own, format!("the disk of replica {own} does not complete writes"));
         }

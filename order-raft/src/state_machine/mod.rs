@@ -133,6 +133,17 @@ impl State {
         store::record(&self.faults, fault);
     }
 
+    /// The first damage that was found in old data. The replica can still vote and apply entries, so it leaves for its
+    /// repair only when the others can do without it.
+    pub fn old_damage(&self) -> Option<String> {
+        self.current_db().old_damage.get().cloned()
+    }
+
+    /// Records [`Self::old_damage`] in the log or in a checkpoint.
+    pub fn note_old_damage(&self, damage: &str) {
+        self.current_db().old_damage.get_or_init(|| damage.to_owned());
+    }
+
     pub fn summary(&self) -> Summary {
         let inner = self.inner();
         Summary { position: inner.position.clone(), totals: inner.state.totals }

@@ -7,7 +7,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Once,
+    sync::{Once, OnceLock},
 };
 
 use anyhow::{Context, Result, anyhow};
@@ -81,6 +81,8 @@ pub struct StateDb {
     path: PathBuf,
     retired: std::sync::atomic::AtomicBool,
     faults: Faults,
+    /// See [`super::State::old_damage`].
+    pub(super) old_damage: OnceLock<String>,
 }
 
 /// The first fault of a state database. The replica must then stop.
@@ -96,7 +98,7 @@ impl StateDb {
     pub fn open(path: &Path, faults: Faults) -> Result<Self> {
         let db = open_writable(path)
             .map_err(|error| anyhow!("cannot open the state database {}: {}", path.display(), with_advice(&error)))?;
-        Ok(Self { db: Some(db), path: path.to_owned(), retired: false.into(), faults })
+        Ok(Self { db: Some(db), path: path.to_owned(), retired: false.into(), old_damage: OnceLock::new(), faults })
     }
 
     /// Reads the position of a checkpoint without changing it.
@@ -114,7 +116,13 @@ impl StateDb {
     /// Opens a checkpoint without changing it.
     pub fn open_read_only(path: &Path) -> Result<Self> {
         let db = open_to_read(path).with_context(|| format!("cannot read the checkpoint {}", path.display()))?;
-        Ok(Self { db: Some(db), path: path.to_owned(), retired: false.into(), faults: Faults::new(None) })
+        Ok(Self {
+            db: Some(db),
+            path: path.to_owned(),
+            retired: false.into(),
+            old_damage: OnceLock::new(),
+            faults: Faults::new(None),
+        })
     }
 
     /// Like [`Self::open_read_only`], but fails unless every row can be read and the orders match their digest.
@@ -182,7 +190,12 @@ impl StateDb {
 
     fn fault(&self, operation: &str, error: &str) -> StoreFault {
         let text = format!("cannot use the state database {} ({operation}): {error}", self.path.display());
-        record(&self.faults, &text);
+        // Only the reader of a damaged order or outcome fails. If that is apply, it stops the replica itself.
+        if [ORDERS, OUTCOMES].contains(&operation) && disk::is_untrusted(error) {
+            self.old_damage.get_or_init(|| text.clone());
+        } else {
+            record(&self.faults, &text);
+        }
         StoreFault(text)
     }
 

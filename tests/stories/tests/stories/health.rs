@@ -46,14 +46,21 @@ async fn a_follower_that_gets_heartbeats_but_no_entries_is_not_a_spare() -> Resu
 }
 
 #[tokio::test]
-async fn followers_that_cannot_reach_each_other_are_no_spares() -> Result<()> {
+async fn links_that_only_a_failover_needs_are_checked() -> Result<()> {
     let Some(cluster) = Cluster::start_on_network(1, "").await? else { return Ok(()) };
-    cluster.transfer(3).await?;
-    let [one, other] = [1, 2].map(|id| Cluster::host(Name::Replica(id)));
-    cluster.network()?.partition(&[one], &[other])?;
-    cluster.wait_status("cannot lose another replica").await?;
-    cluster.network()?.heal()?;
-    cluster.wait_status("Healthy").await.map(drop)
+    let (network, follower) = (cluster.network()?, Cluster::host(Name::Replica(1)));
+    if !network.can_filter() {
+        return Ok(());
+    }
+    for (from, bytes_max) in [(Name::Replica(2), 0), (Name::Replica(2), 1_400), (Name::Frontend(1), 0)] {
+        cluster.transfer(3).await?;
+        let rule = format!("ip saddr {} meta length gt {bytes_max} drop", network.address(Cluster::host(from)));
+        network.filter(follower, &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+        cluster.wait_status("cannot lose another replica").await?;
+        network.filter(follower, "")?;
+        cluster.wait_status("Healthy").await?;
+    }
+    Ok(())
 }
 
 #[tokio::test]

@@ -94,17 +94,22 @@ async fn an_old_copy_of_a_whole_directory_is_noticed_and_repaired() -> Result<()
     cluster.check(Some(&records)).await.map(drop)
 }
 
+/// Flips a bit in a stored order of a running replica, after its scrub.
+async fn damage_old_order(cluster: &mut Cluster, id: u64) -> Result<()> {
+    // This writes the orders to files, and empties the caches.
+    cluster.stop(Name::Replica(id)).await?;
+    cluster.restart(Name::Replica(id)).await?;
+    cluster.wait_scrubbed(id).await?;
+    // Rows are at the start of an .sst file.
+    flip(&largest(&cluster.data(Name::Replica(id)).join("state"), "0", ".sst")?, |bytes| bytes / 4)
+}
+
 #[tokio::test]
 async fn a_leader_that_reads_a_damaged_order_is_repaired_and_no_client_notices() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "400").await?;
-    // This writes the orders to files, and empties the caches.
-    cluster.stop(Name::Replica(1)).await?;
-    cluster.restart(Name::Replica(1)).await?;
-    cluster.wait_scrubbed(1).await?;
+    damage_old_order(&mut cluster, 1).await?;
     cluster.transfer(1).await?;
-    // Rows are at the start of an .sst file.
-    flip(&largest(&cluster.data(Name::Replica(1)).join("state"), "0", ".sst")?, |bytes| bytes / 4)?;
     for order in fs::read_to_string(&records)?.lines() {
         let order: serde_json::Value = serde_json::from_str(order)?;
         // This reads the outcome and the order, either of which may be damaged.
@@ -118,16 +123,51 @@ async fn a_leader_that_reads_a_damaged_order_is_repaired_and_no_client_notices()
 }
 
 #[tokio::test]
-async fn a_replica_with_a_damaged_order_gives_no_backup() -> Result<()> {
+async fn two_replicas_with_a_damaged_order_give_no_backup_and_are_repaired_in_turn() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let records = trade(&cluster, "400").await?;
+    for id in [1, 2] {
+        damage_old_order(&mut cluster, id).await?;
+    }
+    cluster.transfer(3).await?;
+    let backups = [1, 2].map(|id| cluster.client().get(format!("{}/admin/backup", cluster.admin_url(id))).send());
+    for backup in futures::future::join_all(backups).await {
+        ensure!(!backup.is_ok_and(|response| response.status().is_success()), "it sent damaged files");
+    }
+    for id in [1, 2] {
+        repaired(&cluster, id, 1).await?;
+    }
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_damaged_old_order_does_not_take_the_last_vote_of_the_quorum() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     trade(&cluster, "400").await?;
-    cluster.stop(Name::Replica(1)).await?;
-    cluster.restart(Name::Replica(1)).await?;
-    cluster.wait_scrubbed(1).await?;
-    flip(&largest(&cluster.data(Name::Replica(1)).join("state"), "0", ".sst")?, |bytes| bytes / 4)?;
-    let backup = cluster.client().get(format!("{}/admin/backup", cluster.admin_url(1))).send().await;
-    ensure!(!backup.is_ok_and(|response| response.status().is_success()), "it sent damaged files");
-    repaired(&cluster, 1, 1).await.map(drop)
+    damage_old_order(&mut cluster, 1).await?;
+    cluster.transfer(1).await?;
+    cluster.kill(Name::Replica(3));
+    let (status, _) = cluster.get(&format!("{}/orders?limit=1000", cluster.url_of(Name::Replica(1)))).await?;
+    ensure!(status == 500, "it returned damaged orders");
+    cluster.wait_status("replica 1 has damaged data, and votes until").await?;
+    cluster.wait_status("replica 2 leads").await?;
+    ensure!(cluster.get(&format!("{}/orders?limit=1000", cluster.url())).await?.0 == 200);
+    let records = trade(&cluster, "20").await?;
+    cluster.restart(Name::Replica(3)).await?;
+    repaired(&cluster, 1, 1).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_log_that_is_deleted_under_a_running_replica_is_noticed() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let records = trade(&cluster, "20").await?;
+    let data = cluster.data(Name::Replica(3));
+    fs::remove_file(largest(&data.join("raft"), "0", ".log")?)?;
+    repaired(&cluster, 3, 1).await?;
+    cluster.check(Some(&records)).await?;
+    fs::rename(&data, data.with_extension("gone"))?;
+    super::exit_error(&mut cluster, 3, &[70]).await.map(drop)
 }
 
 #[tokio::test]
