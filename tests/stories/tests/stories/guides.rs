@@ -130,7 +130,7 @@ fn the_commands_of_the_readme_work() -> Result<()> {
         ensure!(commands.contains(command), "the README does not show '{command}'");
     }
     let output = Checkout::new()?.run(&commands)?;
-    for shown in ["\"followers\":", "\"key\":\"my-first-trade\""] {
+    for shown in ["the cluster is ready, replica 3 leads", "\"followers\":", "\"key\":\"my-first-trade\""] {
         ensure!(output.contains(shown), "{shown} is missing in:\n{output}");
     }
     Ok(())
@@ -152,9 +152,9 @@ fn the_commands_of_the_operations_guide_work_and_lose_no_order() -> Result<()> {
         let (_, before, after) = SITUATIONS.into_iter().find(|(known, ..)| known == heading).unwrap_or_default();
         let script = format!(
             "{introduction}bazaar cluster start\nbazaar workload --requests 60\n\
-             bazaar orders --limit 60 --output json >orders.json\n\
+             bazaar orders --limit 60 --output json | jq 'del(.cluster_id)' >orders.json\n\
              {before}\n{commands}{after}\n\
-             bazaar orders --limit 60 --output json | diff orders.json -\n\
+             bazaar orders --limit 60 --output json | jq 'del(.cluster_id)' | diff orders.json -\n\
              bazaar trade sell GameStart 1\nbazaar check"
         );
         Checkout::new()?.run(&script).with_context(|| format!("in the section '{heading}'"))?;
