@@ -117,7 +117,7 @@ async fn submit_trades(
 
 /// Fails if the trades were not decided. Their rejections are part of the response.
 async fn answer_trades(
-    node: &Node,
+    node: &Arc<Node>,
     id: &RequestId,
     query: Option<String>,
     request: Request,
@@ -155,7 +155,7 @@ fn wants_details(query: Option<String>) -> bool {
 
 /// Takes one trade or a batch as JSON. Frontends send records instead.
 async fn submit_json(
-    node: &Node,
+    node: &Arc<Node>,
     id: &RequestId,
     request_headers: &HeaderMap,
     body: &[u8],
@@ -205,7 +205,7 @@ fn is_batch(body: &[u8]) -> Result<bool, ApiFailure> {
     Ok(orders.is_some())
 }
 
-async fn submit(node: &Node, id: &RequestId, trades: Vec<Trade>) -> Result<Submitted, ApiFailure> {
+async fn submit(node: &Arc<Node>, id: &RequestId, trades: Vec<Trade>) -> Result<Submitted, ApiFailure> {
     if trades.is_empty() || trades.len() > BATCH_TRADES_MAX {
         return Err(ApiFailure::invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
     }

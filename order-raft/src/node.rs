@@ -84,6 +84,8 @@ pub struct Node {
     handover: Handover,
     /// The leader's view of its followers; empty on other replicas.
     followers: Mutex<Followers>,
+    /// Read-locked while a key with quotes or spaces is proposed as it was sent, during an upgrade.
+    unchanged_keys: Arc<tokio::sync::RwLock<()>>,
     /// Held during a membership change.
     changing_members: tokio::sync::Mutex<()>,
 }
@@ -154,19 +156,32 @@ impl Node {
     /// # Errors
     /// `not_leader`, `no_leader`, `no_quorum`, `overloaded`: nothing was proposed. `outcome_unknown`: retry with the
     /// same keys.
-    pub async fn submit(&self, mut command: Command) -> Result<Submitted, ApiError> {
-        self.admit()?;
-        // An admitted leader has applied the entries of all earlier leaders, so it knows how they have spelled the keys.
-        if command.keys_mut().any(|key| key.normalized().is_some()) {
-            // If a replica of an earlier version took over, it would not find the key under its new spelling.
-            if !self.state.is_upgraded() {
-                return Err(ApiError::upgrading());
-            }
-            let state = Arc::clone(&self.state);
-            let normalized = bazaar_service::offload(move || state.with_stored_keys(command)).await;
-            command = normalized.map_err(|StoreFault(fault)| ApiError::new(ErrorKind::Internal, fault))?;
-            self.admit()?;
+    pub async fn submit(self: &Arc<Self>, mut command: Command) -> Result<Submitted, ApiError> {
+        if command.keys_mut().all(|key| key.normalized().is_none()) {
+            return self.propose(command).await;
         }
+        self.admit()?;
+        if !self.state.is_upgraded() {
+            // A replica of an earlier version may take over, and would not find a key under another spelling. In a task
+            // of its own, so that the lock is held even if the client disconnects.
+            let undecided = Arc::clone(&self.unchanged_keys).try_read_owned().map_err(|_| ApiError::upgrading())?;
+            let node = Arc::clone(self);
+            let proposal = tokio::spawn(async move {
+                let _undecided = undecided;
+                node.propose(command).await
+            });
+            return proposal.await.unwrap_or_else(|_| Err(stopping()));
+        }
+        // Once those keys are decided, an admitted leader knows how it and all earlier leaders have spelled each key.
+        drop(self.unchanged_keys.write().await);
+        self.admit()?;
+        let state = Arc::clone(&self.state);
+        let normalized = bazaar_service::offload(move || state.with_stored_keys(command)).await;
+        self.propose(normalized.map_err(|StoreFault(fault)| ApiError::new(ErrorKind::Internal, fault))?).await
+    }
+
+    async fn propose(&self, command: Command) -> Result<Submitted, ApiError> {
+        self.admit()?;
         if !command.is_plain() && !self.state.accepts_terms() {
             return Err(ApiError::upgrading());
         }
@@ -177,10 +192,7 @@ impl Node {
             TrySendError::Closed(_) => ApiError::new(ErrorKind::NoLeader, "this replica is stopping; try again")
                 .with_outcome(TradeFate::NotApplied),
         })?;
-        answer.await.map_err(|_| {
-            let text = "outcome unknown: the replica is stopping; retry with the same idempotency key";
-            ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(TradeFate::Unknown)
-        })?
+        answer.await.map_err(|_| stopping())?
     }
 
     /// Answers order reads (R5): takes the commit index, confirms the leadership with a quorum round that starts after
@@ -368,4 +380,9 @@ impl Node {
             }
         }
     }
+}
+
+fn stopping() -> ApiError {
+    let text = "outcome unknown: the replica is stopping; retry with the same idempotency key";
+    ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(TradeFate::Unknown)
 }

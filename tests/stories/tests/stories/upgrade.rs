@@ -87,7 +87,7 @@ async fn a_quoted_key_buys_once_while_leaders_of_both_versions_take_turns() -> R
         cluster.transfer(leader).await?;
         let request = cluster.client().post(format!("{}/orders", cluster.url_of(Name::Replica(leader))));
         let trade = json!({"name": "S1", "type": "buy", "quantity": 1});
-        request.header("Idempotency-Key", "\"cart\"").json(&trade).send().await?;
+        request.header("Idempotency-Key", "\"cart\"").json(&trade).send().await?.error_for_status()?;
     }
     let (_, page) = cluster.get(&format!("{}/orders", cluster.url())).await?;
     ensure!(page["data"].as_array().is_some_and(|orders| orders.len() == 1), "{page}");
