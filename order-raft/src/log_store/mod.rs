@@ -177,6 +177,11 @@ impl LogStore {
         self.mark_file.unsynced_for()
     }
 
+    /// How long the disk currently needs for a sync.
+    pub fn sync_time(&self) -> Duration {
+        self.mark_file.sync_time()
+    }
+
     /// Prepares for a write after which the log ends at `last`. If that is before the sync mark, the mark must go back
     /// first and durably; otherwise a crash after the write would look like damage.
     async fn lower_mark(&self, last: Option<LogId>) -> io::Result<()> {

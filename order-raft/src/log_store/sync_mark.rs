@@ -109,6 +109,8 @@ struct Shared {
     written: Mutex<SyncMark>,
     /// When the last sync ended. Never locked during I/O.
     synced_at: Mutex<Instant>,
+    /// How long the last two syncs took.
+    sync_times: Mutex<[Duration; 2]>,
 }
 
 impl SyncMarkFile {
@@ -120,7 +122,7 @@ impl SyncMarkFile {
             io::Error::other(format!("cannot write {}: {}", path.display(), disk::io_with_advice(&error)))
         })?;
         let (written, synced_at) = (Mutex::new(mark), Mutex::new(Instant::now()));
-        let shared = Arc::new(Shared { file, log: log.to_owned(), written, synced_at });
+        let shared = Arc::new(Shared { file, log: log.to_owned(), written, synced_at, sync_times: Mutex::default() });
         let (keeps_syncing, dropped) = mpsc::channel();
         let in_thread = Arc::clone(&shared);
         thread::Builder::new().name("sync-mark".into()).spawn(move || {
@@ -129,6 +131,12 @@ impl SyncMarkFile {
             }
         })?;
         Ok(Self { shared, _keeps_syncing: keeps_syncing })
+    }
+
+    /// How long a sync takes now: the shorter of the last two, because a single slow one means little.
+    pub(super) fn sync_time(&self) -> Duration {
+        let [before, last] = *lock(&self.shared.sync_times);
+        before.min(last)
     }
 
     /// Records that the log is durable up to `mark`. `is_last` says that the log is being closed.
@@ -180,7 +188,10 @@ impl Shared {
             }
             synced = *written;
             drop(written);
+            let started = Instant::now();
             self.file.sync_data().map_err(failed)?;
+            let mut times = lock(&self.sync_times);
+            *times = [times[1], started.elapsed()];
             *lock(&self.synced_at) = Instant::now();
         }
         Ok(())

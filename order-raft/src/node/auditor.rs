@@ -185,6 +185,9 @@ impl Node {
         }
         if self.log.unsynced_for() > STALL_MAX {
             add(own, format!("the disk of replica {own} does not complete writes"));
+        } else if self.log.sync_time() > Duration::from_millis(self.config.raft.election_max_ms) {
+            // Each election would time out before the vote is stored.
+            add(own, format!("the disk of replica {own} is too slow for an election"));
         }
         for (RaftId { replica, .. }, peer) in self.audit.peers().iter() {
             if peer.differs {

@@ -64,13 +64,16 @@ async fn links_that_only_a_failover_needs_are_checked() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_disk_that_hangs_is_noticed_without_trades() -> Result<()> {
+async fn a_disk_that_is_slow_or_hangs_is_noticed_without_trades() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
     if !cluster.load_shim()? {
         return Ok(());
     }
     cluster.launch_all().await?;
     let id = cluster.follower().await?;
-    cluster.shim()?.slow_syncs(Name::Replica(id), Some(600_000))?;
-    cluster.wait_status(&format!("cannot lose another replica; the disk of replica {id}")).await.map(drop)
+    for (delay_ms, problem) in [(800, "is too slow"), (600_000, "does not complete writes")] {
+        cluster.shim()?.slow_syncs(Name::Replica(id), Some(delay_ms))?;
+        cluster.wait_status(&format!("cannot lose another replica; the disk of replica {id} {problem}")).await?;
+    }
+    Ok(())
 }
