@@ -38,7 +38,13 @@ async fn a_follower_that_gets_heartbeats_but_no_entries_is_not_a_spare() -> Resu
         (0..500).map(|key| json!({"key": format!("k{key}"), "name": "S1", "type": "buy", "quantity": 1})).collect();
     let batch = cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&json!({ "orders": orders }));
     batch.send().await?.error_for_status()?;
-    cluster.wait_status(&format!("cannot lose another replica; replica {id} has not stored")).await?;
+    cluster.wait_status("cannot lose another replica").await?;
+    // The status shows one problem for each replica, and the test of the link fails too.
+    wait_until("the leader reports the missing entry", || async {
+        let problems = cluster.health(cluster.leader().await.ok()?).await.ok()?.problems;
+        problems.into_iter().find(|found| found.id == id && found.problem.contains("has not stored"))
+    })
+    .await?;
     wait_until("the follower is not ready", || async { cluster.health(id).await.ok().filter(|health| !health.ready) })
         .await?;
     network.filter(Cluster::host(Name::Replica(id)), "")?;
