@@ -19,8 +19,6 @@ IGNORED = [
     ("RejectedPositiveData", "POST /admin/stocks", b"the idempotency keys in the header and in the body differ"),
     # A trade needs its key in the header, a batch in the body. A schema cannot say this.
     ("RejectedPositiveData", "POST /orders", b"send an Idempotency-Key header with the trade"),
-    # Schemathesis takes this for valid, although the description requires quotes.
-    ("RejectedPositiveData", "POST /orders", b"expected the ETag of a stock with its quotes, got 0\""),
     # The binary record format has no schema, and random bytes are almost never valid.
     ("RejectedPositiveData", None, b"corrupt record: "),
     ("RejectedPositiveData", None, b"unsupported record version "),
