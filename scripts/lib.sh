@@ -81,7 +81,7 @@ have_browser() { type -P chromium >/dev/null && type -P chromedriver >/dev/null;
 browser_packages=(chromium chromium-driver fonts-dejavu-core)
 
 # Installs packages that only some tests need. Without the packages, these tests are skipped.
-install_for_stories() {
+install_for_tests() {
   if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null && (install_packages "$@"); then return; fi
   echo "note: some tests will be skipped because these packages are missing: $*" >&2
 }

@@ -3,8 +3,7 @@
 use std::{fs, net::SocketAddr, path::PathBuf};
 
 use anyhow::{Context, Result};
-use axum::serve::ListenerExt;
-use axum::{Router, http::HeaderMap, routing::get};
+use axum::{Router, http::HeaderMap, routing::get, serve::ListenerExt};
 use bazaar_bench::bazaar::recorded::{Recorded, RecordedAnswer};
 use bytes::Bytes;
 use clap::Parser;

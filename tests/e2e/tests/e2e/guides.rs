@@ -82,7 +82,7 @@ impl Checkout {
         }
         // The programs are built already, and this test must not start the tests again.
         let library = fs::read_to_string(project().join("scripts/lib.sh"))?;
-        let done = "install_missing() { :; }; install_for_stories() { :; }; build() { :; }; run_tests() { exit 0; }\n";
+        let done = "install_missing() { :; }; install_for_tests() { :; }; build() { :; }; run_tests() { exit 0; }\n";
         fs::write(path("scripts/lib.sh"), library + done)?;
         // Otherwise curl succeeds with any status.
         fs::write(path(".curlrc"), "fail-with-body\n")?;

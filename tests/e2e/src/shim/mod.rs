@@ -24,7 +24,7 @@ use bazaar_service::output::print_line;
 pub use self::power::Lost;
 use crate::{Name, chaos::Rng};
 
-const SOURCE: &str = include_str!("shim/shim.c");
+const SOURCE: &str = include_str!("shim.c");
 
 /// The compiled library, and a folder of control files for each process (see `shim/shim.c`).
 #[derive(Debug)]

@@ -9,7 +9,10 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use bazaar_service::metrics::{DATA, Metric, MetricKind, PROCESS, SERVICE};
-use bazaar_tests::{cluster::Cluster, cluster::Name, project};
+use bazaar_tests::{
+    cluster::{Cluster, Name},
+    project,
+};
 
 type Table = &'static [&'static Metric];
 
@@ -36,7 +39,7 @@ fn document() -> String {
     let mut text = String::from(
         "# Metrics\n\n\
          Every process exports these metrics at `GET /metrics` in the Prometheus format. Counters and gauges without labels exist from the start, with the value 0.\n\n\
-         This file is generated from the code. Update it with `UPDATE_DOCS=1 cargo test --release --workspace --test stories metrics::`. [Operations](operations.md) explains which metrics to watch first.\n",
+         This file is generated from the code. Update it with `UPDATE_DOCS=1 cargo test --release --workspace --test e2e metrics::`. [Operations](operations.md) explains which metrics to watch first.\n",
     );
     for (title, introduction, tables) in sections() {
         let _ = write!(

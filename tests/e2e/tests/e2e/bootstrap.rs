@@ -3,7 +3,11 @@
 use std::{fs, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_tests::{Cluster, Name, cluster::REPLICAS, cluster::wait_success, wait_until};
+use bazaar_tests::{
+    Cluster, Name,
+    cluster::{REPLICAS, wait_success},
+    wait_until,
+};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
