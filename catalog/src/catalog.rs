@@ -15,7 +15,7 @@ use bazaar_domain::{
     internal::{InventorySnapshot, PublishBatch, PublishReply},
     limits::STOCKS_MAX,
 };
-use bazaar_service::{Caller, Clock, RequestContext, RequestId, offload, request_log};
+use bazaar_service::{Caller, Clock, RequestContext, RequestId, offload, telemetry::request_log};
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};

@@ -7,10 +7,12 @@ use anyhow::{Context, Result};
 use bazaar_domain::{Address, stocks_file::parse_stocks};
 use bazaar_service::{
     CommonArgs, bind, check,
-    data_dir::DataDir,
-    output,
-    start::{main_with, read_config_file},
-    tls::Identity,
+    process::{
+        output,
+        start::{main_with, read_config_file},
+    },
+    security::tls::Identity,
+    storage::data_dir::DataDir,
 };
 use clap::Parser;
 use tokio_util::sync::CancellationToken;

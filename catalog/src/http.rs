@@ -11,7 +11,10 @@ use bazaar_domain::internal::{
     InventorySnapshot, PublishBatch, PublishReply, SubscribeReply, SubscribeRequest, UnsubscribeRequest,
 };
 use bazaar_service::{
-    ApiFailure, Auth, Postcard, Tls, auth::tokens::Permission, describe::Routes, process::note_disk, tls::Identity,
+    ApiFailure, Auth, Postcard, Tls,
+    openapi::Routes,
+    security::{auth::tokens::Permission, tls::Identity},
+    telemetry::process::note_disk,
 };
 
 pub(crate) use self::admin::new_key;

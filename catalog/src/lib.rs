@@ -24,7 +24,9 @@ use std::{path::PathBuf, sync::Arc};
 
 use anyhow::{Context, Result};
 use bazaar_domain::{Listing, config::ClusterConfig};
-use bazaar_service::{Auth, Clock, HttpLimits, Tls, data_dir::DataDir, ended_early, serve_internal, tls::Identity};
+use bazaar_service::{
+    Auth, Clock, HttpLimits, Tls, ended_early, security::tls::Identity, serve_internal, storage::data_dir::DataDir,
+};
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -53,7 +55,7 @@ pub async fn run(
     options: Options,
     shutdown: CancellationToken,
 ) -> Result<()> {
-    bazaar_service::metrics::begin(&[metrics::METRICS, bazaar_service::metrics::DATA]);
+    bazaar_service::telemetry::metrics::begin(&[metrics::METRICS, bazaar_service::telemetry::metrics::DATA]);
     let tls = Tls::load(config.tls.as_ref(), Identity::Catalog)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let data = DataDir::open(&options.data, DATA_KIND, DATA_FORMAT)?;

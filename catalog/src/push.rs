@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bazaar_domain::internal::InvalidationAck;
-use bazaar_service::{RequestContext, RequestId, traces::Span};
+use bazaar_service::{RequestContext, RequestId, telemetry::traces::Span};
 
 use crate::{catalog::Catalog, ledger::SendInvalidation, metrics::PUSH_RETRIES};
 

@@ -10,7 +10,7 @@ use bazaar_domain::{
     Stock,
     codec::{self, DecodeError},
 };
-use bazaar_service::open_files;
+use bazaar_service::process::open_files;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, IteratorMode, Options, WriteBatch, WriteOptions,
 };

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use bazaar_domain::config::{ClusterConfig, TlsConfig};
 use bazaar_service::{
     Caller, SecurityArgs,
-    tls::{Connector, Identity},
+    security::tls::{Connector, Identity},
 };
 use clap::Args;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};

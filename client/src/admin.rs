@@ -12,7 +12,7 @@ use bazaar_domain::{
     internal::headers,
     raft_view::{EntryView, RaftView},
 };
-use bazaar_service::{Caller, names};
+use bazaar_service::{Caller, client::dns};
 use reqwest::Response;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -139,7 +139,7 @@ impl Replica {
     /// `GET /admin/backup`. The body of the response is the backup.
     pub async fn backup(&self) -> Result<Response, Failure> {
         let request = self.caller.http().get(self.caller.url(&self.admin, "/admin/backup"));
-        let answer = timeout(BACKUP_TIMEOUT, names::send(request)).await.map_err(|_| Failure::Timeout)??;
+        let answer = timeout(BACKUP_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
         successful(answer).await
     }
 
@@ -225,7 +225,7 @@ pub async fn change_stock(caller: &Caller, catalog: &Address, listing: &Listing)
     body["name"] = json!(listing.name);
     let request = caller.http().post(caller.url(catalog, "/admin/stocks")).timeout(CHANGE_TIMEOUT);
     let request = request.header(headers::IDEMPOTENCY_KEY, listing.key.as_str()).json(&body);
-    let answer = successful(names::send(request).await?).await?;
+    let answer = successful(dns::send(request).await?).await?;
     let replayed = answer.headers().contains_key(headers::IDEMPOTENCY_REPLAYED);
     let Data { data: Receipt { stock_version } } = answer.json().await?;
     Ok(StockChanged { stock_version, replayed })
@@ -233,14 +233,14 @@ pub async fn change_stock(caller: &Caller, catalog: &Address, listing: &Listing)
 
 /// `GET /readyz` of the process at a base URL; an error says why the process is not ready.
 pub async fn ready(caller: &Caller, base: &str) -> Result<(), Failure> {
-    let response = names::send(caller.http().get(format!("{base}/readyz")).timeout(LOOK_TIMEOUT)).await?;
+    let response = dns::send(caller.http().get(format!("{base}/readyz")).timeout(LOOK_TIMEOUT)).await?;
     successful(response).await.map(drop)
 }
 
 /// Whether the frontend at `base` says that it cannot reach a replica.
 pub async fn is_cut_off(caller: &Caller, base: &str, replica: ReplicaId) -> bool {
     let request = caller.http().get(format!("{base}/readyz?replica={replica}")).timeout(LOOK_TIMEOUT);
-    let Ok(response) = names::send(request).await else { return false };
+    let Ok(response) = dns::send(request).await else { return false };
     successful(response).await.is_err_and(|failure| failure.kind() == Some(bazaar_domain::ErrorKind::NoQuorum))
 }
 

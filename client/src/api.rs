@@ -8,7 +8,7 @@ use bazaar_domain::{
     api::{Data, ErrorBody, KeyAnswer, LeaderView, OrderPage, OrderView, StockView, TradeBody, TradeReceipt},
     internal::headers,
 };
-use bazaar_service::{Caller, names};
+use bazaar_service::{Caller, client::dns};
 use reqwest::{RequestBuilder, Response, Url, header};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
@@ -223,7 +223,7 @@ impl Frontend {
     pub async fn order_stream(&self, position: &str) -> Result<Response, Failure> {
         let request = self.caller().http().get(format!("{}/orders/stream", self.base));
         let request = request.header("Last-Event-ID", position).header(header::ACCEPT, "text/event-stream");
-        let answer = timeout(READ_TIMEOUT, names::send(request)).await.map_err(|_| Failure::Timeout)??;
+        let answer = timeout(READ_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
         successful(answer).await
     }
 
@@ -278,7 +278,7 @@ impl Reply {
 }
 
 async fn send(request: RequestBuilder) -> Result<Reply, Failure> {
-    let response = successful(names::send(request).await?).await?;
+    let response = successful(dns::send(request).await?).await?;
     let headers = response.headers().clone();
     Ok(Reply { headers, body: response.bytes().await?.to_vec() })
 }

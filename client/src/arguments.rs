@@ -1,6 +1,6 @@
 //! The command line: environment variables for all flags, common limits, and errors.
 
-use bazaar_service::output;
+use bazaar_service::process::output;
 use clap::{Arg, ArgAction, Command, Error, FromArgMatches, builder::FalseyValueParser, error::ErrorKind};
 
 use crate::{

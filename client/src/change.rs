@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail};
 use bazaar_domain::{ErrorKind, IdempotencyKey};
-use bazaar_service::output;
+use bazaar_service::process::output;
 
 use crate::{
     api::fresh_key,

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Result;
 use bazaar_domain::config::{ClusterConfig, FrontendConfig};
-use bazaar_service::start::read_cluster_config;
+use bazaar_service::process::start::read_cluster_config;
 use clap::Args;
 
 use crate::{

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_service::start;
+use bazaar_service::process::start;
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
@@ -14,7 +14,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::exit::{CliError, Exit};
 
-pub use bazaar_service::output::print_line;
+pub use bazaar_service::process::output::print_line;
 
 /// How often a live line is redrawn.
 const TICK: Duration = Duration::from_millis(200);

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use bazaar_domain::KeyScope;
-use bazaar_service::auth::tokens::{Permission, date_in, hash};
+use bazaar_service::security::auth::tokens::{Permission, date_in, hash};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -83,7 +83,7 @@ impl Report for Made {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_service::auth::tokens::Tokens;
+    use bazaar_service::security::auth::tokens::Tokens;
 
     use super::*;
 

@@ -20,7 +20,7 @@ use bazaar_domain::{
     internal::{InvalidationAck, InvalidationBatch, SubscribeReply},
     limits::STOCKS_MAX,
 };
-use bazaar_service::payload::json_line;
+use bazaar_service::server::extract::json_line;
 use bytes::Bytes;
 use lru::LruCache;
 

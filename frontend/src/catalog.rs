@@ -14,10 +14,9 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     CallError, Caller, RequestContext, RequestId,
-    fair::Pool,
-    open_files,
-    payload::named_cluster,
-    traces::{Span, TRACEPARENT},
+    process::open_files,
+    server::{extract::named_cluster, fair::Pool},
+    telemetry::traces::{Span, TRACEPARENT},
 };
 use bytes::Bytes;
 use tokio::sync::Semaphore;

@@ -13,7 +13,11 @@ use bazaar_domain::{
     Address,
     config::{ClusterConfig, ReadConsistency},
 };
-use bazaar_service::{CommonArgs, bind, check, output, start::main_with, tls::Identity};
+use bazaar_service::{
+    CommonArgs, bind, check,
+    process::{output, start::main_with},
+    security::tls::Identity,
+};
 use clap::Parser;
 
 /// With more instances on one machine, their ports would reach those of the order replicas.

@@ -8,7 +8,7 @@ use bazaar_domain::{
     api::{Data, StockView},
     internal::{OrderRead, OrderReadAnswer},
 };
-use bazaar_service::payload::json_line;
+use bazaar_service::server::extract::json_line;
 use futures::future::{Either, select};
 use tokio::time::timeout;
 

@@ -30,7 +30,8 @@ use std::{
 use anyhow::{Context, Result};
 use bazaar_domain::config::ClusterConfig;
 use bazaar_service::{
-    Auth, Clock, HttpLimits, Tls, ended_early, open_files, serve, serve_internal, serve_with_fast_path, tls::Identity,
+    Auth, Clock, HttpLimits, Tls, ended_early, process::open_files, security::tls::Identity, serve, serve_internal,
+    serve_with_fast_path,
 };
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -98,7 +99,7 @@ pub async fn run(
     config: Arc<ClusterConfig>,
     shutdown: CancellationToken,
 ) -> Result<()> {
-    bazaar_service::metrics::begin(&[metrics::METRICS]);
+    bazaar_service::telemetry::metrics::begin(&[metrics::METRICS]);
     let tls = Tls::load(config.tls.as_ref(), Identity::Frontend)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let clock = Clock::start();

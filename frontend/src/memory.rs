@@ -2,7 +2,7 @@
 //! wait for.
 
 use bazaar_domain::{ApiError, ErrorKind};
-use bazaar_service::fair::{Pool, Share};
+use bazaar_service::server::fair::{Pool, Share};
 
 const BODIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 

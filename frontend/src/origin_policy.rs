@@ -9,7 +9,7 @@ use axum::{
     middleware::{self, Next},
 };
 use bazaar_domain::{ApiError, ErrorKind};
-use bazaar_service::http::reject;
+use bazaar_service::server::middleware::reject;
 use tokio::net::TcpListener;
 
 #[derive(Debug, Clone)]

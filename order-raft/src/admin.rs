@@ -15,8 +15,9 @@ use bazaar_domain::{
     raft_view::{DiskView, FollowerView, LogView, MembershipView, RaftView, VoteView},
 };
 use bazaar_service::{
-    ApiFailure, Auth, Json, JsonAnswer, Postcard, Query, Tls, auth::tokens::Permission, describe::Routes, offload,
-    tls::Identity,
+    ApiFailure, Auth, Json, JsonAnswer, Postcard, Query, Tls, offload,
+    openapi::Routes,
+    security::{auth::tokens::Permission, tls::Identity},
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -6,10 +6,12 @@ use anyhow::Result;
 use bazaar_domain::Address;
 use bazaar_service::{
     CommonArgs, bind, check,
-    data_dir::DataDir,
-    output,
-    start::{exit_code, main_with, read_cluster_config},
-    tls::Identity,
+    process::{
+        output,
+        start::{exit_code, main_with, read_cluster_config},
+    },
+    security::tls::Identity,
+    storage::data_dir::DataDir,
 };
 use clap::Parser;
 

@@ -9,7 +9,7 @@ use bazaar_domain::{
     limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     raft_view::RaftView,
 };
-use bazaar_service::describe::{
+use bazaar_service::openapi::{
     About, Body, Operation,
     schemas::{closed, free, integer, list, object, one_of, one_word_of, text, whole, whole_to, word, yes_or_no},
 };
@@ -185,7 +185,7 @@ pub(crate) fn backup() -> Operation {
         .about(
             "The backup contains everything that was acknowledged before the request. A follower asks the leader how \
              far that is, and answers `overloaded` if it does not catch up in time. Use `bazaar backup`, which \
-             verifies the backup. The format is described in `common/service/src/backup.rs`.",
+             verifies the backup. The format is described in `common/service/src/backup/mod.rs`.",
         )
         .answers("The backup.", Body::new(crate::backup::serve::MEDIA_TYPE, bytes))
         .fails(&[ErrorKind::Overloaded])

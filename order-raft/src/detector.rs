@@ -11,7 +11,7 @@ use std::{
 };
 
 use bazaar_domain::events::EventDetails;
-use bazaar_service::names;
+use bazaar_service::client::dns;
 use futures::future::join_all;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
 use tokio::time::MissedTickBehavior;
@@ -203,7 +203,7 @@ impl Detector {
 /// answer.
 async fn refuses_connections(address: &str) -> bool {
     for refusals in 1..=REFUSALS_NEEDED {
-        match tokio::time::timeout(PROBE_TIMEOUT, names::connect(address)).await {
+        match tokio::time::timeout(PROBE_TIMEOUT, dns::connect(address)).await {
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {}
             _ => return false,
         }

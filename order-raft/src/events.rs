@@ -16,7 +16,7 @@ use bazaar_domain::{
     api::Role,
     events::{Event, EventDetails},
 };
-use bazaar_service::data_dir::write_durably;
+use bazaar_service::storage::data_dir::write_durably;
 
 use crate::replica_status::ReplicaStatus;
 

@@ -19,14 +19,16 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     ApiFailure, JsonAnswer, Payload, Postcard, Query, RequestId, Tls,
-    describe::Routes,
-    http::may_have_client_key,
-    payload::{
-        accept_media_type, idempotency_key, is_media_type, named_cluster, parse_object, reject_if_match,
-        required_version,
+    openapi::Routes,
+    security::tls::Identity,
+    server::{
+        extract::{
+            accept_media_type, idempotency_key, is_media_type, named_cluster, parse_object, reject_if_match,
+            required_version,
+        },
+        middleware::may_have_client_key,
     },
-    request_log,
-    tls::Identity,
+    telemetry::request_log,
 };
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;

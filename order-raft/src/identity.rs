@@ -7,7 +7,7 @@ use bazaar_domain::{
     ReplicaId,
     api::{BootstrapPlan, RESTORED_CLUSTER},
 };
-use bazaar_service::data_dir::write_durably;
+use bazaar_service::storage::data_dir::write_durably;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bazaar_domain::{ApiError, Command, ErrorKind, Timestamp, TradeFate, internal::Submitted};
-use bazaar_service::{RequestContext, traces::Span};
+use bazaar_service::{RequestContext, telemetry::traces::Span};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;

@@ -23,10 +23,9 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     ApiFailure, Auth, HttpLimits, Json, JsonAnswer, Postcard, Tls,
-    auth::tokens::Permission,
-    http::{edge, liveness_and_metrics},
+    security::{auth::tokens::Permission, tls::Identity as ProcessIdentity},
     serve,
-    tls::Identity as ProcessIdentity,
+    server::middleware::{edge, liveness_and_metrics},
 };
 use futures::future::try_join_all;
 use tokio::net::TcpListener;

@@ -37,7 +37,7 @@ mod repair;
 pub mod replica_status;
 pub mod state_machine;
 
-pub use bazaar_service::snapshot_dir;
+pub use bazaar_service::storage::snapshot_dir;
 pub use command_line::main;
 use node::run;
 pub use run::{Listeners, Options, run};

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bazaar_domain::{ReplicaId, api::Role};
-use bazaar_service::{metric_table, process::note_disk};
+use bazaar_service::{metric_table, telemetry::process::note_disk};
 
 use crate::{admin::Admin, node::Node};
 

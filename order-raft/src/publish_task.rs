@@ -9,7 +9,10 @@ use bazaar_domain::{
     Address, ErrorKind, codec,
     internal::{ItemStatus, PublishBatch, PublishReply},
 };
-use bazaar_service::{CallError, Caller, Clock, RequestContext, offload, request_log, traces::Span};
+use bazaar_service::{
+    CallError, Caller, Clock, RequestContext, offload,
+    telemetry::{request_log, traces::Span},
+};
 use futures::future::{BoxFuture, OptionFuture};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

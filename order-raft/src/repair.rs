@@ -31,9 +31,9 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     ApiFailure, CallError, Caller, JsonAnswer, Tls,
-    data_dir::{DataDir, write_durably},
-    http::liveness_and_metrics,
-    start::{exit_now, restart_now},
+    process::start::{exit_now, restart_now},
+    server::middleware::liveness_and_metrics,
+    storage::data_dir::{DataDir, write_durably},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::sync::watch;

@@ -14,7 +14,7 @@ use bazaar_domain::{
     limits::TRADE_BODY_BYTES_MAX,
     order::{Decision, Outcome},
 };
-use bazaar_service::{ApiFailure, Json, JsonAnswer, payload::idempotency_key};
+use bazaar_service::{ApiFailure, Json, JsonAnswer, server::extract::idempotency_key};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 

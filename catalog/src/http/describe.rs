@@ -1,7 +1,7 @@
 //! API description of the catalog's routes.
 
 use bazaar_domain::{ErrorKind, IdempotencyKey, StockName, api::StockView, limits::STOCK_QUANTITY_MAX};
-use bazaar_service::describe::{
+use bazaar_service::openapi::{
     About, Body, Operation,
     schemas::{Described, Fields, closed, object, one_word_of, or_null, price_asked, whole, whole_to, word},
 };

@@ -13,7 +13,7 @@ use bazaar_domain::{
     internal::headers,
     position::is_cluster_id,
 };
-use bazaar_service::{ApiFailure, JsonAnswer, Query, offload, payload::name_cluster};
+use bazaar_service::{ApiFailure, JsonAnswer, Query, offload, server::extract::name_cluster};
 use serde::{Deserialize, Serialize};
 
 use super::AppState;

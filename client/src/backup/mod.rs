@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use bazaar_domain::ReplicaId;
 use bazaar_service::{
     backup::{Nowhere, STANDARD_STREAM, Verified, open_backup, read_archive},
-    data_dir::make_private,
+    storage::data_dir::make_private,
 };
 use clap::{Args, Subcommand};
 use serde::Serialize;

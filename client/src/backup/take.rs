@@ -257,7 +257,7 @@ mod tests {
     use bazaar_domain::{Address, api::Data, config::ReplicaConfig};
     use bazaar_service::{
         backup::{Archive, Manifest},
-        snapshot_dir::SnapshotDir,
+        storage::snapshot_dir::SnapshotDir,
     };
     use futures::{StreamExt, stream};
     use tokio::{net::TcpListener, sync::oneshot};

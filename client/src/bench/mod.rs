@@ -22,7 +22,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_domain::{StockName, limits::BATCH_TRADES_MAX};
-use bazaar_service::open_files;
+use bazaar_service::process::open_files;
 use clap::{Args, ValueEnum};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use bazaar_service::{tls::Connector, wire::Connection};
+use bazaar_service::{client::connection::Connection, security::tls::Connector};
 use reqwest::Url;
 use tokio::{
     net::{TcpStream, lookup_host},

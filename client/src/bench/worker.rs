@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_service::wire::Connection;
+use bazaar_service::client::connection::Connection;
 use tokio::{
     runtime::{Builder, LocalOptions},
     sync::mpsc,

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Result, anyhow, bail};
 use bazaar_domain::{Address, config::ClusterConfig};
-use bazaar_service::tls::Identity;
+use bazaar_service::security::tls::Identity;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

@@ -4,7 +4,7 @@ use anyhow::{Context as _, anyhow};
 use bazaar_domain::config::TlsConfig;
 use bazaar_service::{
     Tls,
-    tls::{Connector, Peer},
+    security::tls::{Connector, Peer},
 };
 use tempfile::TempDir;
 use tokio::net::{TcpListener, TcpStream};

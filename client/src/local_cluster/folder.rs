@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bazaar_service::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE};
+use bazaar_service::storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE};
 use tokio::time::{Instant, sleep};
 
 use super::{

@@ -16,7 +16,7 @@ use std::{
 
 use anyhow::{Result, bail};
 use bazaar_domain::{IdempotencyKey, StockName};
-use bazaar_service::open_files;
+use bazaar_service::process::open_files;
 use clap::Args;
 use indicatif::ProgressBar;
 use tokio::{signal::unix::SignalKind, task::JoinSet};

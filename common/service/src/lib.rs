@@ -1,54 +1,30 @@
 //! The infrastructure that all processes share: startup, configuration, logs, metrics, listeners, the HTTP server, calls
 //! between processes, and graceful shutdown.
 
-pub mod auth;
 pub mod backup;
-pub mod call;
-mod check;
-pub mod clock;
-mod connections;
-pub mod data_dir;
-pub mod describe;
-pub mod failure;
-pub mod fair;
-pub mod fast_path;
-mod framing;
-pub mod http;
-mod logs;
-pub mod metrics;
-pub mod names;
-mod offload;
-pub mod open_files;
-pub mod output;
-pub mod payload;
+pub mod client;
+pub mod openapi;
 pub mod process;
-pub mod rate_limit;
-mod reload;
-pub mod request_context;
-pub mod request_log;
-mod rewound;
-mod security;
-pub mod serve;
-pub mod snapshot_dir;
-mod stall;
-pub mod start;
-pub mod supervise;
-pub mod tls;
-pub mod traces;
-mod unread;
-pub mod wire;
+pub mod security;
+pub mod server;
+pub mod storage;
+pub mod telemetry;
 
-pub use auth::Auth;
-pub use call::{CallError, Caller};
-pub use check::{check, listener_line, parse_listener};
-pub use clock::Clock;
-pub use failure::ApiFailure;
-pub use http::RequestId;
-pub use offload::offload;
-pub use payload::{Json, JsonAnswer, Payload, Postcard, Query};
-pub use request_context::RequestContext;
-pub use security::SecurityArgs;
-pub use serve::{HttpLimits, serve, serve_internal, serve_with_fast_path};
-pub use start::{CommonArgs, bind};
-pub use supervise::ended_early;
-pub use tls::Tls;
+pub use crate::{
+    client::{CallError, Caller},
+    process::{
+        check::{check, listener_line, parse_listener},
+        clock::Clock,
+        offload::offload,
+        start::{CommonArgs, bind},
+        supervise::ended_early,
+    },
+    security::{args::SecurityArgs, auth::Auth, tls::Tls},
+    server::{
+        error::ApiFailure,
+        extract::{Json, JsonAnswer, Payload, Postcard, Query},
+        middleware::RequestId,
+        serve::{HttpLimits, serve, serve_internal, serve_with_fast_path},
+    },
+    telemetry::request_context::RequestContext,
+};

@@ -14,7 +14,11 @@ use bazaar_domain::{
     config::ClusterConfig,
     internal::{FROM_FRONTEND, ORDERS_PATH, READS_PATH, Submitted},
 };
-use bazaar_service::{CallError, Caller, Clock, RequestContext, RequestId, fair::Share, request_log, traces::Span};
+use bazaar_service::{
+    CallError, Caller, Clock, RequestContext, RequestId,
+    server::fair::Share,
+    telemetry::{request_log, traces::Span},
+};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,

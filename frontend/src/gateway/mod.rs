@@ -22,7 +22,7 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     Caller, Clock,
-    fair::{Pool, Share},
+    server::fair::{Pool, Share},
 };
 use tokio::{
     sync::{mpsc, oneshot},

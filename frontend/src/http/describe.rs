@@ -5,7 +5,7 @@ use bazaar_domain::{
     api::{BatchAnswer, LeaderView, OrderPage, OrderView, RejectionView, StockView, TradeBatchBody, TradeBody},
     limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
 };
-use bazaar_service::describe::{
+use bazaar_service::openapi::{
     About, Body, Operation,
     schemas::{closed, object, one_word_of, text, text_like, whole, whole_to, word, yes_or_no},
 };

@@ -9,8 +9,10 @@ use axum::{
 use bazaar_domain::{IdempotencyKey, StockName, api::TradeBody, limits::TRADE_BODY_BYTES_MAX};
 use bazaar_service::{
     RequestId,
-    fast_path::{FastPath, Head, Method},
-    payload::{is_media_type, parse_object},
+    server::{
+        extract::{is_media_type, parse_object},
+        fast_path::{FastPath, Head, Method},
+    },
 };
 
 use super::{

@@ -14,7 +14,7 @@ use bazaar_domain::{
     api::Data,
     internal::{InvalidationAck, InvalidationBatch},
 };
-use bazaar_service::{ApiFailure, Postcard, Tls, describe::Routes, tls::Identity};
+use bazaar_service::{ApiFailure, Postcard, Tls, openapi::Routes, security::tls::Identity};
 use serde::Serialize;
 
 use super::{App, describe, json, legacy, path_stock, probes};

@@ -15,8 +15,8 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     ApiFailure, Payload, Query, RequestId,
-    auth::Sender,
-    payload::{accept_media_type, parse_json},
+    security::auth::Sender,
+    server::extract::{accept_media_type, parse_json},
 };
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 use serde_json::json as json_value;

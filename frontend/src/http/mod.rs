@@ -32,7 +32,10 @@ use axum::{
 };
 use bazaar_domain::{StockName, internal::headers};
 use bazaar_service::{
-    ApiFailure, Auth, RequestId, auth::tokens::Permission, describe::Routes, http, payload::json_line,
+    ApiFailure, Auth, RequestId,
+    openapi::Routes,
+    security::auth::tokens::Permission,
+    server::{extract::json_line, middleware},
 };
 use serde::Serialize;
 
@@ -138,7 +141,7 @@ pub(crate) fn public_routes(app: Arc<App>, ui: Option<Arc<Ui>>, origins: OriginP
         .with_state(Arc::clone(&app));
     let routes = routes.with_liveness().into_router(describe::PUBLIC).merge(docs::routes());
     let routes = auth.guard(permission, routes.merge(ui.map_or_else(ui::disabled_routes, ui::routes)));
-    answers::count(http::public_edge(origins.guard(routes)), app)
+    answers::count(middleware::public_edge(origins.guard(routes)), app)
 }
 
 /// The permission that a public request needs if tokens are on.
@@ -159,7 +162,7 @@ pub(crate) fn admin_routes(app: Arc<App>) -> Router {
         app.lookups.update_gauges();
         app.gateway.update_gauges();
     };
-    http::edge(routes.with_liveness_and_metrics_of(update_gauges).into_router(describe::ADMIN))
+    middleware::edge(routes.with_liveness_and_metrics_of(update_gauges).into_router(describe::ADMIN))
 }
 
 pub(crate) fn json<T: Serialize>(status: StatusCode, body: &T) -> Response {
@@ -180,7 +183,7 @@ pub(crate) fn mark_if_stale(response: &mut Response, is_stale: bool) {
     }
 }
 
-/// The request ID, which `http::public_edge` has added.
+/// The request ID, which `middleware::public_edge` has added.
 pub(crate) fn request_id(request: &Request) -> RequestId {
     request.extensions().get().cloned().unwrap_or_else(RequestId::fresh)
 }

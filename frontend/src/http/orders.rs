@@ -16,8 +16,8 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     ApiFailure, Query,
-    auth::Sender,
-    payload::{json_line, name_cluster, named_cluster},
+    security::auth::Sender,
+    server::extract::{json_line, name_cluster, named_cluster},
 };
 use serde::Deserialize;
 

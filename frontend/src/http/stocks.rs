@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{ApiError, ErrorKind, StockName, internal::headers};
-use bazaar_service::{ApiFailure, Query, RequestId, payload::name_cluster};
+use bazaar_service::{ApiFailure, Query, RequestId, server::extract::name_cluster};
 use serde::Deserialize;
 
 use super::{App, Timer, json_bytes, legacy, mark_if_stale, path_stock, request_id};

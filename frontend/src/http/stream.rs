@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::Position;
-use bazaar_service::{ApiFailure, Query, auth::tokens::Permission, payload::named_cluster};
+use bazaar_service::{ApiFailure, Query, security::auth::tokens::Permission, server::extract::named_cluster};
 use serde::Deserialize;
 
 use super::App;

@@ -16,10 +16,9 @@ use bazaar_domain::{
     order::Decision,
 };
 use bazaar_service::{
-    ApiFailure, Payload,
-    auth::Sender,
-    offload,
-    payload::{
+    ApiFailure, Payload, offload,
+    security::auth::Sender,
+    server::extract::{
         accept_media_type, idempotency_key, json_line, name_cluster, named_cluster, parse_object, reject_if_match,
         required_version,
     },

@@ -17,7 +17,7 @@ use bazaar_domain::{
     ApiError, ErrorKind, Order, Position,
     internal::{OrderRead, OrderReadAnswer},
 };
-use bazaar_service::fair::{Client, Pool};
+use bazaar_service::server::fair::{Client, Pool};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 

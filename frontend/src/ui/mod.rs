@@ -27,7 +27,7 @@ use std::{
 };
 
 use bazaar_domain::{ReplicaId, health::State};
-use bazaar_service::{Auth, Caller, fair::Pool};
+use bazaar_service::{Auth, Caller, server::fair::Pool};
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,

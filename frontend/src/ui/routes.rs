@@ -11,7 +11,7 @@ use axum::{
     routing::{get, post},
 };
 use bazaar_domain::{ErrorKind, ReplicaId, limits::BATCH_BODY_BYTES_MAX};
-use bazaar_service::{ApiFailure, auth::tokens::Permission};
+use bazaar_service::{ApiFailure, security::auth::tokens::Permission};
 
 use super::{Ui, control, log_entry, render, stream};
 

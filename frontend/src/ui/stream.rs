@@ -13,8 +13,8 @@ use axum::{
 use bazaar_domain::ErrorKind;
 use bazaar_service::{
     ApiFailure,
-    auth::tokens::Permission,
-    fair::{Client, Share},
+    security::auth::tokens::Permission,
+    server::fair::{Client, Share},
 };
 use futures::{Stream, StreamExt, stream};
 use serde::Serialize;

@@ -28,7 +28,7 @@ use bazaar_domain::{
     order::{Decision, StoredOutcome},
 };
 use bazaar_frontend::{Listeners, Options, run};
-use bazaar_service::{ApiFailure, Postcard, RequestId, http::edge};
+use bazaar_service::{ApiFailure, Postcard, RequestId, server::middleware::edge};
 use bazaar_tests::openapi;
 use serde_json::Value;
 use tokio::{net::TcpListener, sync::Notify, task::JoinHandle};
@@ -163,7 +163,7 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         (address(&listeners.public), address(&listeners.internal), address(&listeners.admin));
     let shutdown = CancellationToken::new();
     let frontend = tokio::spawn(run(options, listeners, config, shutdown.clone()));
-    let client = bazaar_service::tls::http_client().build().unwrap();
+    let client = bazaar_service::security::tls::http_client().build().unwrap();
     Bazaar { shared, public, internal, admin, client, shutdown, frontend }
 }
 

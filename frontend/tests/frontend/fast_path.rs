@@ -41,7 +41,7 @@ async fn send(bazaar: &Bazaar, line: &str, headers: &str, body: &str) -> Compare
 
 /// The number of requests that the fast path has answered. It is exact if each test runs in its own process.
 fn fast_path_requests() -> u64 {
-    let text = bazaar_service::http::metrics_handle().render();
+    let text = bazaar_service::server::middleware::metrics_handle().render();
     let count = text.lines().find_map(|line| line.strip_prefix("bazaar_express_requests_total ")?.parse().ok());
     count.unwrap_or(0)
 }

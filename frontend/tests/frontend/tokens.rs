@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use bazaar_frontend::Options;
-use bazaar_service::auth::tokens::hash;
+use bazaar_service::security::auth::tokens::hash;
 use bazaar_tests::openapi::Document;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -18,7 +18,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bazaar_domain::{ReplicaId, config::ClusterConfig};
 use bazaar_service::{
     backup::{Recovered, RecoverySource},
-    data_dir::{DataDir, has_marker},
+    storage::data_dir::{DataDir, has_marker},
 };
 
 use super::restore::Draft;

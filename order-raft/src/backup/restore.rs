@@ -12,8 +12,8 @@ use anyhow::{Context, Result, bail, ensure};
 use bazaar_domain::{ReplicaId, config::ClusterConfig};
 use bazaar_service::{
     backup::{Manifest, Restored, open_backup, read_archive},
-    data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, DataDir, is_from_file_system, make_private},
-    process::require_room,
+    storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, DataDir, is_from_file_system, make_private},
+    telemetry::process::require_room,
 };
 use futures::executor::block_on;
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bazaar_domain::api::{BootstrapPlan, InitialMember};
-use bazaar_service::data_dir::DataDir;
+use bazaar_service::storage::data_dir::DataDir;
 use tempfile::TempDir;
 
 use super::{member, selected, with_selector};

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::anyhow;
 use bazaar_domain::codec::{self, DecodeError};
-use bazaar_service::open_files;
+use bazaar_service::process::open_files;
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
     IteratorMode, LogLevel, Options, ReadOptions, WriteBatch, properties::LIVE_SST_FILES_SIZE,

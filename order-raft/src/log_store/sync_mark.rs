@@ -22,7 +22,7 @@ use std::{
 };
 
 use bazaar_domain::codec;
-use bazaar_service::data_dir::write_durably;
+use bazaar_service::storage::data_dir::write_durably;
 use serde::{Deserialize, Serialize};
 
 use super::{database::damaged, flusher::Fatal};

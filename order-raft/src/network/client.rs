@@ -10,7 +10,7 @@ use std::{
 };
 
 use bazaar_domain::events::EventDetails;
-use bazaar_service::tls::Connector;
+use bazaar_service::security::tls::Connector;
 use futures::{Stream, StreamExt, future, stream};
 use openraft::{
     RPCTypes, RaftNetworkFactory, StorageError,

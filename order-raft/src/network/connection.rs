@@ -9,8 +9,8 @@ use std::{
 };
 
 use bazaar_service::{
-    names,
-    tls::{Connector, Identity},
+    client::dns,
+    security::tls::{Connector, Identity},
 };
 use bytes::Bytes;
 use futures::{
@@ -217,7 +217,7 @@ fn silence_max(channel: Channel) -> Duration {
 }
 
 async fn handshake(address: &str, hello: &Hello, connector: &Connector) -> io::Result<Frames> {
-    let stream = names::connect(address).await?;
+    let stream = dns::connect(address).await?;
     frame::prepare(&stream)?;
     // The address alone does not prove that this is the right replica. Its certificate must name it.
     let stream = connector.to_process(stream, Identity::Replica(hello.to.replica)).await?;

@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use bazaar_domain::codec;
-use bazaar_service::tls::Stream;
+use bazaar_service::security::tls::Stream;
 use bytes::{Bytes, BytesMut};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,

@@ -9,10 +9,10 @@ use std::{
 
 use anyhow::{Result, anyhow, bail, ensure};
 use bazaar_service::{
-    fair::{Client, Pool, Share},
-    open_files,
-    rate_limit::RateLimit,
-    tls::{HandshakeError, Identity, Listener, Peer, Stream, TlsAcceptor},
+    process::open_files,
+    security::tls::{HandshakeError, Identity, Listener, Peer, Stream, TlsAcceptor},
+    server::fair::{Client, Pool, Share},
+    telemetry::log_limit::RateLimit,
 };
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bazaar_domain::events::EventDetails;
-use bazaar_service::process::require_room;
+use bazaar_service::telemetry::process::require_room;
 use openraft::raft::SnapshotResponse;
 
 use super::{frame::SnapshotOffer, server::RaftPeer, snapshot_send::SNAPSHOT_CHUNK_BYTES_MAX};

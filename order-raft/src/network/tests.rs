@@ -9,7 +9,7 @@ use std::{
 };
 
 use bazaar_domain::{Command, events::EventDetails};
-use bazaar_service::tls::{Connector, Stream};
+use bazaar_service::security::tls::{Connector, Stream};
 use futures::{SinkExt, StreamExt, stream};
 use openraft::{
     RaftNetworkFactory, Snapshot,

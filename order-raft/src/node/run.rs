@@ -11,11 +11,11 @@ use anyhow::{Context, Result, bail};
 use bazaar_domain::{ReplicaId, config::ClusterConfig, events::EventDetails};
 use bazaar_service::{
     Auth, Clock, HttpLimits, Tls,
-    data_dir::{DataDir, has_marker},
-    http::edge,
-    metrics::{self, DATA},
+    security::tls::Identity as ProcessIdentity,
     serve, serve_internal,
-    tls::Identity as ProcessIdentity,
+    server::middleware::edge,
+    storage::data_dir::{DataDir, has_marker},
+    telemetry::{metrics, metrics::DATA},
 };
 use openraft::{Config, SnapshotPolicy};
 use tokio::{

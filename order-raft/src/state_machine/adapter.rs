@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_service::traces::Span;
+use bazaar_service::telemetry::traces::Span;
 use futures::{Stream, StreamExt};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder,

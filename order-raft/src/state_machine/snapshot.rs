@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, bail};
-use bazaar_service::data_dir::write_durably;
+use bazaar_service::storage::data_dir::write_durably;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::store::{Faults, Position, StateDb};

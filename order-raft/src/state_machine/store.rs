@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow};
 use bazaar_domain::{IdempotencyKey, Order, codec, digest::Digest, order::StoredOutcome};
-use bazaar_service::{open_files, process::require_room};
+use bazaar_service::{process::open_files, telemetry::process::require_room};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBRecoveryMode, Direction,
     IteratorMode, Options, ReadOptions, WriteBatch, checkpoint::Checkpoint, properties::LIVE_SST_FILES_SIZE,

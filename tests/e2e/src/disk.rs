@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::output::print_line;
+use bazaar_service::process::output::print_line;
 
 /// Sizes of the writes that fill a disk: large ones first, then small ones for the rest.
 const FILL_WRITE_BYTES: [usize; 2] = [1 << 20, 4_096];

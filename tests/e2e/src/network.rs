@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::output::print_line;
+use bazaar_service::process::output::print_line;
 
 /// Followed by the process id of the test.
 const NAMESPACE_PREFIX: &str = "bazaar-";

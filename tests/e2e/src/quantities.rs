@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::output::print_line;
+use bazaar_service::process::output::print_line;
 use reqwest::StatusCode;
 use serde_json::Value;
 

@@ -117,7 +117,7 @@ pub struct Recorder {
 impl Recorder {
     /// Creates a recorder with an empty history and no endpoint.
     pub fn new() -> Result<Self> {
-        let client = bazaar_service::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
+        let client = bazaar_service::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
         let (history, operations, accepted) = Default::default();
         Ok(Self { client, history, operations, accepted, name: String::new(), url: String::new() })
     }

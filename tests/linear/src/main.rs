@@ -9,7 +9,7 @@ use std::{
 };
 
 use bazaar_linear::{Bounds, Report, Verdict, by_stock, read};
-use bazaar_service::output::{self, print_line};
+use bazaar_service::process::{output, output::print_line};
 use clap::Parser;
 
 const VIOLATION: u8 = 1;

@@ -2,7 +2,7 @@
 
 use std::{process::ExitCode, time::Instant};
 
-use bazaar_service::output::{self, print_line};
+use bazaar_service::process::{output, output::print_line};
 use clap::Parser;
 use sim::{
     counters::Counters,

@@ -6,7 +6,10 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use bazaar_domain::{ErrorKind, config::AuthConfig};
 use bazaar_service::{
     Auth,
-    auth::tokens::{self, Permission, Tokens},
+    security::auth::{
+        tokens,
+        tokens::{Permission, Tokens},
+    },
 };
 use tempfile::TempDir;
 

@@ -9,10 +9,11 @@ use axum::{
     routing::{get, post},
 };
 use bazaar_service::{
-    HttpLimits, Payload, RequestId,
-    fast_path::{FastPath, Head},
-    http::edge,
-    serve_with_fast_path,
+    HttpLimits, Payload, RequestId, serve_with_fast_path,
+    server::{
+        fast_path::{FastPath, Head},
+        middleware::edge,
+    },
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

@@ -5,8 +5,9 @@ use std::{fs, time::Duration};
 use axum::{Router, routing::get};
 use bazaar_domain::{TradeFate, config::TlsConfig};
 use bazaar_service::{
-    CallError, HttpLimits, Postcard, Tls, serve, serve_internal,
-    tls::{Connector, Identity},
+    CallError, HttpLimits, Postcard, Tls,
+    security::tls::{Connector, Identity},
+    serve, serve_internal,
 };
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;

@@ -4,10 +4,7 @@ use std::{process::ExitCode, time::Duration};
 
 use anyhow::Result;
 use bazaar_bench::etcd::load::{self, Kind};
-use bazaar_service::{
-    output::{self, print_line},
-    start::exit_code,
-};
+use bazaar_service::process::{output, output::print_line, start::exit_code};
 use clap::Parser;
 
 /// Puts load on an etcd member and prints the results as JSON.

@@ -6,10 +6,7 @@ use std::{
 };
 
 use anyhow::{Result, bail, ensure};
-use bazaar_service::{
-    output::{self, print_line},
-    start::exit_code,
-};
+use bazaar_service::process::{output, output::print_line, start::exit_code};
 use bazaar_tests::{
     chaos::{Chaos, Fault, Report, prepare_cluster},
     cluster::FRONTENDS_MAX,

@@ -3,10 +3,7 @@
 use std::{process::ExitCode, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::{
-    output::{self, print_line},
-    start::exit_code,
-};
+use bazaar_service::process::{output, output::print_line, start::exit_code};
 use bazaar_tests::{
     chaos::{Detection, MUTANTS, Mutant},
     process::interrupted,

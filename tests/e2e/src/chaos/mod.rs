@@ -21,7 +21,7 @@ mod spare;
 use std::{collections::BTreeSet, fs, mem, path::Path, time::Instant};
 
 use anyhow::{Context, Result, bail};
-use bazaar_service::output::print_line;
+use bazaar_service::process::output::print_line;
 
 use self::{overlap::SecondFault, recovery::Recovery};
 use crate::{

@@ -5,7 +5,7 @@ use bazaar_order_raft::state_machine::{
     snapshot::current_generation,
     store::{Row, StateDb},
 };
-use bazaar_service::output::print_line;
+use bazaar_service::process::output::print_line;
 
 use super::{Cluster, Name, REPLICAS};
 use crate::wait_until;

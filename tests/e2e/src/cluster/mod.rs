@@ -198,7 +198,7 @@ impl Cluster {
             writeln!(stocks, "[[stock]]\nname = \"{stock}\"\nprice = 15.99\nquantity = {LISTED_QUANTITY}")?;
         }
         fs::write(folder.path().join("stocks.toml"), stocks)?;
-        let client = bazaar_service::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
+        let client = bazaar_service::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
         let extra_config = extra_config.to_owned();
         let (processes, network) = (BTreeMap::new(), None);
         let cluster = Self {

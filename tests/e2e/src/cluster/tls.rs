@@ -3,7 +3,7 @@
 use std::{fmt::Write as _, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::tls::Connector;
+use bazaar_service::security::tls::Connector;
 
 use super::{Cluster, REPLICAS, REQUEST_TIMEOUT};
 use crate::process::binary;

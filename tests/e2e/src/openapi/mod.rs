@@ -170,7 +170,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let url = format!("http://{}/made-up", listener.local_addr()?);
         tokio::spawn(async move { axum::serve(listener, routes).await });
-        let request = bazaar_service::tls::http_client().build()?.get(url);
+        let request = bazaar_service::security::tls::http_client().build()?.get(url);
         send(match token {
             Some(token) => request.bearer_auth(token),
             None => request,
@@ -195,7 +195,7 @@ mod tests {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let url: Url = format!("http://{}/stocks", socket.local_addr().unwrap()).parse().unwrap();
-        let client = bazaar_service::tls::http_client().build().unwrap();
+        let client = bazaar_service::security::tls::http_client().build().unwrap();
         let request = SentRequest { client, method: Method::GET, url, authorization: None };
         assert!(request.check(StatusCode::OK, &HeaderMap::new(), b"").await.is_ok());
     }

@@ -19,7 +19,7 @@ use std::{
 };
 
 use anyhow::{Result, bail};
-use bazaar_service::output::print_line;
+use bazaar_service::process::output::print_line;
 
 pub use self::power::Lost;
 use crate::{Name, chaos::Rng};

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use bazaar_linear::{Bounds, Recorded, Report, Verdict, by_stock};
-use bazaar_service::output::print_line;
+use bazaar_service::process::output::print_line;
 use tokio::{task::JoinSet, time::timeout};
 
 pub use self::endpoint::{AllowedFailures, Endpoint};

@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_domain::codec;
-use bazaar_service::tls::{Connector, Stream};
+use bazaar_service::security::tls::{Connector, Stream};
 use bazaar_tests::{Cluster, Name, cluster::REPLICAS, process::binary, project, wait::WAIT_MAX};
 use regex::Regex;
 use reqwest::Method;

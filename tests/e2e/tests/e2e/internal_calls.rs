@@ -20,7 +20,7 @@ const REPEATS: usize = 20;
 
 /// Sends calls on a new connection. The HTTP server answers requests with an unknown header.
 async fn answers(address: &str, calls: &[Call], header: Option<&str>) -> Result<Vec<String>> {
-    let client = bazaar_service::tls::http_client().build()?;
+    let client = bazaar_service::security::tls::http_client().build()?;
     let mut answers = Vec::new();
     for (path, (name, value), body) in calls {
         let method = if body.is_empty() { Method::GET } else { Method::POST };

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::metrics::{DATA, Metric, MetricKind, PROCESS, SERVICE};
+use bazaar_service::telemetry::metrics::{DATA, Metric, MetricKind, PROCESS, SERVICE};
 use bazaar_tests::{
     cluster::{Cluster, Name},
     project,

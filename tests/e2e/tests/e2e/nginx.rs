@@ -51,7 +51,7 @@ async fn behind_nginx_no_answer_is_stale_and_events_arrive_at_once() -> Result<(
     let arguments = [Path::new("-c"), &file, Path::new("-e"), Path::new("stderr")];
     let nginx = Process::start(NGINX, arguments, &cluster.folder().join("nginx.log"))?;
     let url = format!("http://{address}");
-    let client = bazaar_service::tls::http_client().build()?;
+    let client = bazaar_service::security::tls::http_client().build()?;
     wait_until("nginx answers", || async {
         client.get(format!("{url}/livez")).send().await.ok().filter(|answer| answer.status() == 200)
     })

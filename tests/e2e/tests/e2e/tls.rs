@@ -3,7 +3,7 @@
 use std::{process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::{auth::tokens::hash, tls::Connector};
+use bazaar_service::security::{auth::tokens::hash, tls::Connector};
 use bazaar_tests::{Cluster, Name, cluster::wait_success, process::binary, wait_until};
 use tempfile::TempDir;
 use tokio::{
@@ -86,7 +86,7 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
     let publish = frontend.post(format!("{}/orders", cluster.url_of(Name::Catalog))).send().await?;
     ensure!(publish.status() == 403, "{}", publish.status());
     // Clients need no certificate, but must know the authority.
-    let without = bazaar_service::tls::http_client().build()?;
+    let without = bazaar_service::security::tls::http_client().build()?;
     ensure!(
         without.get(format!("{}/stocks/S1", cluster.url())).send().await.is_err(),
         "a client accepted a certificate from an unknown authority"

@@ -42,7 +42,7 @@ impl Project {
         let addresses =
             compose.services.keys().cloned().zip(hosts.iter().map(|host| network.address(*host).to_string()));
         let engine = Engine::new(folder.path(), &addresses.collect())?;
-        let client = bazaar_service::tls::http_client().build()?;
+        let client = bazaar_service::security::tls::http_client().build()?;
         Ok(Some(Self { running: BTreeMap::new(), compose, engine, network, folder, client }))
     }
 

@@ -1,0 +1,59 @@
+//! Writes results to standard output.
+//!
+//! It is not an error if the reader closes the pipe (`bazaar orders | head`). Other errors, such as a full disk, are
+//! reported by [`finish`] at the end of the program.
+
+use std::{
+    fmt::Display,
+    io::{self, ErrorKind, Write},
+    process::ExitCode,
+    sync::OnceLock,
+};
+
+use anyhow::anyhow;
+use clap::Parser;
+
+use crate::process::start::print_error;
+
+static FAILURE: OnceLock<io::Error> = OnceLock::new();
+
+/// Returns whether the line was written. Endless output must stop if not.
+pub fn print_line(text: impl Display) -> bool {
+    let mut stdout = io::stdout().lock();
+    let written = writeln!(stdout, "{text}").and_then(|()| stdout.flush());
+    written.map_err(note).is_ok()
+}
+
+/// Replaces a successful exit code if results could not be written.
+pub fn finish(code: ExitCode) -> ExitCode {
+    if report_failure() && code == ExitCode::SUCCESS { ExitCode::FAILURE } else { code }
+}
+
+/// Parses the arguments. Exits if they are invalid or request help.
+pub fn arguments<A: Parser>() -> A {
+    A::try_parse().unwrap_or_else(|error| refuse(&error))
+}
+
+/// Prints the requested help or the error, and exits.
+pub fn refuse(error: &clap::Error) -> ! {
+    let printed = error.print().and_then(|()| io::stdout().flush());
+    if let Err(error) = printed {
+        note(error);
+    }
+    std::process::exit(if !error.use_stderr() && report_failure() { 1 } else { error.exit_code() })
+}
+
+fn note(error: io::Error) {
+    if error.kind() != ErrorKind::BrokenPipe {
+        let _ = FAILURE.set(error);
+    }
+}
+
+/// Why results could not be written, if so.
+pub fn failure() -> Option<anyhow::Error> {
+    FAILURE.get().map(|error| anyhow!("cannot write to standard output: {error}"))
+}
+
+fn report_failure() -> bool {
+    failure().inspect(print_error).is_some()
+}

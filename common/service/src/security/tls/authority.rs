@@ -1,0 +1,121 @@
+//! The CA certificates that all processes trust, reloaded when their file changes.
+
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use rustls::{
+    DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    client::{
+        WebPkiServerVerifier,
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    },
+    pki_types::{CertificateDer, ServerName, UnixTime},
+    server::{
+        WebPkiClientVerifier,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
+};
+
+use super::{pem, provider};
+use crate::security::reload::Reloaded;
+
+/// Verifies the certificates of servers and clients against the CA certificates of one file.
+#[derive(Debug)]
+pub(super) struct Authority {
+    file: String,
+    verifiers: Reloaded<Vec<u8>, Verifiers>,
+}
+
+#[derive(Debug, Clone)]
+struct Verifiers {
+    of_servers: Arc<dyn ServerCertVerifier>,
+    of_clients: Arc<dyn ClientCertVerifier>,
+}
+
+impl Verifiers {
+    fn read(file: &str, content: &[u8]) -> Result<Self> {
+        let mut roots = RootCertStore::empty();
+        for certificate in pem::certificates(file, content)? {
+            roots.add(certificate).with_context(|| format!("invalid CA certificate in {file}"))?;
+        }
+        let roots = Arc::new(roots);
+        let of_servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider()).build();
+        let of_clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
+        Ok(Self { of_servers: of_servers.context(file.to_owned())?, of_clients: of_clients.context(file.to_owned())? })
+    }
+}
+
+impl Authority {
+    pub(super) fn load(file: String) -> Result<Self> {
+        let content = pem::read(&file)?;
+        let verifiers = Verifiers::read(&file, &content)?;
+        Ok(Self { file, verifiers: Reloaded::new(content, verifiers) })
+    }
+
+    /// If the file is invalid, logs the error and keeps the previous certificates.
+    pub(super) fn reload(&self) {
+        let file = self.file.as_str();
+        let parse = |content: &Vec<u8>| Verifiers::read(file, content);
+        self.verifiers.reload("CA certificates", file, || pem::read(file), parse);
+    }
+}
+
+/// Both verifier traits have these methods.
+macro_rules! delegate_signatures {
+    ($direction:ident) => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            cert: &CertificateDer<'_>,
+            dss: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.verifiers.current().$direction.verify_tls12_signature(message, cert, dss)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            cert: &CertificateDer<'_>,
+            dss: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            self.verifiers.current().$direction.verify_tls13_signature(message, cert, dss)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.verifiers.current().$direction.supported_verify_schemes()
+        }
+    };
+}
+
+impl ServerCertVerifier for Authority {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.verifiers.current().of_servers.verify_server_cert(end_entity, intermediates, name, ocsp, now)
+    }
+
+    delegate_signatures!(of_servers);
+}
+
+impl ClientCertVerifier for Authority {
+    /// Hints only help clients with several certificates, and the returned reference could not change on a reload.
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.verifiers.current().of_clients.verify_client_cert(end_entity, intermediates, now)
+    }
+
+    delegate_signatures!(of_clients);
+}

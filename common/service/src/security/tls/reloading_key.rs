@@ -1,0 +1,112 @@
+//! A certificate with its private key, reloaded when their files change.
+
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use anyhow::{Context, Result, ensure};
+use rustls::{
+    SignatureScheme,
+    client::ResolvesClientCert,
+    pki_types::CertificateDer,
+    server::{ClientHello, ResolvesServerCert},
+    sign::CertifiedKey,
+};
+
+use super::{Identity, expiry, pem, provider};
+use crate::{security::reload::Reloaded, telemetry::metrics::CERTIFICATE_NOT_AFTER};
+
+/// Log a warning this long before a certificate expires.
+const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3_600);
+
+/// Used by servers, and by clients of servers that request a certificate.
+#[derive(Debug)]
+pub(super) struct ReloadingKey {
+    files: Files,
+    /// Parsed from the certificate and the key.
+    pair: Reloaded<[Vec<u8>; 2], Arc<CertifiedKey>>,
+}
+
+#[derive(Debug)]
+struct Files {
+    certificate: String,
+    key: String,
+    /// The process that the certificate must name. `None` for the certificate of the public listener.
+    process: Option<Identity>,
+}
+
+impl ReloadingKey {
+    pub(super) fn load(certificate: String, key: String, process: Option<Identity>) -> Result<Self> {
+        let files = Files { certificate, key, process };
+        let content = files.read()?;
+        pem::warn_if_readable(&files.key);
+        let pair = files.parse(&content)?;
+        Ok(Self { files, pair: Reloaded::new(content, pair) })
+    }
+
+    /// If the files are invalid, logs the error and keeps the previous pair. This also happens while only one of the two
+    /// files has been replaced.
+    pub(super) fn reload(&self) {
+        let Self { files, pair } = self;
+        pair.reload("certificate", &files.certificate, || files.read(), |content| files.parse(content));
+    }
+}
+
+impl Files {
+    fn read(&self) -> Result<[Vec<u8>; 2]> {
+        Ok([pem::read(&self.certificate)?, pem::read(&self.key)?])
+    }
+
+    fn parse(&self, [chain, key]: &[Vec<u8>; 2]) -> Result<Arc<CertifiedKey>> {
+        let Self { certificate, key: key_file, .. } = self;
+        let (chain, private) = (pem::certificates(certificate, chain)?, pem::key(key_file, key)?);
+        let not_after =
+            expiry::not_after(&chain[0]).with_context(|| format!("invalid certificate in {certificate}"))?;
+        self.require_identity(&chain[0])?;
+        let pair = CertifiedKey::from_der(chain, private, &provider())
+            .with_context(|| format!("the private key {key_file} does not match the certificate {certificate}"))?;
+        self.report_expiry(not_after);
+        Ok(Arc::new(pair))
+    }
+
+    /// Other processes reject a certificate that names another process.
+    fn require_identity(&self, found: &CertificateDer<'_>) -> Result<()> {
+        let Some(process) = self.process else { return Ok(()) };
+        ensure!(
+            Identity::of(found) == Some(process),
+            "the certificate {} is not for this process ({}); create one with: bazaar certs init",
+            self.certificate,
+            process.dns_name()
+        );
+        Ok(())
+    }
+
+    fn report_expiry(&self, not_after: SystemTime) {
+        let file = self.certificate.as_str();
+        let since_1970 = not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        CERTIFICATE_NOT_AFTER.gauge_of(&[file]).set(since_1970.as_secs_f64());
+        if not_after < SystemTime::now() + EXPIRY_WARNING {
+            tracing::warn!(
+                file,
+                "the certificate has expired or expires within 30 days; check it with: bazaar certs show"
+            );
+        }
+    }
+}
+
+impl ResolvesServerCert for ReloadingKey {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.pair.current())
+    }
+}
+
+impl ResolvesClientCert for ReloadingKey {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.pair.current())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}

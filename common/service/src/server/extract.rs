@@ -1,0 +1,223 @@
+//! Extractors for request bodies, query strings and idempotency keys, with limits on size and time.
+
+use std::{error::Error as _, sync::Arc, time::Duration};
+
+use axum::{
+    body::{Body, HttpBody},
+    extract::{FromRequest, FromRequestParts, Request},
+    http::{HeaderMap, HeaderValue, header, request::Parts},
+    response::{IntoResponse, Response},
+};
+use bazaar_domain::{
+    ErrorKind, IdempotencyKey, Position, codec, error::explain_serde, internal::headers as names,
+    limits::BATCH_BODY_BYTES_MAX, position::is_cluster_id,
+};
+use bytes::Bytes;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{process::offload::offload, server::error::ApiFailure};
+
+const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A request body of at most `MAX` bytes.
+#[derive(Debug)]
+pub struct Payload<const MAX: usize>(pub Bytes);
+
+impl<S: Sync, const MAX: usize> FromRequest<S> for Payload<MAX> {
+    type Rejection = ApiFailure;
+
+    async fn from_request(request: Request, _state: &S) -> Result<Self, ApiFailure> {
+        read_body(request.into_body(), MAX).await.map(Self)
+    }
+}
+
+async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure> {
+    let too_large =
+        || ApiFailure::new(ErrorKind::PayloadTooLarge, format!("request body is larger than {bytes_max} bytes"));
+    if body.size_hint().lower() > bytes_max as u64 {
+        // Before reading, so that a client that sent 'Expect: 100-continue' does not send the body at all.
+        return Err(too_large());
+    }
+    let collected = tokio::time::timeout(BODY_READ_TIMEOUT, Limited::new(body, bytes_max).collect()).await;
+    match collected {
+        Ok(Ok(collected)) => Ok(collected.to_bytes()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
+        Ok(Err(error)) => Err(ApiFailure::invalid(format!("cannot read the request body: {error}"))),
+        Err(_) => {
+            let seconds = BODY_READ_TIMEOUT.as_secs();
+            let message = format!("request body did not arrive within {seconds} seconds");
+            Err(ApiFailure::new(ErrorKind::RequestTimeout, message))
+        }
+    }
+}
+
+/// A request body with a JSON object of at most `MAX` bytes.
+#[derive(Debug)]
+pub struct Json<T, const MAX: usize>(pub T);
+
+impl<S: Sync, T: DeserializeOwned, const MAX: usize> FromRequest<S> for Json<T, MAX> {
+    type Rejection = ApiFailure;
+
+    async fn from_request(request: Request, _state: &S) -> Result<Self, ApiFailure> {
+        accept_media_type(request.headers(), "application/json")?;
+        let body = read_body(request.into_body(), MAX).await?;
+        parse_object(&body).map(Self)
+    }
+}
+
+pub fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiFailure> {
+    serde_json::from_slice(body).map_err(|error| {
+        let text = error.to_string();
+        let position = format!(" at line {} column {}", error.line(), error.column());
+        let message = explain_serde(text.strip_suffix(&position).unwrap_or(&text), "an object");
+        ApiFailure::invalid(format!("invalid request body: {message}{position}"))
+    })
+}
+
+/// Like [`parse_json`], but rejects arrays: serde would also read a struct from an array with its values in order.
+pub fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiFailure> {
+    if body.trim_ascii_start().first() == Some(&b'{') {
+        parse_json(body)
+    } else {
+        Err(ApiFailure::invalid("request body is not a JSON object"))
+    }
+}
+
+/// Rejects requests with another media type, several `Content-Type` headers, or a content encoding. `Content-Type` can be
+/// missing.
+pub fn accept_media_type(headers: &HeaderMap, wanted: &str) -> Result<(), ApiFailure> {
+    if headers.get_all(header::CONTENT_ENCODING).iter().any(|encoding| encoding != "identity") {
+        let message = "unsupported content encoding; send the request body uncompressed";
+        return Err(ApiFailure::new(ErrorKind::UnsupportedMediaType, message));
+    }
+    let mut found = headers.get_all(header::CONTENT_TYPE).iter();
+    let is_wanted = found.next().is_none_or(|found| is_media_type(found.as_bytes(), wanted));
+    if is_wanted && found.next().is_none() {
+        return Ok(());
+    }
+    let message = format!("unsupported media type; send the request body as {wanted}");
+    Err(ApiFailure::new(ErrorKind::UnsupportedMediaType, message))
+}
+
+/// Ignores the parameters of the `Content-Type`.
+pub fn is_media_type(content_type: &[u8], wanted: &str) -> bool {
+    let essence = content_type.split(|byte| *byte == b';').next().unwrap_or_default();
+    essence.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes())
+}
+
+/// The key in the header `Idempotency-Key`.
+pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, ApiFailure> {
+    let mut keys = headers.get_all(names::IDEMPOTENCY_KEY).iter();
+    match (keys.next(), keys.next()) {
+        (None, _) => Ok(None),
+        (Some(key), None) => IdempotencyKey::from_header(key.to_str().unwrap_or_default())
+            .map(Some)
+            .map_err(|_| ApiFailure::invalid("invalid idempotency key: expected 1 to 255 printable ASCII characters")),
+        (Some(_), Some(_)) => Err(ApiFailure::invalid("the request has more than one Idempotency-Key header")),
+    }
+}
+
+/// The header `X-Cluster-Id`: the cluster that issued the order numbers and versions in a message.
+pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure> {
+    let mut values = headers.get_all(names::CLUSTER_ID).iter();
+    match (values.next().map(HeaderValue::to_str), values.next()) {
+        (None, _) => Ok(None),
+        (Some(Ok(cluster)), None) if is_cluster_id(cluster) => Ok(Some(cluster.into())),
+        _ => Err(ApiFailure::invalid("X-Cluster-Id: expected the value of this header in an earlier answer, once")),
+    }
+}
+
+/// Adds the header `X-Cluster-Id`, if the cluster is known.
+pub fn name_cluster(mut response: Response, cluster: Option<&str>) -> Response {
+    if let Some(cluster) = cluster.and_then(|cluster| HeaderValue::from_str(cluster).ok()) {
+        response.headers_mut().insert(names::CLUSTER_ID, cluster);
+    }
+    response
+}
+
+/// The version in the header `If-Match`, which holds the `ETag` of a stock. If the tag names no cluster, `X-Cluster-Id` can.
+pub fn required_version(headers: &HeaderMap) -> Result<Option<Position>, ApiFailure> {
+    let named = named_cluster(headers)?;
+    let mut tags = headers.get_all(header::IF_MATCH).iter();
+    let Some(tag) = tags.next() else { return Ok(None) };
+    let text = tag.to_str().unwrap_or_default().trim();
+    // A proxy that compresses answers marks their tags as weak. A version identifies one state of the stock anyway.
+    let quoted = text.strip_prefix("W/").unwrap_or(text);
+    let version = quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).and_then(|text| text.parse().ok());
+    match (version, tags.next()) {
+        (Some(Position { number, cluster }), None) => Ok(Some(Position { number, cluster: cluster.or(named) })),
+        _ => Err(ApiFailure::invalid(format!("If-Match: expected the ETag of a stock with its quotes, got {text}"))),
+    }
+}
+
+/// Rejects the header `If-Match` of a batch, which names no stock. Ignoring it could
+/// execute trades that the client wanted rejected.
+pub fn reject_if_match(headers: &HeaderMap) -> Result<(), ApiFailure> {
+    if headers.contains_key(header::IF_MATCH) {
+        return Err(ApiFailure::invalid("a batch cannot have If-Match; send stock_version in each trade"));
+    }
+    Ok(())
+}
+
+/// A record (see [`bazaar_domain::codec`]) as a request body of at most `MAX` bytes, or as a response.
+#[derive(Debug)]
+pub struct Postcard<T, const MAX: usize = { bazaar_domain::limits::INTERNAL_BODY_BYTES_MAX }>(pub T);
+
+impl<S: Sync, T: DeserializeOwned + Send + 'static, const MAX: usize> FromRequest<S> for Postcard<T, MAX> {
+    type Rejection = ApiFailure;
+
+    async fn from_request(request: Request, _state: &S) -> Result<Self, ApiFailure> {
+        accept_media_type(request.headers(), codec::RECORD_MEDIA_TYPE)?;
+        let body = read_body(request.into_body(), MAX).await?;
+        // Decoding an inventory would block the runtime's thread for too long.
+        let decoded = if body.len() > BATCH_BODY_BYTES_MAX {
+            offload(move || codec::decode(&body)).await
+        } else {
+            codec::decode(&body)
+        };
+        decoded.map(Self).map_err(|error| ApiFailure::invalid(format!("invalid request body: {error}")))
+    }
+}
+
+impl<T: Serialize, const MAX: usize> IntoResponse for Postcard<T, MAX> {
+    fn into_response(self) -> Response {
+        ([(header::CONTENT_TYPE, codec::RECORD_MEDIA_TYPE)], codec::encode(&self.0)).into_response()
+    }
+}
+
+/// A JSON response.
+#[derive(Debug)]
+pub struct JsonAnswer<T>(pub T);
+
+impl<T: Serialize> IntoResponse for JsonAnswer<T> {
+    fn into_response(self) -> Response {
+        ([(header::CONTENT_TYPE, "application/json")], json_line(&self.0)).into_response()
+    }
+}
+
+/// JSON with a newline at the end, so that a shell shows its prompt below the output of `curl`.
+///
+/// # Panics
+/// If the value cannot be serialized. All types of answers can.
+pub fn json_line<T: Serialize>(value: &T) -> Vec<u8> {
+    let mut line = serde_json::to_vec(value).expect("an answer can be serialized");
+    line.push(b'\n');
+    line
+}
+
+#[derive(Debug)]
+pub struct Query<T>(pub T);
+
+impl<S: Sync, T: DeserializeOwned> FromRequestParts<S> for Query<T> {
+    type Rejection = ApiFailure;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
+        axum::extract::Query::try_from_uri(&parts.uri).map(|query| Self(query.0)).map_err(|error| {
+            // The error itself only says that the query string is wrong; its source says why.
+            let reason = error.source().map_or_else(|| error.body_text(), ToString::to_string);
+            let reason = reason.replace("invalid digit found in string", "expected a whole number");
+            ApiFailure::invalid(format!("invalid query string: {reason}"))
+        })
+    }
+}

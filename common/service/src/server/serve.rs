@@ -1,0 +1,354 @@
+//! An HTTP/1.1 server with limits on connections, headers and time, and with a graceful shutdown.
+
+use std::{
+    convert::Infallible,
+    future::poll_fn,
+    io,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use axum::{Extension, Router, response::Response};
+use hyper::{
+    server::conn::http1,
+    service::{Service, service_fn},
+};
+use hyper_util::{
+    rt::{TokioIo, TokioTimer},
+    service::TowerToHyperService,
+};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use crate::{
+    process::open_files,
+    security::tls::{HandshakeError, Listener, TlsAcceptor},
+    server::{
+        connections::Slots,
+        fair::{Client, Pool},
+        fast_path,
+        fast_path::{FastPath, Head, InternalFastPath, Outcome},
+        middleware,
+        middleware::RequestId,
+        rewound::Rewound,
+        write_timeout::StallLimited,
+    },
+    telemetry::metrics::{CONNECTIONS, REFUSED_CONNECTIONS},
+};
+
+/// How long open requests can take after the shutdown begins.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Pause after a failed accept, for example without free file descriptors, so that the loop does not spin.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// Connections that wait for a slot or receive the response [`OVERLOADED`]. More are closed without a response.
+const WAITING_MAX: usize = 256;
+/// How much to read from a client that still sends while its connection is closed.
+const UNREAD_BYTES_MAX: u64 = 1024 * 1024;
+/// How long a client can take to receive the last response before its connection is closed.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The response to plain HTTP on a listener with TLS.
+const TLS_REQUIRED: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: application/json\r\n\
+cache-control: no-store\r\nconnection: close\r\ncontent-length: 98\r\n\r\n\
+{\"error\":{\"code\":400,\"message\":\"this listener requires TLS; use https\",\"kind\":\"invalid_request\"}}\n";
+/// The response to connections beyond the limit. The request is not read, and may repeat a trade that has happened.
+const OVERLOADED: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/json\r\nretry-after: 1\r\n\
+cache-control: no-store\r\nconnection: close\r\ncontent-length: 107\r\n\r\n\
+{\"error\":{\"code\":503,\"message\":\"too many connections; try again\",\"kind\":\"overloaded\",\"outcome\":\"unknown\"}}\n";
+
+/// The limits of a listener.
+#[derive(Debug, Clone, Copy)]
+pub struct HttpLimits {
+    /// Concurrent connections. One address gets at most seven eighths of them.
+    pub connections_max: usize,
+    /// How long a request's header can take to arrive, and how long a connection can be idle. Must be longer than the idle
+    /// timeout of load balancers (usually 60 s), or they send requests to a connection that is just being closed.
+    pub header_read_timeout: Duration,
+    pub header_bytes_max: usize,
+    /// How long a client can take to read any part of a response.
+    pub write_stall_max: Duration,
+}
+
+impl Default for HttpLimits {
+    fn default() -> Self {
+        Self {
+            connections_max: open_files::percent(12).min(4_096),
+            header_read_timeout: Duration::from_secs(75),
+            header_bytes_max: 64 * 1024,
+            write_stall_max: Duration::from_secs(30),
+        }
+    }
+}
+
+/// Serves `routes` until `shutdown`, then waits a short time for open requests.
+pub async fn serve(
+    listener: impl Into<Listener>,
+    routes: Router,
+    limits: HttpLimits,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    serve_with_fast_path(listener, NoFastPath, routes, limits, shutdown).await
+}
+
+/// Like [`serve`], for routes that other processes call. They use the [fast path](fast_path), so no response may be a
+/// stream. Adds [`middleware::edge`] to the routes.
+pub async fn serve_internal(
+    listener: impl Into<Listener>,
+    routes: Router,
+    limits: HttpLimits,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    let routes = middleware::with_fallbacks(routes, false);
+    let fast_path = InternalFastPath { routes: routes.clone() };
+    serve_with_fast_path(listener, fast_path, middleware::with_layers(routes, false), limits, shutdown).await
+}
+
+/// Like [`serve`], with a [fast path](fast_path) for frequent requests.
+pub async fn serve_with_fast_path<E: FastPath>(
+    listener: impl Into<Listener>,
+    fast_path: E,
+    routes: Router,
+    limits: HttpLimits,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
+    let listener = listener.into();
+    let slots = Slots::new(limits.connections_max, shutdown.clone());
+    let waiting = Pool::new(open_files::percent(5).min(WAITING_MAX));
+    let connections = TaskTracker::new();
+    loop {
+        let accepted = tokio::select! {
+            () = shutdown.cancelled() => break,
+            accepted = listener.accept() => accepted,
+        };
+        let stream = match accepted {
+            Ok(stream) => stream,
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+                continue;
+            }
+        };
+        let client = Client::of(&stream);
+        let slot = slots.try_take(&client);
+        let place = if slot.is_none() { waiting.try_take_one(&client) } else { None };
+        if slot.is_none() && place.is_none() {
+            REFUSED_CONNECTIONS.counter().increment(1);
+            continue;
+        }
+        let (slots, routes, shutdown) = (slots.clone(), routes.clone(), shutdown.clone());
+        let (acceptor, fast_path) = (listener.acceptor(), fast_path.clone());
+        connections.spawn(client.scope(async move {
+            let slot = if slot.is_some() { slot } else { slots.replace_oldest().await };
+            let Some(slot) = slot else { return reject(stream, acceptor).await };
+            drop(place);
+            let server = Server { routes, limits, shutdown, closing: slot.closing.clone() };
+            serve_connection(stream, acceptor, fast_path, server).await;
+        }));
+    }
+    // Otherwise new connections would wait for the end of the process, and then be reset.
+    drop(listener);
+    connections.close();
+    if tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await.is_err() {
+        tracing::warn!("closing connections whose requests did not finish within {} s", DRAIN_TIMEOUT.as_secs());
+    }
+    Ok(())
+}
+
+#[derive(Clone)]
+struct NoFastPath;
+
+impl FastPath for NoFastPath {
+    const IS_ON: bool = false;
+    type Request = Infallible;
+
+    fn read(&self, _: &Head<'_>, _: &[u8]) -> Option<Infallible> {
+        None
+    }
+
+    async fn answer(&self, request: Infallible, _: &RequestId) -> Response {
+        match request {}
+    }
+}
+
+/// The HTTP server for one connection.
+struct Server {
+    routes: Router,
+    limits: HttpLimits,
+    shutdown: CancellationToken,
+    /// Ends the connection after its current request. The shutdown cancels it too.
+    closing: CancellationToken,
+}
+
+/// Counts a connection until it is dropped.
+struct ConnectionGuard(metrics::Gauge);
+
+impl ConnectionGuard {
+    fn new() -> Self {
+        let connections = CONNECTIONS.gauge();
+        connections.increment(1);
+        Self(connections)
+    }
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.0.decrement(1);
+    }
+}
+
+async fn serve_connection<E: FastPath>(stream: TcpStream, acceptor: Option<TlsAcceptor>, fast_path: E, server: Server) {
+    let _guard = ConnectionGuard::new();
+    // Otherwise Nagle's algorithm and delayed acks together delay small responses by 40 ms.
+    let _ = stream.set_nodelay(true);
+    set_ack_timeout(&stream, server.limits.write_stall_max);
+    match acceptor {
+        None => serve_stream(stream, fast_path, server).await,
+        // On the heap, so that connections without TLS need less memory.
+        Some(acceptor) => Box::pin(serve_tls(stream, acceptor, fast_path, server)).await,
+    }
+}
+
+/// Closes the connection if the client's machine acknowledges nothing for so long. A response can fit into the socket's
+/// buffer, so no write would notice, and TCP retransmits for a quarter of an hour.
+fn set_ack_timeout(stream: &TcpStream, timeout: Duration) {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(stream).set_tcp_user_timeout(Some(timeout)) {
+        tracing::debug!(%error, "cannot set TCP_USER_TIMEOUT");
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = (stream, timeout);
+}
+
+async fn serve_tls<E: FastPath>(stream: TcpStream, acceptor: TlsAcceptor, mut fast_path: E, mut server: Server) {
+    // There is no request yet, so the shutdown need not wait for the handshake.
+    let Some(accepted) = server.closing.clone().run_until_cancelled_owned(acceptor.accept(stream)).await else {
+        return;
+    };
+    match accepted {
+        Ok((stream, peer)) => {
+            if let Some(peer) = peer {
+                fast_path = fast_path.with_peer(peer);
+                server.routes = server.routes.layer(Extension(peer));
+            }
+            serve_stream(stream, fast_path, server).await;
+        }
+        Err(HandshakeError::Plain(stream)) => respond_and_close(stream, TLS_REQUIRED).await,
+        Err(HandshakeError::Failed(error)) => tracing::debug!(%error, "TLS handshake failed"),
+    }
+}
+
+async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin, E: FastPath>(mut stream: S, fast_path: E, server: Server) {
+    if !E::IS_ON || middleware::has_log_spans() {
+        return server.serve(stream).await;
+    }
+    let HttpLimits { header_read_timeout, write_stall_max, .. } = server.limits;
+    match fast_path::serve(&mut stream, &fast_path, header_read_timeout, write_stall_max, &server.closing).await {
+        Ok(Outcome::Closed) => close(&mut stream).await,
+        Ok(Outcome::ForServer(unread)) => server.serve(Rewound::new(unread, stream)).await,
+        Err(error) => tracing::debug!(%error, "connection closed early"),
+    }
+}
+
+/// With TLS, this tells the client that nobody has truncated the response.
+async fn close(stream: &mut (impl AsyncWrite + Unpin)) {
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
+}
+
+impl Server {
+    async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin) {
+        let mut stream = StallLimited::new(stream, self.limits.write_stall_max, self.shutdown.clone());
+        let result = self.serve_http(&mut stream).await;
+        let Err(error) = result else { return };
+        tracing::debug!(%error, "connection closed early");
+        if error.is_parse() {
+            // For example, the server rejects a large header before it has read all of it.
+            drain_and_close(&mut stream).await;
+        }
+    }
+
+    async fn serve_http(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> hyper::Result<()> {
+        let (routes, has_request) = (TowerToHyperService::new(self.routes.clone()), AtomicBool::new(false));
+        let has_had_turn = AtomicBool::new(false);
+        let service = service_fn(|request| {
+            has_request.store(true, Ordering::Relaxed);
+            // The HTTP server would answer many pipelined requests in a row, while all other connections wait.
+            let must_yield = has_had_turn.swap(true, Ordering::Relaxed);
+            let response = routes.call(request);
+            async move {
+                if must_yield {
+                    tokio::task::yield_now().await;
+                }
+                response.await
+            }
+        });
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(self.limits.header_read_timeout)
+            .max_buf_size(self.limits.header_bytes_max)
+            .half_close(true)
+            .serve_connection(TokioIo::new(stream), service);
+        tokio::pin!(connection);
+        let serving = poll_fn(|context| {
+            has_had_turn.store(false, Ordering::Relaxed);
+            connection.as_mut().poll(context)
+        });
+        tokio::select! {
+            // Checked first, so that a request that has already arrived gets a response.
+            biased;
+            result = serving => result,
+            () = self.closing.cancelled() => {
+                // The HTTP server would wait for the rest of a first header, which a client may never send.
+                if !has_request.load(Ordering::Relaxed) {
+                    return Ok(());
+                }
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        }
+    }
+}
+
+async fn reject(stream: TcpStream, acceptor: Option<TlsAcceptor>) {
+    REFUSED_CONNECTIONS.counter().increment(1);
+    // A client that expects TLS could not read the response.
+    if acceptor.is_none() {
+        respond_and_close(stream, OVERLOADED).await;
+    }
+}
+
+async fn respond_and_close(mut stream: TcpStream, response: &[u8]) {
+    if let Ok(Ok(())) = tokio::time::timeout(CLOSE_TIMEOUT, stream.write_all(response)).await {
+        drain_and_close(&mut stream).await;
+    }
+}
+
+/// Closes a connection on which the client may still be sending. Closing it with unread bytes would reset it, and the
+/// client would lose the last response.
+async fn drain_and_close(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+    let drained = async {
+        let _ = stream.shutdown().await;
+        tokio::io::copy(&mut stream.take(UNREAD_BYTES_MAX), &mut tokio::io::sink()).await
+    };
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, drained).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_domain::{ErrorKind, api::ErrorBody};
+
+    use super::{OVERLOADED, TLS_REQUIRED};
+
+    #[test]
+    fn constant_responses_have_the_right_content_length() {
+        for (response, kind) in [(OVERLOADED, ErrorKind::Overloaded), (TLS_REQUIRED, ErrorKind::InvalidRequest)] {
+            let text = std::str::from_utf8(response).unwrap();
+            let (head, body) = text.split_once("\r\n\r\n").unwrap();
+            assert!(head.ends_with(&format!("content-length: {}", body.len())), "{}: {text}", body.len());
+            assert!(head.contains("\r\ncache-control: no-store\r\n"), "{text}");
+            let error: ErrorBody = serde_json::from_str(body).unwrap();
+            assert_eq!(error.error.kind, kind);
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! The directories that a process keeps on disk.
+
+pub mod data_dir;
+pub mod snapshot_dir;

@@ -1,0 +1,231 @@
+//! Writes log lines to standard error on a separate thread, so that a full disk, a blocked pipe or a stopped terminal does
+//! not block the process. Lines that cannot be written are dropped and counted.
+
+use std::{
+    backtrace::{Backtrace, BacktraceStatus},
+    collections::VecDeque,
+    io::{self, Write},
+    panic::PanicHookInfo,
+    sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    thread,
+    time::Duration,
+};
+
+use crate::telemetry::metrics::DROPPED_LOG_LINES;
+
+/// The size of the queue. More lines are dropped.
+const QUEUE_BYTES_MAX: usize = 4 << 20;
+/// How long a process waits at its end until the last lines are written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause before a retry if another process has made the shared standard error non-blocking.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+pub(crate) static LOGS: Logs = Logs::new();
+
+#[derive(Debug)]
+pub(crate) struct Logs {
+    queue: Mutex<Queue>,
+    changed: Condvar,
+}
+
+#[derive(Debug)]
+struct Queue {
+    is_started: bool,
+    lines: VecDeque<Vec<u8>>,
+    /// The size of these lines and of the one that is being written.
+    bytes: usize,
+    /// Dropped lines that have not been reported yet.
+    dropped: u64,
+}
+
+impl Logs {
+    const fn new() -> Self {
+        let queue = Queue { is_started: false, lines: VecDeque::new(), bytes: 0, dropped: 0 };
+        Self { queue: Mutex::new(queue), changed: Condvar::new() }
+    }
+
+    /// Starts the thread and installs a panic hook that logs.
+    pub(crate) fn start(&'static self) -> io::Result<()> {
+        thread::Builder::new().name("logs".into()).spawn(|| self.write_to(io::stderr()))?;
+        self.queue().is_started = true;
+        // The default hook would block if standard error does.
+        std::panic::set_hook(Box::new(log_panic));
+        Ok(())
+    }
+
+    /// Queues the last line of a process, even if the queue is full. Returns `false` if no thread writes it.
+    pub(crate) fn push_last(&self, line: &str) -> bool {
+        let is_started = self.queue().is_started;
+        if is_started {
+            self.push(line.as_bytes(), usize::MAX);
+        }
+        is_started
+    }
+
+    /// Waits until all lines are written, for a limited time.
+    pub(crate) fn flush(&self) {
+        drop(self.changed.wait_timeout_while(self.queue(), FLUSH_TIMEOUT, |queue| queue.bytes > 0));
+    }
+
+    fn queue(&self) -> MutexGuard<'_, Queue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn push(&self, line: &[u8], bytes_max: usize) {
+        let mut queue = self.queue();
+        if line.len() > bytes_max.saturating_sub(queue.bytes) {
+            queue.dropped += 1;
+            drop(queue);
+            DROPPED_LOG_LINES.counter().increment(1);
+            return;
+        }
+        queue.bytes += line.len();
+        queue.lines.push_back(line.to_vec());
+        self.changed.notify_all();
+    }
+
+    fn write_to(&self, mut out: impl Write) {
+        let mut ends_within_line = false;
+        let mut queue = self.queue();
+        loop {
+            let Some(mut line) = queue.lines.pop_front() else {
+                queue = self.changed.wait(queue).unwrap_or_else(PoisonError::into_inner);
+                continue;
+            };
+            drop(queue);
+            let bytes = line.len();
+            if ends_within_line {
+                line.insert(0, b'\n');
+            }
+            let written = write_whole(&mut out, &line);
+            if written > 0 {
+                ends_within_line = written < line.len();
+            }
+            if written < line.len() {
+                self.queue().dropped += 1;
+                DROPPED_LOG_LINES.counter().increment(1);
+            } else {
+                let lines = std::mem::take(&mut self.queue().dropped);
+                if lines > 0 {
+                    tracing::warn!(lines, "log lines were dropped because standard error could not be written");
+                }
+            }
+            queue = self.queue();
+            queue.bytes -= bytes;
+            self.changed.notify_all();
+        }
+    }
+}
+
+/// Each call writes one line.
+impl Write for &Logs {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.push(line, QUEUE_BYTES_MAX);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Returns the number of bytes written.
+fn write_whole(out: &mut impl Write, line: &[u8]) -> usize {
+    let mut written = 0;
+    while written < line.len() {
+        match out.write(&line[written..]) {
+            Ok(0) => break,
+            Ok(bytes) => written += bytes,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => thread::sleep(RETRY_PAUSE),
+            Err(_) => break,
+        }
+    }
+    written
+}
+
+fn log_panic(panic: &PanicHookInfo<'_>) {
+    let thread = thread::current();
+    let name = thread.name().unwrap_or("unnamed");
+    // Only captured if RUST_BACKTRACE is set.
+    let backtrace = Backtrace::capture();
+    match backtrace.status() {
+        BacktraceStatus::Captured => tracing::error!("thread '{name}' {panic}\n{backtrace}"),
+        _ => tracing::error!("thread '{name}' {panic}"),
+    }
+}
+
+/// Flushes the log when the main function ends, also after a panic.
+pub(crate) struct FlushAtEnd;
+
+impl Drop for FlushAtEnd {
+    fn drop(&mut self) {
+        LOGS.flush();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, mpsc};
+
+    use super::*;
+
+    /// Each write waits for its result from the test.
+    struct Output {
+        results: mpsc::Receiver<io::Result<usize>>,
+        written: mpsc::Sender<Vec<u8>>,
+    }
+
+    impl Write for Output {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            let taken = self.results.recv().map_err(io::Error::other)??.min(bytes.len());
+            self.written.send(bytes[..taken].to_vec()).map_err(io::Error::other)?;
+            Ok(taken)
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn started() -> (Arc<Logs>, mpsc::Sender<io::Result<usize>>, mpsc::Receiver<Vec<u8>>) {
+        let (results, outcomes) = mpsc::channel();
+        let (written, lines) = mpsc::channel();
+        let logs = Arc::new(Logs::new());
+        let writer = Arc::clone(&logs);
+        thread::spawn(move || writer.write_to(Output { results: outcomes, written }));
+        (logs, results, lines)
+    }
+
+    #[test]
+    fn a_blocked_output_does_not_block_writers_and_excess_lines_are_dropped() {
+        let (logs, results, lines) = started();
+        let line = vec![b'x'; QUEUE_BYTES_MAX / 4];
+        for _ in 0..6 {
+            assert_eq!((&*logs).write(&line).unwrap(), line.len());
+        }
+        assert_eq!(logs.queue().dropped, 2);
+        logs.push(b"the last one", usize::MAX);
+        for _ in 0..5 {
+            results.send(Ok(usize::MAX)).unwrap();
+        }
+        logs.flush();
+        let written: Vec<usize> = lines.try_iter().map(|line| line.len()).collect();
+        assert_eq!(written, [line.len(), line.len(), line.len(), line.len(), "the last one".len()]);
+    }
+
+    #[test]
+    fn a_line_after_a_partial_line_starts_on_a_new_line() {
+        let (logs, results, lines) = started();
+        for result in [Ok(3), Err(io::ErrorKind::StorageFull.into()), Err(io::ErrorKind::StorageFull.into())] {
+            results.send(result).unwrap();
+        }
+        for line in ["first\n", "second\n", "third\n", "fourth\n"] {
+            (&*logs).write_all(line.as_bytes()).unwrap();
+        }
+        results.send(Ok(usize::MAX)).unwrap();
+        results.send(Ok(usize::MAX)).unwrap();
+        logs.flush();
+        assert_eq!(lines.try_iter().collect::<Vec<_>>().concat(), b"fir\nthird\nfourth\n");
+    }
+}

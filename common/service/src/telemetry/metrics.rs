@@ -1,0 +1,245 @@
+//! Declares metrics in tables: each crate lists the name, type, labels and description of its metrics once. The output of
+//! `GET /metrics` and `docs/metrics.md` are generated from these tables.
+
+use std::sync::OnceLock;
+
+use metrics::{Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, Unit, with_recorder};
+
+use crate::server::middleware::metrics_handle;
+
+static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MetricKind {
+    Counter,
+    Gauge,
+    Histogram,
+}
+
+impl MetricKind {
+    /// The type in the format of Prometheus.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Counter => "counter",
+            Self::Gauge => "gauge",
+            Self::Histogram => "histogram",
+        }
+    }
+}
+
+/// A row in a table of metrics.
+#[derive(Debug)]
+pub struct Metric {
+    pub name: &'static str,
+    pub kind: MetricKind,
+    /// The names of the labels.
+    pub labels: &'static [&'static str],
+    pub help: &'static str,
+    /// A static key caches the hash of the name.
+    key: Key,
+    /// The histogram without labels. Finding it takes longer than recording a value.
+    histogram: OnceLock<Histogram>,
+}
+
+impl Metric {
+    const fn new(kind: MetricKind, name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
+        Self { name, kind, labels, help, key: Key::from_static_name(name), histogram: OnceLock::new() }
+    }
+
+    /// For [`crate::metric_table`].
+    pub const fn counter_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
+        Self::new(MetricKind::Counter, name, labels, help)
+    }
+
+    /// For [`crate::metric_table`].
+    pub const fn gauge_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
+        Self::new(MetricKind::Gauge, name, labels, help)
+    }
+
+    /// For [`crate::metric_table`].
+    pub const fn histogram_named(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
+        Self::new(MetricKind::Histogram, name, labels, help)
+    }
+
+    /// The unit, taken from the end of the name.
+    pub fn unit(&self) -> Option<&'static str> {
+        let stem = self.name.strip_suffix("_total").unwrap_or(self.name);
+        ["seconds", "bytes"].into_iter().find(|unit| stem.rsplit('_').next() == Some(*unit))
+    }
+
+    pub fn counter(&self) -> Counter {
+        self.counter_of(&[])
+    }
+
+    /// The counter for these label values.
+    pub fn counter_of(&self, values: &[&str]) -> Counter {
+        self.require(MetricKind::Counter, values);
+        self.with_key(values, |key| with_recorder(|recorder| recorder.register_counter(key, &METADATA)))
+    }
+
+    pub fn gauge(&self) -> Gauge {
+        self.gauge_of(&[])
+    }
+
+    /// The gauge for these label values.
+    pub fn gauge_of(&self, values: &[&str]) -> Gauge {
+        self.require(MetricKind::Gauge, values);
+        self.with_key(values, |key| with_recorder(|recorder| recorder.register_gauge(key, &METADATA)))
+    }
+
+    pub fn histogram(&self) -> &Histogram {
+        self.histogram.get_or_init(|| {
+            // Without the recorder, the values would be lost forever.
+            metrics_handle();
+            self.histogram_of(&[])
+        })
+    }
+
+    /// The histogram for these label values.
+    pub fn histogram_of(&self, values: &[&str]) -> Histogram {
+        self.require(MetricKind::Histogram, values);
+        self.with_key(values, |key| with_recorder(|recorder| recorder.register_histogram(key, &METADATA)))
+    }
+
+    fn require(&self, kind: MetricKind, values: &[&str]) {
+        assert_eq!((self.kind, self.labels.len()), (kind, values.len()), "{} must be used as declared", self.name);
+    }
+
+    fn with_key<T>(&self, values: &[&str], register: impl FnOnce(&Key) -> T) -> T {
+        if values.is_empty() {
+            return register(&self.key);
+        }
+        let labels = self.labels.iter().zip(values).map(|(label, value)| Label::new(*label, (*value).to_owned()));
+        register(&Key::from_parts(self.name, labels.collect::<Vec<_>>()))
+    }
+
+    fn describe(&self) {
+        let name = KeyName::from_const_str(self.name);
+        let unit = self.unit().and_then(Unit::from_string);
+        with_recorder(|recorder| match self.kind {
+            MetricKind::Counter => recorder.describe_counter(name, unit, self.help.into()),
+            MetricKind::Gauge => recorder.describe_gauge(name, unit, self.help.into()),
+            MetricKind::Histogram => recorder.describe_histogram(name, unit, self.help.into()),
+        });
+    }
+
+    /// Creates the metric with the value 0. A rate over a counter that appears with its first event would miss that event.
+    fn create(&self) {
+        match self.kind {
+            MetricKind::Counter => drop(self.counter()),
+            MetricKind::Gauge => drop(self.gauge()),
+            MetricKind::Histogram => _ = self.histogram(),
+        }
+    }
+}
+
+/// Registers the metrics of a process. Counts before the first call are lost.
+pub fn begin(tables: &[&[&'static Metric]]) {
+    metrics_handle();
+    for metric in tables.iter().copied().chain([SERVICE]).flatten() {
+        metric.describe();
+        if metric.labels.is_empty() {
+            metric.create();
+        }
+    }
+    BUILD_INFO.gauge_of(&[env!("CARGO_PKG_VERSION")]).set(1.0);
+}
+
+/// Declares a static [`Metric`] for each row, and a table of all rows.
+///
+/// ```
+/// bazaar_service::metric_table! {
+///     /// The metrics of the shop.
+///     METRICS {
+///         SALES: counter_named "shop_sales_total" ["kind"] "Items sold, by kind.";
+///         QUEUE: gauge_named "shop_queue" "People in the queue.";
+///     }
+/// }
+/// assert_eq!(METRICS.len(), 2);
+/// assert_eq!(SALES.labels, ["kind"]);
+/// assert!(QUEUE.labels.is_empty());
+/// ```
+#[macro_export]
+macro_rules! metric_table {
+    ($(#[$about:meta])* $table:ident {
+        $($row:ident: $kind:ident $name:literal $([$($label:literal),+])? $help:literal;)*
+    }) => {
+        $(
+            #[doc = $help]
+            pub static $row: $crate::telemetry::metrics::Metric = $crate::telemetry::metrics::Metric::$kind($name, &[$($($label),+)?], $help);
+        )*
+        $(#[$about])*
+        pub static $table: &[&$crate::telemetry::metrics::Metric] = &[$(&$row),*];
+    };
+}
+
+metric_table! {
+    /// The metrics of all processes.
+    SERVICE {
+        BUILD_INFO: gauge_named "bazaar_build_info" ["version"] "Always 1. The label contains the version.";
+        CONNECTIONS: gauge_named "bazaar_http_connections" "Open HTTP connections on all listeners.";
+        REFUSED_CONNECTIONS: counter_named "bazaar_http_refused_connections_total"
+            "Connections rejected or closed because their address has its share of a listener.";
+        AUTH_REFUSALS: counter_named "bazaar_auth_refusals_total" ["kind"]
+            "Requests rejected by the token check (unauthenticated, forbidden).";
+        CERTIFICATE_NOT_AFTER: gauge_named "bazaar_tls_certificate_not_after_seconds" ["file"]
+            "When the certificate expires, in seconds since 1970.";
+        EXPRESS_REQUESTS: counter_named "bazaar_express_requests_total"
+            "Requests answered on the fast path (ADR 0009). Always 0 at log level debug.";
+        SUPPRESSED_LOG_LINES: counter_named "bazaar_suppressed_log_lines_total"
+            "Log lines about slow and failed requests that were suppressed by the limit per second.";
+        DROPPED_LOG_LINES: counter_named "bazaar_dropped_log_lines_total"
+            "Log lines lost because writing to standard error failed or was too slow.";
+        TRACE_EXPORT_FAILURES: counter_named "bazaar_trace_export_failures_total"
+            "Batches of spans that could not be sent to the OpenTelemetry collector.";
+    }
+}
+
+metric_table! {
+    /// The metrics that [`crate::telemetry::process`] reads from the system.
+    PROCESS {
+        CPU_SECONDS: counter_named "process_cpu_seconds_total" "CPU time used in user and system mode.";
+        RESIDENT_MEMORY: gauge_named "process_resident_memory_bytes" "Resident memory.";
+        OPEN_FDS: gauge_named "process_open_fds" "Open files and sockets.";
+        MAX_FDS: gauge_named "process_max_fds" "Limit of open files and sockets.";
+        THREADS: gauge_named "process_threads" "Number of threads.";
+        START_TIME: gauge_named "process_start_time_seconds" "Start time of the process, in seconds since 1970.";
+    }
+}
+
+metric_table! {
+    /// The metrics of processes with a data directory.
+    DATA {
+        DATA_FREE: gauge_named "bazaar_data_free_bytes" "Free space on the disk with the data directory.";
+        DATA_SIZE: gauge_named "bazaar_data_size_bytes" "Size of the disk with the data directory.";
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DATA, MetricKind, PROCESS, SERVICE};
+
+    #[test]
+    fn the_name_ends_with_the_unit() {
+        let unit = |name: &str| PROCESS.iter().find(|metric| metric.name == name).unwrap().unit();
+        assert_eq!(unit("process_cpu_seconds_total"), Some("seconds"));
+        assert_eq!(unit("process_resident_memory_bytes"), Some("bytes"));
+        assert_eq!(unit("process_open_fds"), None);
+    }
+
+    #[test]
+    #[should_panic(expected = "must be used as declared")]
+    fn a_counter_cannot_be_used_as_a_gauge() {
+        let counter = SERVICE.iter().find(|metric| metric.kind == MetricKind::Counter).unwrap();
+        drop(counter.gauge());
+    }
+
+    #[test]
+    fn names_are_unique() {
+        let mut names: Vec<&str> = [SERVICE, PROCESS, DATA].into_iter().flatten().map(|metric| metric.name).collect();
+        let count = names.len();
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(names.len(), count);
+    }
+}

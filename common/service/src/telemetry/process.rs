@@ -1,0 +1,104 @@
+//! Metrics of the process and its disk, read from the system for each `GET /metrics`. Systems without `/proc` lack some.
+
+use std::{
+    fmt::Write as _,
+    fs, io,
+    path::Path,
+    sync::OnceLock,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::telemetry::metrics::{
+    CPU_SECONDS, DATA_FREE, DATA_SIZE, MAX_FDS, Metric, OPEN_FDS, RESIDENT_MEMORY, START_TIME, THREADS,
+};
+
+const MEGABYTE: u64 = 1_000_000;
+
+static STARTED: OnceLock<SystemTime> = OnceLock::new();
+
+/// Only the first call counts.
+pub(crate) fn record_start() {
+    STARTED.get_or_init(SystemTime::now);
+}
+
+/// Appends the metrics in the format of Prometheus.
+pub(crate) fn render(out: &mut String) {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let cpu = clock_gettime(ClockId::ProcessCPUTime);
+    line(out, &CPU_SECONDS, Some(cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9));
+    line(out, &RESIDENT_MEMORY, number_after(&status, "VmRSS:").map(|kib| kib * 1024.0));
+    line(out, &THREADS, number_after(&status, "Threads:"));
+    line(out, &OPEN_FDS, fs::read_dir("/proc/self/fd").ok().map(|entries| entries.count() as f64));
+    line(out, &MAX_FDS, rlimit::Resource::NOFILE.get_soft().ok().map(|limit| limit as f64));
+    let started = STARTED.get().and_then(|started| started.duration_since(UNIX_EPOCH).ok());
+    line(out, &START_TIME, started.map(|since| since.as_secs_f64()));
+}
+
+/// Updates the metrics of the disk with the data directory.
+pub fn note_disk(data: &Path) {
+    if let Ok(disk) = rustix::fs::statvfs(data) {
+        DATA_FREE.gauge().set((disk.f_bavail * disk.f_frsize) as f64);
+        DATA_SIZE.gauge().set((disk.f_blocks * disk.f_frsize) as f64);
+    }
+}
+
+/// Fails if the disk has fewer free bytes. File systems that do not report their size pass.
+pub fn require_room(folder: &Path, bytes: u64) -> io::Result<()> {
+    let Ok(disk) = rustix::fs::statvfs(folder) else { return Ok(()) };
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if disk.f_blocks == 0 || bytes <= free {
+        return Ok(());
+    }
+    let message = format!("not enough free space: {} MB needed, {} MB free", bytes.div_ceil(MEGABYTE), free / MEGABYTE);
+    Err(io::Error::new(io::ErrorKind::StorageFull, message))
+}
+
+fn line(out: &mut String, metric: &Metric, value: Option<f64>) {
+    let Some(value) = value else { return };
+    let Metric { name, kind, help, .. } = metric;
+    // Writing to a string cannot fail.
+    let _ = write!(out, "# HELP {name} {help}\n# TYPE {name} {}\n{name} {value}\n\n", kind.as_str());
+}
+
+fn number_after(text: &str, name: &str) -> Option<f64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{number_after, record_start, render, require_room};
+
+    #[test]
+    fn a_full_disk_is_reported_with_both_sizes() {
+        let folder = tempfile::tempdir().unwrap();
+        require_room(folder.path(), 1).unwrap();
+        let error = require_room(folder.path(), u64::MAX).unwrap_err().to_string();
+        assert!(error.contains("18446744073710 MB needed"), "{error}");
+    }
+
+    #[test]
+    fn numbers_are_read_from_the_status() {
+        assert_eq!(number_after("Name:\tx\nVmRSS:\t   120 kB\n", "VmRSS:"), Some(120.0));
+        assert_eq!(number_after("Name:\tx\n", "VmRSS:"), None);
+    }
+
+    #[test]
+    fn a_process_has_cpu_time_memory_threads_and_open_files() {
+        record_start();
+        let mut out = String::new();
+        render(&mut out);
+        let metrics = [
+            "process_cpu_seconds_total",
+            "process_resident_memory_bytes",
+            "process_threads",
+            "process_open_fds",
+            "process_start_time_seconds",
+        ];
+        for name in metrics {
+            assert!(number_after(&out, &format!("{name} ")).is_some_and(|value| value > 0.0), "{name} in {out}");
+        }
+    }
+}
