@@ -9,7 +9,7 @@ use std::{
 use bazaar_domain::{ReplicaId, api::Role};
 use bazaar_service::{metric_table, telemetry::process::note_disk};
 
-use crate::{admin::Admin, node::Node};
+use crate::{http::admin::Admin, node::Node};
 
 metric_table! {
     /// The metrics of an order replica.

@@ -18,9 +18,11 @@ use bazaar_service::{
 use futures::executor::block_on;
 
 use crate::{
-    identity::{Identity, LOG_FOLDER, new_cluster_id},
-    log_store::{LogOwner, LogStore},
-    raft_types::{LogId, RaftId, StoredMembership},
+    membership::identity::{Identity, LOG_FOLDER, new_cluster_id},
+    raft::{
+        log_store::{LogOwner, LogStore},
+        types::{LogId, RaftId, StoredMembership},
+    },
     run::{DATA_FORMAT, DATA_KIND, initial_members},
     snapshot_dir::SnapshotDir,
     state_machine::{

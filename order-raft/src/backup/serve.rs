@@ -23,7 +23,7 @@ use futures::stream;
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 
 use crate::{
-    admin::Admin,
+    http::admin::Admin,
     node::Node,
     run::DATA_FORMAT,
     snapshot_dir::SnapshotDir,

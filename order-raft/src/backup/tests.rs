@@ -15,14 +15,16 @@ use openraft::RaftLogReader;
 
 use super::restore::restore;
 use crate::{
-    identity::{Identity, LOG_FOLDER},
-    log_store::{LogOwner, LogPositions, LogStore, test_entries::log_id},
-    raft_types::{RaftId, Vote},
+    membership::identity::{Identity, LOG_FOLDER},
+    raft::{
+        log_store::{LogOwner, LogPositions, LogStore, test_entries::log_id},
+        types::{RaftId, Vote},
+    },
     run::{DATA_FORMAT, initial_members},
     snapshot_dir::SnapshotDir,
     state_machine::{
         State,
-        applied_state::{AppliedState, Applier},
+        apply::{AppliedState, Applier},
         store::{Faults, Position, Row, StateDb},
     },
 };

@@ -12,8 +12,8 @@ use tempfile::TempDir;
 
 use super::{member, selected, with_selector};
 use crate::{
-    identity::Identity,
-    raft_types::Member,
+    membership::identity::Identity,
+    raft::types::Member,
     run::{DATA_FORMAT, DATA_KIND},
     state_machine::snapshot::Generations,
 };

@@ -18,7 +18,11 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub(crate) use samples::{entries, listing, log_id, member, members, order, outcome, stock, trade, with_selector};
 
-use crate::{log_store, network, raft_types::LogCommand, state_machine};
+use crate::{
+    network,
+    raft::{log_store, types::LogCommand},
+    state_machine,
+};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Target {

@@ -8,7 +8,7 @@ use bazaar_domain::{
 };
 use openraft::{EntryPayload, Membership};
 
-use crate::raft_types::{Entry, LogCommand, LogId, Member, RaftId, TypeConfig};
+use crate::raft::types::{Entry, LogCommand, LogId, Member, RaftId, TypeConfig};
 
 pub(crate) fn name(text: &str) -> StockName {
     text.parse().expect("a name")

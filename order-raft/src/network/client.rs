@@ -32,7 +32,7 @@ use super::{
     snapshot_send,
 };
 use crate::{
-    raft_types::{LogId, Member, RaftId, TypeConfig, Vote},
+    raft::types::{LogId, Member, RaftId, TypeConfig, Vote},
     snapshot_dir::SnapshotDir,
     state_machine::Summary,
 };

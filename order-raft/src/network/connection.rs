@@ -28,7 +28,7 @@ use super::{
     reachability::Dialer,
     snapshot_send::SNAPSHOT_IDLE_TIMEOUT,
 };
-use crate::raft_types::RaftId;
+use crate::raft::types::RaftId;
 
 const QUEUED_FRAMES_MAX: usize = 64;
 /// Time to connect, including the answer to the hello.

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_util::codec::{Decoder, Encoder, Framed, LengthDelimitedCodec};
 
 use crate::{
-    raft_types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
+    raft::types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
     snapshot_dir::SnapshotFile,
     state_machine::Summary,
 };
@@ -207,9 +207,9 @@ mod tests {
     use openraft::{EntryPayload, Membership};
 
     use super::*;
-    use crate::{
+    use crate::raft::{
         log_store::test_entries::{blank, log_id, normal},
-        raft_types::{Member, StoredMembership},
+        types::{Member, StoredMembership},
     };
 
     const FIRST: RaftId = RaftId { replica: 1, incarnation: 0 };

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::sync::Notify;
 
-use crate::raft_types::RaftId;
+use crate::raft::types::RaftId;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerState {
@@ -126,7 +126,7 @@ mod tests {
     };
 
     use super::{PeerLiveness, PeerState};
-    use crate::raft_types::RaftId;
+    use crate::raft::types::RaftId;
 
     const PEER: RaftId = RaftId { replica: 2, incarnation: 0 };
 

@@ -13,7 +13,7 @@ use std::{
 use tokio::time::{Instant, sleep_until};
 
 use super::connection::CallError;
-use crate::{problems::Problems, raft_types::RaftId};
+use crate::raft::{problems::Problems, types::RaftId};
 
 /// Time between the first failed attempt and the next one. It doubles with each failure, up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(20);

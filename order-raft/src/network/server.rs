@@ -35,12 +35,14 @@ use super::{
     snapshot_send::SNAPSHOT_IDLE_TIMEOUT,
 };
 use crate::{
-    audit::Audit,
-    disk::DAMAGED,
-    frontends::Frontends,
-    problems::Problems,
-    raft_types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
+    leadership::frontends::Frontends,
+    raft::{
+        disk_errors::DAMAGED,
+        problems::Problems,
+        types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
+    },
     snapshot_dir::SnapshotDir,
+    state_machine::audit::Audit,
 };
 
 /// Each peer needs about five connections. One address can take seven eighths, and the rest must suffice for all peers.

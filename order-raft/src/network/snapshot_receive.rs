@@ -16,7 +16,7 @@ use openraft::raft::SnapshotResponse;
 
 use super::{frame::SnapshotOffer, server::RaftPeer, snapshot_send::SNAPSHOT_CHUNK_BYTES_MAX};
 use crate::{
-    raft_types::TypeConfig,
+    raft::types::TypeConfig,
     snapshot_dir::{SnapshotDir, check_manifest},
 };
 

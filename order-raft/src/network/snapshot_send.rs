@@ -17,7 +17,7 @@ use super::{
     frame::{Answer, Call, SnapshotOffer},
 };
 use crate::{
-    raft_types::{SnapshotMeta, TypeConfig, Vote},
+    raft::types::{SnapshotMeta, TypeConfig, Vote},
     snapshot_dir::{SnapshotDir, SnapshotFile},
 };
 

@@ -26,12 +26,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{PeerClient, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, RaftPeer, serve_peers};
 use crate::{
-    audit::Audit,
-    frontends::Frontends,
-    log_store::test_entries::{blank, log_id},
-    raft_types::{LogId, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
+    leadership::frontends::Frontends,
+    raft::{
+        log_store::test_entries::{blank, log_id},
+        types::{LogId, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
+    },
     snapshot_dir::SnapshotDir,
-    state_machine::State,
+    state_machine::{State, audit::Audit},
 };
 
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(10);

@@ -30,8 +30,10 @@ use super::{
     test_peer::{CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, eventually, network},
 };
 use crate::{
-    log_store::{LogStore, test_entries::log_id},
-    raft_types::{LogCommand, Member, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    raft::{
+        log_store::{LogStore, test_entries::log_id},
+        types::{LogCommand, Member, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    },
     snapshot_dir::{SnapshotDir, SnapshotFile},
     state_machine::{State, adapter::StateMachine},
 };
@@ -561,5 +563,5 @@ async fn a_follower_that_rejects_a_heartbeat_stops_and_does_not_confirm_the_lead
     let mut answers = client.stream_append(futures::stream::iter([heartbeat]), option()).await.unwrap();
     answers.next().await.unwrap().unwrap_err();
     let fault = tokio::time::timeout(WAIT_MAX, server.state.failed()).await.unwrap();
-    assert!(fault.contains("lacks entry 7") && crate::disk::is_untrusted(&fault), "{fault}");
+    assert!(fault.contains("lacks entry 7") && crate::raft::disk_errors::is_untrusted(&fault), "{fault}");
 }

@@ -18,12 +18,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::Node;
 use crate::{
-    audit::{self, STALL_MAX},
-    disk::{self, DAMAGED, DIVERGED},
     metrics,
     network::PeerNetwork,
-    raft_types::{RaftId, StoredMembership},
-    state_machine::{Summary, applied_state::StoreFault, store::FAMILIES},
+    raft::{
+        disk_errors,
+        disk_errors::{DAMAGED, DIVERGED},
+        types::{RaftId, StoredMembership},
+    },
+    state_machine::{Summary, apply::StoreFault, audit, audit::STALL_MAX, store::FAMILIES},
 };
 
 const ASK_EVERY: Duration = Duration::from_millis(500);
@@ -40,7 +42,9 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
         loop {
             match scrub(&node).await {
                 Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
-                Err(error) if disk::is_untrusted(&error.to_string()) => node.state.note_old_damage(&error.to_string()),
+                Err(error) if disk_errors::is_untrusted(&error.to_string()) => {
+                    node.state.note_old_damage(&error.to_string())
+                }
                 Err(error) => tracing::error!(%error, "cannot verify the stored data"),
             }
             sleep(SCRUB_EVERY).await;

@@ -12,7 +12,7 @@ use bazaar_domain::{ApiError, ErrorKind, ReplicaId, events::EventDetails};
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
 
 use super::Node;
-use crate::raft_types::{RaftId, RaftMetrics};
+use crate::raft::types::{RaftId, RaftMetrics};
 
 /// A follower that lacks more log entries than this cannot take over.
 const LAG_ENTRIES_MAX: u64 = 1_000;

@@ -13,9 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Node, handover::missing};
 use crate::{
-    followers::{Contact, Followers},
-    preference::Preference,
-    raft_types::{RaftId, RaftMetrics},
+    leadership::{
+        followers::{Contact, Followers},
+        preference::Preference,
+    },
+    raft::types::{RaftId, RaftMetrics},
 };
 
 const TICK_EVERY: Duration = Duration::from_millis(50);

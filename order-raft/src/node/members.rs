@@ -24,10 +24,12 @@ use tokio::net::TcpStream;
 
 use super::{Node, handover::missing};
 use crate::{
-    audit::STALL_MAX,
-    problems::Problems,
-    raft_types::{Member, RaftId, RaftMetrics, TypeConfig},
-    repair,
+    raft::{
+        problems::Problems,
+        types::{Member, RaftId, RaftMetrics, TypeConfig},
+    },
+    startup::repair,
+    state_machine::audit::STALL_MAX,
 };
 
 /// A learner that lacks more log entries than this is not promoted, because commits could have to wait for it.

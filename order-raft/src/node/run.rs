@@ -27,24 +27,25 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Node, auditor, handover::Handover, maintenance, upgrade};
 use crate::{
-    admin::{self, Admin},
-    audit::Audit,
-    bootstrap,
-    detector::Detector,
-    disk::{self, DAMAGED},
-    events::Events,
-    frontends::Frontends,
-    gate::Gate,
-    http,
-    identity::{IDENTITY_FILE, Identity, LOG_FOLDER},
-    intake_task, joining,
-    log_store::{LogOwner, LogStore, SYNC_MARK_FILE},
+    catalog_sync::{gate::Gate, task::PublishTask},
+    http::{admin, admin::Admin, service},
+    leadership::{detector::Detector, frontends::Frontends},
+    membership::{
+        bootstrap,
+        identity::{IDENTITY_FILE, Identity, LOG_FOLDER},
+    },
     metrics::METRICS,
     network::{OnSnapshot, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, Reachability, serve_peers},
-    publish_task::PublishTask,
-    raft_types::{Member, RaftId},
-    repair::{self, Damaged},
-    state_machine::{State, adapter::StateMachine, store::StateDb},
+    proposer,
+    raft::{
+        disk_errors,
+        disk_errors::DAMAGED,
+        events::Events,
+        log_store::{LogOwner, LogStore, SYNC_MARK_FILE},
+        types::{Member, RaftId},
+    },
+    startup::{joining, repair, repair::Damaged},
+    state_machine::{State, adapter::StateMachine, audit::Audit, store::StateDb},
 };
 
 /// Most requests that wait for the intake.
@@ -95,7 +96,7 @@ pub async fn run(
             None => match open_stores(&listeners, &tls, &auth, &options, &shutdown).await {
                 Ok(Some(stores)) => break stores,
                 Ok(None) => return Ok(()),
-                Err(error) if disk::is_untrusted(&format!("{error:#}")) => format!("{error:#}"),
+                Err(error) if disk_errors::is_untrusted(&format!("{error:#}")) => format!("{error:#}"),
                 Err(error) => return Err(error),
             },
         };
@@ -108,7 +109,7 @@ pub async fn run(
     // From here on Raft runs, so damage needs a restart.
     let stop_if_damaged = |error: &anyhow::Error| {
         let fault = format!("{error:#}");
-        if disk::is_untrusted(&fault) {
+        if disk_errors::is_untrusted(&fault) {
             repair::stop_after_fault(data.path(), &fault, &shutdown);
         }
     };
@@ -126,7 +127,7 @@ pub async fn run(
         data: data.path().to_owned(),
     };
     let serving = async {
-        let (service, admin) = (http::routes(Arc::clone(&node), &tls), admin::routes(admin, &tls, &auth));
+        let (service, admin) = (service::routes(Arc::clone(&node), &tls), admin::routes(admin, &tls, &auth));
         let limits = HttpLimits::default();
         let service = serve_internal(tls.internal(listeners.service), service, limits, listen.clone());
         let admin = serve(tls.internal(listeners.admin), edge(admin), limits, listen.clone());
@@ -274,7 +275,7 @@ async fn start(
         clock,
     };
     let mut tasks = JoinSet::new();
-    tasks.spawn(intake_task::run(raft.clone(), Arc::clone(&node.state), gate, submitted, work.clone()));
+    tasks.spawn(proposer::task::run(raft.clone(), Arc::clone(&node.state), gate, submitted, work.clone()));
     tasks.spawn(upgrade::run(Arc::clone(&node), work.clone()));
     tasks.spawn(maintenance::run(Arc::clone(&node), work.clone()));
     // With its own dialers, so that its attempts to reach a replica that is down never delay an election.

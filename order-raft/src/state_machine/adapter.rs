@@ -17,7 +17,7 @@ use openraft::{
 use super::State;
 use crate::{
     metrics::APPLY_SECONDS,
-    raft_types::{LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig},
+    raft::types::{LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig},
     snapshot_dir::SnapshotDir,
 };
 

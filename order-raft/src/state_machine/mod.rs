@@ -1,7 +1,8 @@
 //! The replicated state. In a running replica, only openraft's adapter ([`adapter::StateMachine`]) writes it.
 
 pub mod adapter;
-pub mod applied_state;
+pub mod apply;
+pub mod audit;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzzed;
 pub mod recent;
@@ -32,15 +33,19 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use self::{
-    applied_state::{AppliedEntry, AppliedState, Applier, Changes, OutcomeLookup, StockRecord, StoreFault, Totals},
     recent::{RecentEntries, RecentEntry, RecentRange},
     snapshot::{Generations, TemporaryCheckpoint},
     store::{Faults, Position, StateDb},
 };
 use crate::{
-    disk::DIVERGED,
-    problems::Problems,
-    raft_types::{AppliedCommand, Entry, LogId, Member, StoredMembership},
+    raft::{
+        disk_errors::DIVERGED,
+        problems::Problems,
+        types::{AppliedCommand, Entry, LogId, Member, StoredMembership},
+    },
+    state_machine::apply::{
+        AppliedEntry, AppliedState, Applier, Changes, OutcomeLookup, StockRecord, StoreFault, Totals,
+    },
 };
 
 /// How often to check whether a replaced database is still in use.

@@ -16,8 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::store::{Faults, Position, StateDb};
 use crate::{
-    disk::{self, DAMAGED},
-    raft_types::LogId,
+    raft::{disk_errors, disk_errors::DAMAGED, types::LogId},
     snapshot_dir::SnapshotDir,
 };
 
@@ -106,10 +105,10 @@ impl Generations {
                     // The state can give a new checkpoint, so the replica keeps its vote. The second time, the folder
                     // is taken, and the whole replica is repaired.
                     let (text, aside) = (format!("{error:#}"), self.snapshots.with_file_name("damaged-checkpoint"));
-                    if !disk::is_untrusted(&text) || fs::rename(&folder, &aside).is_err() {
+                    if !disk_errors::is_untrusted(&text) || fs::rename(&folder, &aside).is_err() {
                         return Err(error);
                     }
-                    tracing::error!("{}; moved it to {}", disk::without_advice(&text), aside.display());
+                    tracing::error!("{}; moved it to {}", disk_errors::without_advice(&text), aside.display());
                 }
             }
         }

@@ -20,12 +20,15 @@ use rocksdb::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
 
-use super::applied_state::{
-    AppliedState, Changes, DIGEST_EVERY_ORDERS, OutcomeLookup, StockRecord, StoreFault, Totals,
-};
 use crate::{
-    disk::{self, with_advice},
-    raft_types::{LogId, StoredMembership},
+    raft::{
+        disk_errors,
+        disk_errors::with_advice,
+        types::{LogId, StoredMembership},
+    },
+    state_machine::apply::{
+        AppliedState, Changes, DIGEST_EVERY_ORDERS, OutcomeLookup, StockRecord, StoreFault, Totals,
+    },
 };
 
 /// Big-endian order number -> [`Order`].
@@ -155,7 +158,7 @@ impl StateDb {
         // again.
         let is_deleted = || !path.exists() || std::fs::remove_dir(path).is_ok();
         match read_all() {
-            Err(error) if disk::is_damage(&error) && !is_deleted() => {
+            Err(error) if disk_errors::is_damage(&error) && !is_deleted() => {
                 Err(format!("the checkpoint {} is damaged: {}", path.display(), with_advice(&error)))
             }
             _ => Ok(()),
@@ -181,7 +184,7 @@ impl StateDb {
     }
 
     fn decode<T: DeserializeOwned>(&self, family: &str, bytes: &[u8]) -> Result<T, StoreFault> {
-        codec::decode(bytes).map_err(|error| self.fault(family, &disk::decode_error_with_advice(&error)))
+        codec::decode(bytes).map_err(|error| self.fault(family, &disk_errors::decode_error_with_advice(&error)))
     }
 
     fn failed(&self, family: &str, error: &rocksdb::Error) -> StoreFault {
@@ -191,7 +194,7 @@ impl StateDb {
     fn fault(&self, operation: &str, error: &str) -> StoreFault {
         let text = format!("cannot use the state database {} ({operation}): {error}", self.path.display());
         // Only the reader of a damaged order or outcome fails. If that is apply, it stops the replica itself.
-        if [ORDERS, OUTCOMES].contains(&operation) && disk::is_untrusted(error) {
+        if [ORDERS, OUTCOMES].contains(&operation) && disk_errors::is_untrusted(error) {
             self.old_damage.get_or_init(|| text.clone());
         } else {
             record(&self.faults, &text);
@@ -313,7 +316,7 @@ impl StateDb {
     pub fn checkpoint(&self, path: &Path) -> Result<()> {
         let linked = Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(path));
         let created = match linked {
-            Err(error) if disk::has_no_links(&error) => {
+            Err(error) if disk_errors::has_no_links(&error) => {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
                     let folder = self.path.display();

@@ -15,7 +15,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    raft_types::{LogCommand, LogId},
+    raft::types::{LogCommand, LogId},
     snapshot_dir::SnapshotDir,
 };
 
@@ -376,7 +376,7 @@ fn verify_detects_a_damaged_checkpoint() {
     bytes[among_the_rows] ^= 1;
     std::fs::write(&largest, bytes).unwrap();
     let damage = StateDb::verify(&path).unwrap_err();
-    assert!(damage.contains("is damaged") && damage.ends_with(crate::disk::DAMAGED), "{damage}");
+    assert!(damage.contains("is damaged") && damage.ends_with(crate::raft::disk_errors::DAMAGED), "{damage}");
     std::fs::remove_dir_all(&path).unwrap();
     StateDb::verify(&path).unwrap();
 }
@@ -427,7 +427,7 @@ fn a_damaged_file_current_does_not_delete_the_state() {
     for name in ["generation-2", "gener\u{1}tion-1", "", "generation-", "./generation-1", "generation-1/", path] {
         std::fs::write(&current, name).unwrap();
         let refused = State::open(folder.path()).unwrap_err().to_string();
-        assert!(refused.ends_with(crate::disk::DAMAGED) && refused.contains("CURRENT"), "{refused}");
+        assert!(refused.ends_with(crate::raft::disk_errors::DAMAGED) && refused.contains("CURRENT"), "{refused}");
     }
     std::fs::write(&current, "generation-1").unwrap();
     assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
@@ -552,8 +552,7 @@ mod openraft_suite {
     };
 
     use crate::{
-        log_store::LogStore,
-        raft_types::TypeConfig,
+        raft::{log_store::LogStore, types::TypeConfig},
         state_machine::{State, adapter::StateMachine},
     };
 
@@ -586,7 +585,8 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
     };
     // A buy of 999 is rejected.
     let own = with_buys(&[1, 2, 999]);
-    let differs = |other: &Summary| crate::audit::differs(&own.0.summary(), &own.0.db().unwrap(), other).unwrap();
+    let differs =
+        |other: &Summary| crate::state_machine::audit::differs(&own.0.summary(), &own.0.db().unwrap(), other).unwrap();
     for (quantities, expected) in [
         (&[][..], Some(false)),
         (&[1], Some(false)),

@@ -1,7 +1,7 @@
 //! An exhaustive search for stale lookups: it tries every order of events within the bounds of a scenario.
 //! `docs/leases.md` describes the rules, `docs/reliability.md` the results.
 //!
-//! The model uses the real [`Release`](bazaar_order_raft::release::Release) of the leader,
+//! The model uses the real [`Release`](bazaar_order_raft::catalog_sync::lease::Release) of the leader,
 //! [`Ledger`](bazaar_catalog::ledger::Ledger) of the catalog, and [`Cache`](bazaar_frontend::cache::Cache) of the
 //! frontend. It reimplements the code around them that does I/O. If you change one side, change the other:
 //!

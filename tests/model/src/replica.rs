@@ -7,8 +7,8 @@ use std::{
 
 use bazaar_domain::{MonotonicTime, api::Role, config::LeaseConfig};
 use bazaar_order_raft::{
-    release::{Granted, Release, read_may_be_answered},
-    replica_status::ReplicaStatus,
+    catalog_sync::lease::{Granted, Release, read_may_be_answered},
+    raft::status::ReplicaStatus,
 };
 
 use crate::log::FIRST_INDEX;

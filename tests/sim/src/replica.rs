@@ -13,10 +13,12 @@ use bazaar_domain::{
     internal::{ItemStatus, LeaseGrant, OrderRead, PublishBatch, PublishReply, Submitted},
 };
 use bazaar_order_raft::{
-    intake::{Effect as IntakeEffect, Event as IntakeEvent, Intake, ItemKind, ProposalKey, RequestKey},
-    publish::{Effect as PublishEffect, Event as PublishEvent, Publisher, first_divergence},
-    release::{Release, read_may_be_answered},
-    replica_status::ReplicaStatus,
+    catalog_sync::{
+        lease::{Release, read_may_be_answered},
+        publisher::{Effect as PublishEffect, Event as PublishEvent, Publisher, first_divergence},
+    },
+    proposer::{Effect as IntakeEffect, Event as IntakeEvent, Intake, ItemKind, ProposalKey, RequestKey},
+    raft::status::ReplicaStatus,
     state_machine::recent::{RecentEntries, RecentEntry},
 };
 use bazaar_service::CallError;

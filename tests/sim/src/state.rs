@@ -9,7 +9,7 @@ use bazaar_domain::{
     order::{Decision, StoredOutcome},
 };
 use bazaar_order_raft::state_machine::{
-    applied_state::{AppliedState, Applier, OutcomeLookup, StoreFault, Totals},
+    apply::{AppliedState, Applier, OutcomeLookup, StoreFault, Totals},
     recent::{RecentEntries, RecentEntry},
 };
 

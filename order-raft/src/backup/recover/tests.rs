@@ -13,8 +13,10 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     backup::tests::{config, without_position},
-    log_store::{LogOwner, LogStore, test_entries::log_id},
-    raft_types::{LogCommand, Member},
+    raft::{
+        log_store::{LogOwner, LogStore, test_entries::log_id},
+        types::{LogCommand, Member},
+    },
     run::initial_members,
 };
 

@@ -12,9 +12,9 @@ use serde::de::DeserializeOwned;
 
 use super::Replica;
 use crate::{
-    raft_types::{Entry, LogId},
+    raft::types::{Entry, LogId},
     state_machine::{
-        applied_state::{AppliedState, Applier, DIGEST_EVERY_ORDERS, OutcomeLookup, StockRecord, StoreFault, Totals},
+        apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, OutcomeLookup, StockRecord, StoreFault, Totals},
         apply_entry, index_of,
         recent::RecentEntries,
         store::{META, ORDERS, OUTCOMES, POSITION_KEY, Position, Row, STOCKS, TOTALS_KEY, digest_key, put_rows},

@@ -16,11 +16,11 @@ use bazaar_domain::{
     order::{Decision, StoredOutcome},
 };
 
-use super::{
-    applied_state::{DIGEST_EVERY_ORDERS, StockRecord, Totals},
-    store::Row,
+use super::store::Row;
+use crate::{
+    raft::types::{Entry, LogId},
+    state_machine::apply::{DIGEST_EVERY_ORDERS, StockRecord, Totals},
 };
-use crate::raft_types::{Entry, LogId};
 
 use self::{
     in_memory::InMemory,

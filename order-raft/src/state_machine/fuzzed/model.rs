@@ -12,8 +12,8 @@ use bazaar_domain::{
 use openraft::EntryPayload;
 
 use crate::{
-    raft_types::Entry,
-    state_machine::applied_state::{StockRecord, Totals},
+    raft::types::Entry,
+    state_machine::apply::{StockRecord, Totals},
 };
 
 /// Large enough that no calculation here overflows.

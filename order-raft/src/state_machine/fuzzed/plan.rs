@@ -10,7 +10,7 @@ use openraft::EntryPayload;
 
 use crate::{
     fuzzed::{log_id, members},
-    raft_types::{Entry, LogCommand},
+    raft::types::{Entry, LogCommand},
 };
 
 const STEPS_MAX: usize = 64;

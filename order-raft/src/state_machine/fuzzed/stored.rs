@@ -12,11 +12,11 @@ use tempfile::TempDir;
 
 use super::Replica;
 use crate::{
-    raft_types::{Entry, LogId},
+    raft::types::{Entry, LogId},
     snapshot_dir::SnapshotDir,
     state_machine::{
         State,
-        applied_state::{StockRecord, Totals},
+        apply::{StockRecord, Totals},
         store::Row,
     },
 };

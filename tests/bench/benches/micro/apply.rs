@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, hint::black_box, time::Duration};
 
 use bazaar_domain::{IdempotencyKey, Stock, order::StoredOutcome};
 use bazaar_order_raft::state_machine::{
-    applied_state::{AppliedState, Applier, OutcomeLookup, StockRecord, StoreFault},
+    apply::{AppliedState, Applier, OutcomeLookup, StockRecord, StoreFault},
     store::{Faults, Position, StateDb},
 };
 use criterion::{BatchSize, BenchmarkGroup, Criterion, Throughput, measurement::WallTime};

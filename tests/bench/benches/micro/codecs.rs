@@ -6,7 +6,7 @@ use bazaar_domain::{
     Order, codec,
     internal::{PublishBatch, PublishedEntry, PublishedItem},
 };
-use bazaar_order_raft::raft_types::LogCommand;
+use bazaar_order_raft::raft::types::LogCommand;
 use criterion::{Criterion, Throughput};
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use bazaar_domain::{Cents, events::EventDetails};
 use bazaar_order_raft::state_machine::{
-    applied_state::Changes,
+    apply::Changes,
     snapshot::current_generation,
     store::{Faults, StateDb},
 };

@@ -1,0 +1,285 @@
+//! Creates a new cluster from the data directories of stopped replicas, without changing them.
+//!
+//! This does what an election would do. Every state holds only committed entries, so the newest intact one is the
+//! start. The entries after it come from the newest log, by term and then index (Raft, section 5.4.1). All of them are
+//! applied, because a replica learns only later that an entry was committed and acknowledged.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use bazaar_domain::{ReplicaId, config::ClusterConfig};
+use bazaar_service::{
+    backup::{Recovered, RecoverySource},
+    storage::data_dir::{DataDir, has_marker},
+};
+
+use super::restore::Draft;
+use crate::{
+    membership::identity::{Identity, LOG_FOLDER},
+    raft::{
+        disk_errors,
+        log_store::{
+            salvaged::{SalvagedLog, synced_end},
+            view::position,
+        },
+        types::{Entry, LogId, RaftId, StoredMembership},
+    },
+    run::{DATA_FORMAT, DATA_KIND},
+    startup::repair,
+    state_machine::{
+        State,
+        snapshot::{Generations, stored_states},
+        store::{Position, StateDb},
+    },
+};
+
+/// The data directory of a stopped replica.
+struct Source {
+    /// Locked, so that the replica cannot start during the recovery.
+    dir: DataDir,
+    cluster_id: Option<String>,
+    id: Option<RaftId>,
+    log: Option<SalvagedLog>,
+    /// Why the log may end before entries that this replica acknowledged. What is left of it is still used, and can be
+    /// the newest log. But the replica does not count towards the majority which proves that nothing is missing.
+    damage: Option<String>,
+}
+
+impl Source {
+    /// Fails if `path` is not a replica's data directory of this format, or if it is in use. Damage is not an error.
+    fn open(path: &Path) -> Result<Self> {
+        let has_lost_marker = path.join(LOG_FOLDER).is_dir() && !has_marker(path, DATA_KIND);
+        let dir = if has_lost_marker {
+            DataDir::lock_stopped(path)?
+        } else {
+            DataDir::open_stopped(path, DATA_KIND, DATA_FORMAT)?
+        };
+        let log = SalvagedLog::open(&path.join(LOG_FOLDER));
+        let damage = damage_of(path, &log);
+        let log = log.ok();
+        // The log's owner comes first, because it says whose acknowledgements the log holds.
+        let (cluster_id, id) = match (log.as_ref().and_then(|log| log.owner.clone()), Identity::peek(path)) {
+            (Some(owner), _) => (Some(owner.cluster_id), Some(owner.id)),
+            (None, Some(identity)) => (identity.cluster_id.clone(), Some(identity.raft_id())),
+            (None, None) => (None, None),
+        };
+        Ok(Self { dir, cluster_id, id, log, damage })
+    }
+
+    fn log_end(&self) -> Option<LogId> {
+        self.log.as_ref()?.end
+    }
+
+    fn report(&self) -> RecoverySource {
+        RecoverySource {
+            directory: self.dir.path().display().to_string(),
+            replica: self.id.map(|id| id.replica),
+            log_end: self.log_end().map(position),
+            damage: self.damage.clone(),
+        }
+    }
+}
+
+/// Decides [`Source::damage`] for the data directory `data`.
+fn damage_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
+    match log {
+        Err(_) if !data.join(LOG_FOLDER).exists() => Some("it has no Raft log".into()),
+        Err(error) | Ok(SalvagedLog { error: Some(error), .. }) => Some(without_advice(error)),
+        Ok(log) if log.owner.is_none() => Some("its Raft log has lost its content".into()),
+        // An intact log can be an old copy. The replica may have learned that from the leader.
+        Ok(_) => match repair::recorded_reason(data) {
+            Ok(reason) => reason.as_deref().map(disk_errors::without_advice),
+            Err(error) => Some(without_advice(&error)),
+        },
+    }
+}
+
+/// The usual advice for damaged files needs a running cluster.
+fn without_advice(error: &anyhow::Error) -> String {
+    disk_errors::without_advice(&format!("{error:#}"))
+}
+
+/// Creates `data` with the data directories of a new cluster, whose members are the replicas of `config`. `data` must
+/// be missing or empty; if this fails, it is unchanged. Blocks.
+///
+/// # Errors
+/// If a directory is in use, if the directories belong to different clusters or hold different orders, or if nothing
+/// in them can be used. Missing entries are not an error: the result names them.
+pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> Result<Recovered> {
+    let mut sources = directories.iter().map(|path| Source::open(path)).collect::<Result<Vec<_>>>()?;
+    sources.sort_by_key(|source| Reverse(source.log_end()));
+    let from_cluster_id = common_cluster(&sources)?;
+    let named = directories.iter().map(fs::canonicalize).collect::<Result<Vec<_>, _>>()?;
+    let existing = std::path::absolute(data)?.ancestors().find_map(|path| path.canonicalize().ok());
+    let is_inside = existing.is_some_and(|path| named.iter().any(|source| path.starts_with(source)));
+    ensure!(!is_inside, "{} is inside a directory to recover from; choose another --data", data.display());
+    let draft = Draft::begin(data)?;
+
+    let mut skipped = unnamed_subfolders(&named);
+    let states = find_states(&sources, &mut skipped);
+    let work = draft.path().join("replayed");
+    // Without any state, a log that was never purged is enough.
+    if let Some(start) = newest_intact(&states, &mut skipped)? {
+        draft.require_room(start.file_bytes()?, config)?;
+        // Row by row, so that the new cluster shares no file with the originals.
+        start.copy_rows(&Generations::open(&work)?.current()?).context("cannot copy the state")?;
+    }
+    let state = State::open(&work)?;
+    let logs: Vec<&SalvagedLog> = sources.iter().filter_map(|source| source.log.as_ref()).collect();
+    let committed = logs.iter().filter_map(|log| log.committed).chain(states.iter().map(|(last, _)| *last)).max();
+    let committed_orders = replay(&state, &logs, committed, &mut skipped)?;
+
+    let db = state.db()?;
+    let Position { last_applied, membership } = db.position()?;
+    if last_applied.is_none() {
+        let damage = sources.iter().filter_map(|source| source.damage.clone());
+        let reasons: String = damage.chain(skipped).map(|reason| reason + "; ").collect();
+        bail!(
+            "nothing to recover: found neither an intact state nor the beginning of the log; {reasons}add the \
+             directory of another replica, or restore a backup"
+        );
+    }
+    let last_order_time = db.order(state.totals().orders)?.and_then(|order| order.time);
+    db.checkpoint(&draft.state().path)?;
+    drop((db, state));
+    fs::remove_dir_all(&work).with_context(|| format!("cannot delete {}", work.display()))?;
+
+    let (has_majority, unread_voters) = count_voters(&sources, &membership);
+    let mut newest = logs.iter().filter_map(|log| log.end).chain(committed).max();
+    // What a damaged log has lost may have been acknowledged, unless an intact majority lacks it too.
+    if !has_majority {
+        newest = newest.max(directories.iter().filter_map(|data| synced_end(&data.join(LOG_FOLDER))).max());
+    }
+    let lost_through = newest.filter(|_| newest > last_applied).map(position);
+    Ok(Recovered {
+        restored: draft.create_cluster(from_cluster_id.unwrap_or("unknown").to_owned(), config)?,
+        complete: has_majority && lost_through.is_none(),
+        sources: sources.iter().map(Source::report).collect(),
+        skipped,
+        unread_voters,
+        lost_through,
+        committed_orders,
+        last_order_time,
+    })
+}
+
+/// The cluster of all sources that still know theirs.
+fn common_cluster(sources: &[Source]) -> Result<Option<&str>> {
+    let mut known = sources.iter().filter_map(|source| Some((source.dir.path(), source.cluster_id.as_deref()?)));
+    let Some((path, cluster)) = known.next() else { return Ok(None) };
+    if let Some((other_path, other)) = known.find(|(_, other)| *other != cluster) {
+        bail!(
+            "{} belongs to cluster {cluster}, but {} to cluster {other}; name only directories of one cluster",
+            path.display(),
+            other_path.display()
+        );
+    }
+    Ok(Some(cluster))
+}
+
+/// Hints at files that a replica has set aside. They are read only on request, because they may hold wrong orders.
+fn unnamed_subfolders(named: &[PathBuf]) -> Vec<String> {
+    let unnamed =
+        named.iter().flat_map(|data| repair::copy_folders(data)).filter(|path| path.exists() && !named.contains(path));
+    unnamed.map(|path| format!("{} holds earlier files of this replica; name it to use them", path.display())).collect()
+}
+
+/// The state databases and checkpoints that are not empty, each with its last entry, the newest first.
+fn find_states(sources: &[Source], skipped: &mut Vec<String>) -> Vec<(LogId, PathBuf)> {
+    let mut states = Vec::new();
+    for path in sources.iter().flat_map(|source| stored_states(source.dir.path())) {
+        match StateDb::position_in(&path) {
+            Ok(position) => states.extend(position.last_applied.map(|last| (last, path))),
+            Err(error) => skipped.push(without_advice(&error)),
+        }
+    }
+    states.sort_by_key(|(last, _)| Reverse(*last));
+    states
+}
+
+/// Opens the first of `states` that can be read completely. Fails if an older intact state has other orders, because
+/// only the operator can find out which one is right.
+fn newest_intact(states: &[(LogId, PathBuf)], skipped: &mut Vec<String>) -> Result<Option<StateDb>> {
+    let mut paths = states.iter().map(|(_, path)| path);
+    while let Some(path) = paths.next() {
+        let db = match StateDb::open_intact(path) {
+            Ok(db) => db,
+            Err(error) => {
+                skipped.push(without_advice(&error));
+                continue;
+            }
+        };
+        for older in paths {
+            let Ok(Ok(totals)) = StateDb::open_read_only(older).map(|older| older.totals()) else { continue };
+            if db.digest_at(totals.orders)? != Some(totals.digest) && StateDb::open_intact(older).is_ok() {
+                bail!(
+                    "{} and {} hold different orders; leave out the replica whose orders are wrong",
+                    path.display(),
+                    older.display()
+                );
+            }
+        }
+        return Ok(Some(db));
+    }
+    Ok(None)
+}
+
+/// Applies all entries that follow the state. Returns the number of orders up to the entry `committed`.
+fn replay(state: &State, logs: &[&SalvagedLog], committed: Option<LogId>, skipped: &mut Vec<String>) -> Result<u64> {
+    let mut last = state.db()?.position()?.last_applied;
+    let mut committed_orders = state.totals().orders;
+    while let Some(entry) = entry_after(last, logs, skipped) {
+        state.apply(&[&entry])?;
+        last = Some(entry.log_id);
+        // An entry of another term than the committed one may belong to a deposed leader, if a gap follows it.
+        if committed.is_some_and(|id| id.leader_id == entry.log_id.leader_id && id.index >= entry.log_id.index) {
+            committed_orders = state.totals().orders;
+        }
+    }
+    Ok(committed_orders)
+}
+
+/// The entry that follows `last`, from the first of `logs` (the newest first) that has one with this index. So an older
+/// log only supplies what the newer ones have purged or cannot read.
+fn entry_after(last: Option<LogId>, logs: &[&SalvagedLog], skipped: &mut Vec<String>) -> Option<Entry> {
+    let index = last.map_or(0, |last| last.index + 1);
+    for log in logs {
+        match log.entry(index) {
+            Ok(Some(entry)) => {
+                // Two logs with the same entry are equal up to it, and one term has one log (Raft, section 5.3). Any
+                // other entry continues another history, such as the longer log of a deposed leader.
+                let follows = last.is_none_or(|last| last.leader_id == entry.log_id.leader_id || log.has(last));
+                return follows.then_some(entry);
+            }
+            Ok(None) => {}
+            Err(error) => {
+                // All entries in a damaged block have the same error.
+                let text = without_advice(&error.into());
+                if !skipped.contains(&text) {
+                    skipped.push(text);
+                }
+            }
+        }
+    }
+    None
+}
+
+/// Whether the replicas with intact logs could elect a leader, and the other voters. If they could, the newest of their
+/// logs has every committed entry. During a membership change, that takes a majority of the old and of the new voters.
+fn count_voters(sources: &[Source], membership: &StoredMembership) -> (bool, BTreeSet<ReplicaId>) {
+    // By Raft id: two copies of a directory count once, and that of a replaced replica does not count.
+    let intact: BTreeSet<RaftId> =
+        sources.iter().filter(|source| source.damage.is_none()).filter_map(|source| source.id).collect();
+    let sets = membership.membership().get_joint_config();
+    let has_majority = sets.iter().all(|voters| voters.intersection(&intact).count() > voters.len() / 2);
+    let unread = sets.iter().flat_map(|voters| voters.difference(&intact)).map(|id| id.replica);
+    (has_majority && !sets.is_empty(), unread.collect())
+}

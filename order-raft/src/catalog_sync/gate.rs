@@ -1,0 +1,139 @@
+//! The release gate: every answer waits here until it is released (R5). The rules are in [`Release`].
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bazaar_domain::{MonotonicTime, config::LeaseConfig};
+use bazaar_service::Clock;
+use tokio::sync::watch;
+
+use crate::{
+    catalog_sync::lease::{Granted, Release, read_may_be_answered},
+    state_machine::State,
+};
+
+/// This replica no longer leads in the term in which the request arrived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("this replica is no longer the leader")]
+pub struct LeadershipLost;
+
+#[derive(Debug)]
+pub struct Gate {
+    release: Mutex<Release>,
+    state: Arc<State>,
+    clock: Clock,
+    /// The term in which this replica leads. Sent again after each grant, and whenever something may have been released.
+    changed: watch::Sender<Option<u64>>,
+}
+
+impl Gate {
+    pub fn new(config: LeaseConfig, state: Arc<State>, clock: Clock) -> Self {
+        Self { release: Mutex::new(Release::new(config)), state, clock, changed: watch::Sender::new(None) }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Release> {
+        self.release.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// This replica now leads in `term`, or does not lead.
+    pub fn set_term(&self, term: Option<u64>) {
+        let mut release = self.lock();
+        match term {
+            Some(term) => release.lead(term, self.clock.now()),
+            None => release.follow(),
+        }
+        drop(release);
+        self.changed.send_replace(term);
+    }
+
+    /// The term in which this replica leads.
+    pub fn term(&self) -> Option<u64> {
+        self.lock().term()
+    }
+
+    /// Notifies of a new term and of every release.
+    pub fn watch(&self) -> watch::Receiver<Option<u64>> {
+        self.changed.subscribe()
+    }
+
+    /// Grants the catalog a lease (R1) if this replica still leads in `term`, the term of the quorum's answer.
+    ///
+    /// The floor is read under the lock. So it is not below any index that was released before, because an index is
+    /// applied before it is released.
+    pub fn grant(&self, term: u64, quorum_ack_sent_at: std::time::Instant, committed: u64) -> Option<Granted> {
+        let mut release = self.lock();
+        if release.term() != Some(term) {
+            return None;
+        }
+        let floor = committed.max(self.state.applied_index());
+        let granted = release.grant(self.clock.at(quorum_ack_sent_at), floor, self.clock.now());
+        drop(release);
+        // From now on, answers wait for the catalog.
+        self.changed.send_modify(|_| {});
+        granted
+    }
+
+    /// Whether answers wait for the catalog.
+    pub fn needs_catalog(&self) -> bool {
+        self.lock().needs_catalog(self.clock.now())
+    }
+
+    /// Records that the catalog has exposed everything up to `index`.
+    pub fn exposed(&self, index: u64) {
+        self.lock().exposed(index);
+        self.changed.send_modify(|_| {});
+    }
+
+    /// The highest index that the catalog has reported as exposed.
+    pub fn catalog_exposed(&self) -> u64 {
+        self.lock().catalog_exposed()
+    }
+
+    /// The index up to which answers may be sent, now and later. It is at most the applied index, and so never above
+    /// the floor of a later grant.
+    pub fn released(&self) -> u64 {
+        let release = self.lock();
+        release.released(self.clock.now()).min(self.state.applied_index())
+    }
+
+    /// When [`Self::released`] may grow without an acknowledgement from the catalog.
+    pub fn next_change(&self) -> Option<MonotonicTime> {
+        self.lock().next_change(self.clock.now())
+    }
+
+    /// Converts a time of the gate's clock.
+    pub fn instant(&self, time: MonotonicTime) -> tokio::time::Instant {
+        self.clock.instant(time).into()
+    }
+
+    /// Waits until a read of `index` may be answered in the current term.
+    ///
+    /// # Errors
+    /// If this replica does not lead, or stops leading while waiting.
+    pub async fn pass(&self, index: u64) -> Result<(), LeadershipLost> {
+        let mut changed = self.watch();
+        let mut applied = self.state.watch_applied();
+        let term = self.term().ok_or(LeadershipLost)?;
+        loop {
+            if self.term() != Some(term) {
+                return Err(LeadershipLost);
+            }
+            if read_may_be_answered(index, self.released()) {
+                return Ok(());
+            }
+            let next = self.next_change().map(|time| self.instant(time));
+            tokio::select! {
+                _ = changed.changed() => {}
+                _ = applied.changed() => {}
+                () = sleep_until(next) => {}
+            }
+        }
+    }
+}
+
+/// Sleeps until `instant`, or forever without one.
+pub async fn sleep_until(instant: Option<tokio::time::Instant>) {
+    match instant {
+        Some(instant) => tokio::time::sleep_until(instant).await,
+        None => std::future::pending().await,
+    }
+}

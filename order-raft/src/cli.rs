@@ -1,0 +1,117 @@
+//! The command line of the order replica.
+
+use std::{path::PathBuf, process::ExitCode, sync::Arc};
+
+use anyhow::Result;
+use bazaar_domain::Address;
+use bazaar_service::{
+    CommonArgs, bind, check,
+    process::{
+        output,
+        start::{exit_code, main_with, read_cluster_config},
+    },
+    security::tls::Identity,
+    storage::data_dir::DataDir,
+};
+use clap::Parser;
+
+use crate::{
+    Listeners, Options,
+    backup::{recover::recover, restore::restore},
+    raft::log_store::stopped,
+    run,
+    run::{DATA_FORMAT, DATA_KIND, has_lost_marker},
+};
+
+/// An order replica of the stock bazaar.
+#[derive(Debug, Parser)]
+#[command(version)]
+struct Args {
+    #[command(flatten)]
+    common: CommonArgs,
+    /// This replica's number in the configuration.
+    #[arg(long, env = "BAZAAR_ORDER_ID", value_name = "N")]
+    id: u64,
+    /// Data directory [default: data/replica-N].
+    #[arg(long, env = "BAZAAR_ORDER_DATA", value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Listen address for trades and reads. Set it if it differs from the address in the configuration, which other
+    /// processes connect to.
+    #[arg(long, env = "BAZAAR_ORDER_SERVICE", value_name = "ADDRESS")]
+    service: Option<Address>,
+    /// Listen address for Raft messages, likewise.
+    #[arg(long, env = "BAZAAR_ORDER_PEERS", value_name = "ADDRESS")]
+    peers: Option<Address>,
+    /// Listen address for administration and metrics, likewise.
+    #[arg(long, env = "BAZAAR_ORDER_ADMIN", value_name = "ADDRESS")]
+    admin: Option<Address>,
+    /// Start a new cluster with this name, together with the other replicas in the configuration. Without this option,
+    /// a replica with an empty data directory waits until it is added to a cluster.
+    #[arg(long, env = "BAZAAR_ORDER_BOOTSTRAP", value_name = "CLUSTER")]
+    bootstrap: Option<String>,
+}
+
+/// Jobs of the command `bazaar`, which does not contain the database. They print JSON.
+#[derive(Debug, Parser)]
+enum Job {
+    /// For `bazaar log --data`.
+    ReadLog {
+        #[arg(long)]
+        after: Option<u64>,
+        #[arg(long)]
+        limit: u64,
+        data: PathBuf,
+    },
+    /// For `bazaar restore`.
+    Restore { config: PathBuf, backup: PathBuf, data: PathBuf },
+    /// For `bazaar recover`.
+    Recover { config: PathBuf, data: PathBuf, directories: Vec<PathBuf> },
+}
+
+impl Job {
+    fn run(self) -> Result<()> {
+        let result = match self {
+            Self::ReadLog { after, limit, data } => serde_json::to_string(&stopped::read(&data, after, limit)?),
+            Self::Recover { config, data, directories } => {
+                serde_json::to_string(&recover(&directories, &data, &read_cluster_config(&config)?)?)
+            }
+            Self::Restore { config, backup, data } => {
+                serde_json::to_string(&restore(&backup, &data, &read_cluster_config(&config)?)?)
+            }
+        };
+        output::print_line(result?);
+        Ok(())
+    }
+}
+
+pub fn main() -> ExitCode {
+    // The arguments of a server are never a valid job.
+    if let Ok(job) = Job::try_parse() {
+        return exit_code(job.run());
+    }
+    let args: Args = output::arguments();
+    let common = args.common.clone();
+    main_with(&common, async |shutdown| {
+        let config = args.common.load_config()?;
+        let id = args.id;
+        let own = config.replica(id)?.clone();
+        // The configuration has the addresses that others connect to, the flags have the listen addresses; behind a
+        // port mapping they differ. The flags never enter the membership, because it must be the same on all replicas.
+        let service = args.service.unwrap_or(own.service);
+        let peers = args.peers.unwrap_or(own.peers);
+        let admin = args.admin.unwrap_or(own.admin);
+        let data = args.data.unwrap_or_else(|| PathBuf::from(format!("data/replica-{id}")));
+        if args.common.check {
+            if !has_lost_marker(&data) {
+                DataDir::check(&data, DATA_KIND, DATA_FORMAT)?;
+            }
+            return check(Identity::Replica(id), &config, &[("service", service), ("peers", peers), ("admin", admin)]);
+        }
+        let listeners = Listeners {
+            service: bind(&service, &format!("replica {id}'s service listener"), &config).await?,
+            peers: bind(&peers, &format!("replica {id}'s peer listener"), &config).await?,
+            admin: bind(&admin, &format!("replica {id}'s admin listener"), &config).await?,
+        };
+        run(listeners, Arc::new(config), Options { id, data, bootstrap: args.bootstrap }, shutdown).await
+    })
+}

@@ -1,0 +1,342 @@
+//! The routes of the service listener: trades, order reads, leases and health.
+
+use std::{sync::Arc, time::Instant};
+
+use axum::{
+    Router,
+    extract::{FromRequest, Path, RawQuery, Request, State},
+    http::{HeaderMap, StatusCode, header},
+    response::{IntoResponse, Response},
+    routing::get,
+};
+use bazaar_domain::{
+    ApiError, Command, ErrorKind, Listing, Trade, TradeFate,
+    api::{BatchAnswer, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, trade_answer},
+    codec::{self, RECORD_MEDIA_TYPE},
+    internal::{FROM_FRONTEND, LeaseRequest, OrderRead, OrderReadAnswer, Submitted, WITH_DETAILS, headers},
+    limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
+    position::is_own,
+};
+use bazaar_service::{
+    ApiFailure, JsonAnswer, Payload, Postcard, Query, RequestId, Tls,
+    openapi::Routes,
+    security::tls::Identity,
+    server::{
+        extract::{
+            accept_media_type, idempotency_key, is_media_type, named_cluster, parse_object, reject_if_match,
+            required_version,
+        },
+        middleware::may_have_client_key,
+    },
+    telemetry::request_log,
+};
+use serde::{Deserialize, de::IgnoredAny};
+use serde_json::json;
+
+use crate::{http::openapi, node::Node};
+
+/// Order reads in one request.
+const READS_MAX: usize = READS_ORDERS_MAX;
+
+type Shared = State<Arc<Node>>;
+
+pub fn routes(node: Arc<Node>, tls: &Tls) -> Router {
+    let from_frontends = Routes::default()
+        .post("/orders", openapi::submit_trades(), submit_trades)
+        .post("/reads", openapi::reads(), reads)
+        .post("/lead", openapi::lead(), lead)
+        .wrapped(|routes| tls.only(|who| who == Identity::Frontend, routes));
+    let from_catalog = Routes::default()
+        .post("/listings", openapi::submit_listings(), submit_listings)
+        .post("/lease", openapi::lease(), lease)
+        .wrapped(|routes| tls.only(|who| who == Identity::Catalog, routes));
+    let routes = Routes::default()
+        .get("/orders", openapi::order_page(), order_page)
+        .get("/orders/{number}", openapi::order(), order)
+        .wrapped(|routes| tls.only(|who| matches!(who, Identity::Frontend | Identity::Operator), routes))
+        .merge(from_frontends)
+        .merge(from_catalog)
+        .with_state(Arc::clone(&node));
+    routes.merge(health_routes(node)).with_liveness().into_router(openapi::SERVICE)
+}
+
+/// Also part of the admin listener.
+pub fn health_routes(node: Arc<Node>) -> Routes {
+    Routes::default()
+        .legacy("/ping", get(ping))
+        .get("/health", openapi::health(), health)
+        .get("/readyz", openapi::ready(), ready)
+        .with_state(node)
+}
+
+/// Rejects requests for another cluster. After a restore, the new cluster has the addresses of the old one.
+fn check_cluster(node: &Node, request_headers: &HeaderMap) -> Result<(), ApiError> {
+    match request_headers.get(headers::CLUSTER_ID) {
+        Some(expected) if expected.as_bytes() != node.cluster_id().as_bytes() => {
+            let (own, expected) = (node.cluster_id(), String::from_utf8_lossy(expected.as_bytes()));
+            let message = format!("this replica belongs to cluster {own}, but the request is for cluster {expected}");
+            Err(ApiError::new(ErrorKind::WrongCluster, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+async fn ping(State(node): Shared) -> impl IntoResponse {
+    axum::Json(json!({ "alive order server": node.id(), "port": node.service_port() }))
+}
+
+async fn health(State(node): Shared, RawQuery(query): RawQuery) -> JsonAnswer<Data<Health>> {
+    if query.as_deref() == Some(FROM_FRONTEND) {
+        node.heard_frontend();
+    }
+    JsonAnswer(Data { data: node.health() })
+}
+
+async fn ready(State(node): Shared) -> Response {
+    if node.health().ready {
+        return (StatusCode::OK, "ready\n").into_response();
+    }
+    // A leader reports why it is not ready. Other replicas report why they do not follow one.
+    let reason = node.admit().err().filter(|_| node.status().role == Role::Leader);
+    let reason = reason.map(|error| ApiError { outcome: None, ..error });
+    let why = || node.why_not_following().unwrap_or_else(|| node.why_no_leader());
+    ApiFailure(reason.unwrap_or_else(|| ApiError::new(ErrorKind::NoLeader, why()))).into_response()
+}
+
+async fn submit_trades(
+    State(node): Shared,
+    id: axum::Extension<RequestId>,
+    RawQuery(query): RawQuery,
+    request: Request,
+) -> Response {
+    let may_be_retry = may_have_client_key(&request);
+    match answer_trades(&node, &id, query, request).await {
+        Ok(response) => response,
+        Err(failure) if may_be_retry => failure.undecided(true).into_response(),
+        Err(failure) => failure.into_response(),
+    }
+}
+
+/// Fails if the trades were not decided. Their rejections are part of the response.
+async fn answer_trades(
+    node: &Arc<Node>,
+    id: &RequestId,
+    query: Option<String>,
+    request: Request,
+) -> Result<Response, ApiFailure> {
+    let request_headers = request.headers().clone();
+    check_cluster(node, &request_headers).map_err(|error| error.with_outcome(TradeFate::NotApplied))?;
+    // A frontend combines trades of many clients. With long references, they are larger than any client's batch.
+    let Payload(body) = <Payload<INTERNAL_BODY_BYTES_MAX> as FromRequest<()>>::from_request(request, &()).await?;
+    let media_type = request_headers.get(header::CONTENT_TYPE);
+    if media_type.is_some_and(|found| is_media_type(found.as_bytes(), RECORD_MEDIA_TYPE)) {
+        accept_media_type(&request_headers, RECORD_MEDIA_TYPE)?;
+        node.heard_frontend();
+        let trades = codec::decode(&body).map_err(|error| ApiFailure::invalid(error.to_string()))?;
+        let submitted = submit(node, id, trades).await?;
+        return Ok(answer_record(Ok(if wants_details(query) { submitted } else { submitted.plain() })));
+    }
+    accept_media_type(&request_headers, "application/json")?;
+    submit_json(node, id, &request_headers, &body).await
+}
+
+/// Rejects required versions that may be those of another cluster, where they can stand for other prices.
+fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
+    let own = node.cluster_id();
+    if is_own(named, Some(own)) {
+        return Ok(());
+    }
+    let message = format!("the required version does not name cluster {own}; send the same trade to a frontend");
+    Err(ApiError::new(ErrorKind::WrongCluster, message))
+}
+
+/// Whether the frontend knows the details that later versions added.
+fn wants_details(query: Option<String>) -> bool {
+    query.as_deref() == Some(WITH_DETAILS)
+}
+
+/// Takes one trade or a batch as JSON. Frontends send records instead.
+async fn submit_json(
+    node: &Arc<Node>,
+    id: &RequestId,
+    request_headers: &HeaderMap,
+    body: &[u8],
+) -> Result<Response, ApiFailure> {
+    // A batch needs no key in the header, but an invalid one is still an error.
+    let key = idempotency_key(request_headers)?;
+    if is_batch(body)? {
+        reject_if_match(request_headers)?;
+        let TradeBatchBody { orders } = parse_object(body)?;
+        if orders.iter().any(|trade| trade.stock_version.is_some()) {
+            check_versions(node, named_cluster(request_headers)?.as_deref())?;
+        }
+        let submitted = submit(node, id, orders).await?;
+        let answers: Vec<BatchAnswer> =
+            submitted.decisions.iter().map(|decision| trade_answer(decision).1.into()).collect();
+        return Ok(JsonAnswer(Data { data: answers }).into_response());
+    }
+    let trade: TradeBody = parse_object(body)?;
+    let version = required_version(request_headers)?;
+    if let Some(version) = &version {
+        check_versions(node, version.cluster.as_deref())?;
+    }
+    let version = version.map(|version| version.number);
+    let key = key.ok_or_else(|| ApiFailure::invalid("send an Idempotency-Key header with the trade"))?;
+    let submitted = submit(node, id, vec![trade.with_key(key.clone(), version)]).await?;
+    let (replayed, answer) = trade_answer(submitted.decisions.first().expect("there is one decision for each trade"));
+    let mut response = match answer {
+        Ok(receipt) => JsonAnswer(Data { data: receipt }).into_response(),
+        Err(error) => ApiFailure(error).into_response(),
+    };
+    if let Ok(value) = key.as_str().parse() {
+        response.headers_mut().insert(headers::IDEMPOTENCY_KEY, value);
+    }
+    if replayed {
+        response.headers_mut().insert(headers::IDEMPOTENCY_REPLAYED, "true".parse().expect("a valid header value"));
+    }
+    Ok(response)
+}
+
+/// A body with `orders` is a batch. Decide this first, so that errors describe the right form.
+fn is_batch(body: &[u8]) -> Result<bool, ApiFailure> {
+    #[derive(Deserialize)]
+    struct Fields {
+        orders: Option<IgnoredAny>,
+    }
+    let Fields { orders } = parse_object(body)?;
+    Ok(orders.is_some())
+}
+
+async fn submit(node: &Arc<Node>, id: &RequestId, trades: Vec<Trade>) -> Result<Submitted, ApiFailure> {
+    if trades.is_empty() || trades.len() > BATCH_TRADES_MAX {
+        return Err(ApiFailure::invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
+    }
+    let count = trades.len();
+    let started = Instant::now();
+    let submitted = node.submit(Command::Trades(trades)).await?;
+    let (request, index, elapsed) = (id.as_str(), submitted.log_index, started.elapsed());
+    if request_log::is_slow(elapsed) && request_log::may_log() {
+        tracing::warn!(request, index, count, took_ms = elapsed.as_millis() as u64, "trades were answered slowly");
+    } else {
+        tracing::debug!(request, index, count, "trades answered");
+    }
+    Ok(submitted)
+}
+
+fn answer_record(result: Result<Submitted, ApiFailure>) -> Response {
+    match result {
+        Ok(submitted) => Postcard::<_, 0>(submitted).into_response(),
+        Err(failure) => failure.into_response(),
+    }
+}
+
+async fn submit_listings(State(node): Shared, Postcard(listings): Postcard<Vec<Listing>>) -> Response {
+    if listings.is_empty() || listings.len() > BATCH_TRADES_MAX {
+        return ApiFailure::invalid(format!("send 1 to {BATCH_TRADES_MAX} listing changes at a time")).into_response();
+    }
+    answer_record(node.submit(Command::Listings(listings)).await.map_err(ApiFailure))
+}
+
+async fn reads(
+    State(node): Shared,
+    RawQuery(query): RawQuery,
+    request_headers: HeaderMap,
+    Postcard(reads): Postcard<Vec<OrderRead>>,
+) -> Result<Postcard<Vec<OrderReadAnswer>>, ApiFailure> {
+    check_cluster(&node, &request_headers)?;
+    node.heard_frontend();
+    if reads.len() > READS_MAX {
+        return Err(ApiFailure::invalid(format!("send at most {READS_MAX} reads at a time")));
+    }
+    let orders: usize = reads.iter().map(OrderRead::items_max).fold(0, usize::saturating_add);
+    if orders > READS_ORDERS_MAX {
+        return Err(ApiFailure::invalid(format!("ask for at most {READS_ORDERS_MAX} orders at a time")));
+    }
+    let answers = node.read(&reads).await?;
+    let answers =
+        if wants_details(query) { answers } else { answers.into_iter().map(OrderReadAnswer::plain).collect() };
+    Ok(Postcard(answers))
+}
+
+/// A frontend requests this if it can reach this replica but not the leader.
+async fn lead(State(node): Shared, Postcard(()): Postcard<()>) -> Result<Postcard<()>, ApiFailure> {
+    node.offer_to_lead().await?;
+    Ok(Postcard(()))
+}
+
+async fn order(
+    State(node): Shared,
+    Path(number): Path<String>,
+    request_headers: HeaderMap,
+) -> Result<JsonAnswer<Data<OrderView>>, ApiFailure> {
+    check_cluster(&node, &request_headers)?;
+    // `parse` would also accept '+7'.
+    let number = number.bytes().all(|byte| byte.is_ascii_digit()).then(|| number.parse().ok()).flatten();
+    let number = number.ok_or_else(|| ApiFailure::invalid("an order number must be a whole number"))?;
+    let answers = node.read(&[OrderRead::ByNumber(number)]).await?;
+    match answers.into_iter().next() {
+        Some(OrderReadAnswer::Order(Some(order))) => Ok(JsonAnswer(Data { data: OrderView::from(&order) })),
+        _ => Err(ApiFailure::new(ErrorKind::OrderNotFound, "order not found")),
+    }
+}
+
+#[derive(Deserialize)]
+struct PageQuery {
+    #[serde(default)]
+    after: u64,
+    limit: Option<usize>,
+}
+
+async fn order_page(
+    State(node): Shared,
+    Query(query): Query<PageQuery>,
+    request_headers: HeaderMap,
+) -> Result<JsonAnswer<OrderPage>, ApiFailure> {
+    check_cluster(&node, &request_headers)?;
+    let limit = query.limit.unwrap_or(PAGE_ORDERS_DEFAULT);
+    if !(1..=PAGE_ORDERS_MAX).contains(&limit) {
+        return Err(ApiFailure::invalid(format!("limit must be 1 to {PAGE_ORDERS_MAX}")));
+    }
+    let answers = node.read(&[OrderRead::After { after: query.after, limit }]).await?;
+    match answers.into_iter().next() {
+        Some(OrderReadAnswer::Page { orders, more, .. }) => {
+            let next_after = orders.last().filter(|_| more).map(|order| order.number);
+            Ok(JsonAnswer(OrderPage { data: orders.iter().map(OrderView::from).collect(), next_after }))
+        }
+        _ => Err(ApiError::new(ErrorKind::Internal, "unexpected result from the order store").into()),
+    }
+}
+
+async fn lease(State(node): Shared, Postcard(request): Postcard<LeaseRequest>) -> Response {
+    match node.grant(request.incarnation) {
+        Ok(grant) => {
+            tracing::debug!(incarnation = request.incarnation, floor = grant.floor, "lease granted");
+            Postcard::<_, 0>(grant).into_response()
+        }
+        Err(error) => ApiFailure(error).into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_batch;
+
+    #[test]
+    fn a_body_with_orders_is_a_batch() {
+        assert!(is_batch(br#"{"orders": [{"key": "k-1"}]}"#).unwrap());
+        assert!(!is_batch(br#"{"name": "GameStart", "type": "buy", "quantity": 1}"#).unwrap());
+    }
+
+    #[test]
+    fn errors_in_json_name_their_position() {
+        for (body, expected) in [
+            (&br#"{"orders": [{"key": }]}"#[..], "expected value at line 1 column 21"),
+            (br#"{"orders": [{"key": "k-1"}]"#, "EOF while parsing"),
+            (br#"{"orders": []} x"#, "trailing characters"),
+            (br#"[{"orders": []}]"#, "not a JSON object"),
+        ] {
+            let message = is_batch(body).unwrap_err().0.message;
+            assert!(message.contains(expected), "{message}");
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! Detects a failed leader and starts an election before the election timeout (ADR 0007).
+//!
+//! A follower that has lost the leader asks the other voters whether they have lost it too. If a majority has, the one
+//! with the longest log starts an election at once, with the same message as a leadership transfer. The election itself
+//! follows Raft's rules; only the wait is skipped.
+
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bazaar_domain::events::EventDetails;
+use bazaar_service::client::dns;
+use futures::future::join_all;
+use openraft::{ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    network::{LeaderLost, PeerLiveness, PeerNetwork, PeerState, RaftPeer},
+    node::OrderRaft,
+    raft::{
+        events::Events,
+        types::{LogId, Member, RaftId, RaftMetrics, Vote},
+    },
+};
+
+/// Interval between two checks of the leader.
+const CHECK_EVERY: Duration = Duration::from_millis(20);
+/// A check that runs later than this means that this replica was suspended, not that the leader is silent.
+const CHECK_LATE: Duration = Duration::from_millis(100);
+/// Time for a connection attempt to the leader's port.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
+/// Refused connection attempts in a row after which the leader's process counts as dead.
+const REFUSALS_NEEDED: usize = 2;
+/// Pause between two connection attempts.
+const PROBE_PAUSE: Duration = Duration::from_millis(2);
+/// Time for another voter to answer whether it has lost the leader.
+const ASK_TIMEOUT: Duration = Duration::from_millis(50);
+/// Pause before the next check of a leader that closed its connections but still has an open port.
+const DISCONNECTED_PAUSE: Duration = Duration::from_millis(20);
+/// Pause before the other voters are asked again.
+const ASK_PAUSE_MIN: Duration = Duration::from_millis(5);
+/// The pause doubles, up to this, while the others still hear the leader: perhaps only this replica is cut off.
+const ASK_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Time for one attempt to agree and elect a leader. The next check starts another one.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// What a follower does about a lost leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Action {
+    /// Start an election.
+    Campaign,
+    /// Let a voter with a longer log, or with the same log and a higher id, start the election.
+    Defer,
+    /// Wait: no majority has lost the leader.
+    Wait,
+}
+
+fn next_action(own: (Option<LogId>, RaftId), answers: &[(RaftId, LeaderLost)], voters: usize) -> Action {
+    let agreeing = || answers.iter().filter(|(_, answer)| answer.agrees);
+    if agreeing().count() + 1 < voters / 2 + 1 {
+        Action::Wait
+    } else if agreeing().any(|(id, answer)| (answer.last_log_id, *id) > own) {
+        Action::Defer
+    } else {
+        Action::Campaign
+    }
+}
+
+/// The leader that this replica follows.
+#[derive(Debug, Clone)]
+struct Leader {
+    id: RaftId,
+    vote: Vote,
+    address: String,
+    /// The voters without the leader and this replica.
+    others: Vec<(RaftId, Member)>,
+    /// The number of all voters.
+    voters: usize,
+}
+
+impl Leader {
+    /// Returns the leader if this replica is a voter that follows one.
+    fn followed(report: &RaftMetrics) -> Option<Self> {
+        let membership = report.membership_config.membership();
+        let voters: Vec<RaftId> = membership.voter_ids().collect();
+        let id = report.current_leader.filter(|id| *id != report.id && report.vote.leader_id.voted_for == *id)?;
+        if report.state != ServerState::Follower || !report.vote.committed || !voters.contains(&report.id) {
+            return None;
+        }
+        let others = voters.iter().filter(|voter| **voter != id && **voter != report.id);
+        Some(Self {
+            id,
+            vote: report.vote,
+            address: membership.get_node(&id)?.peers.clone(),
+            others: others.filter_map(|voter| Some((*voter, membership.get_node(voter)?.clone()))).collect(),
+            voters: voters.len(),
+        })
+    }
+}
+
+pub struct Detector {
+    raft: OrderRaft,
+    liveness: Arc<PeerLiveness>,
+    network: PeerNetwork,
+    events: Arc<Events>,
+    ask_pause: Duration,
+}
+
+impl Detector {
+    pub fn new(raft: OrderRaft, liveness: Arc<PeerLiveness>, network: PeerNetwork, events: Arc<Events>) -> Self {
+        Self { raft, liveness, network, events, ask_pause: ASK_PAUSE_MIN }
+    }
+
+    /// Watches the leader until `shutdown`.
+    pub async fn run(mut self, shutdown: CancellationToken) {
+        let mut ticks = tokio::time::interval(CHECK_EVERY);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut last_check = Instant::now();
+        loop {
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                _ = ticks.tick() => {}
+                () = self.liveness.wait_disconnected() => {}
+            }
+            if last_check.elapsed() > CHECK_LATE {
+                self.liveness.reset_silence();
+            }
+            tokio::select! {
+                () = shutdown.cancelled() => return,
+                () = self.check_leader() => {}
+            }
+            last_check = Instant::now();
+        }
+    }
+
+    async fn check_leader(&mut self) {
+        let report = self.raft.metrics().borrow_watched().clone();
+        let Some(leader) = Leader::followed(&report) else { return };
+        let exited = match self.liveness.state(leader.id) {
+            PeerState::Alive => {
+                self.ask_pause = ASK_PAUSE_MIN;
+                return;
+            }
+            PeerState::Disconnected if refuses_connections(&leader.address).await => true,
+            // The port is still open: the leader may be alive, or about to exit.
+            PeerState::Disconnected => return tokio::time::sleep(DISCONNECTED_PAUSE).await,
+            PeerState::Silent => false,
+        };
+        let limit = ATTEMPT_TIMEOUT.max(self.ask_pause * 2);
+        let _ = tokio::time::timeout(limit, self.replace(&leader, exited)).await;
+    }
+
+    /// Asks the other voters until a majority has lost the leader, and starts an election if it is this replica's turn.
+    async fn replace(&mut self, leader: &Leader, exited: bool) {
+        let mut metrics = self.raft.metrics();
+        while self.liveness.state(leader.id) != PeerState::Alive {
+            let Ok((vote, last_log_id)) = RaftPeer::position(&self.raft).await else { return };
+            if vote != leader.vote {
+                return;
+            }
+            let answers = self.ask_others(leader).await;
+            let own = metrics.borrow_watched().id;
+            let action = next_action((last_log_id, own), &answers, leader.voters);
+            if action == Action::Campaign {
+                let event = EventDetails::LeaderLost { leader: leader.id.replica, exited };
+                self.events.note(leader.vote.leader_id.term, event);
+                let request = TransferLeaderRequest::new(leader.vote, own, last_log_id);
+                if self.raft.handle_transfer_leader(request).await.is_err() {
+                    return;
+                }
+                while metrics.borrow_watched().current_leader.is_none_or(|known| known == leader.id) {
+                    if metrics.changed().await.is_err() {
+                        return;
+                    }
+                }
+                return;
+            }
+            if action == Action::Wait {
+                self.back_off().await;
+            } else {
+                tokio::time::sleep(self.ask_pause).await;
+            }
+        }
+    }
+
+    async fn back_off(&mut self) {
+        let pause = self.ask_pause;
+        self.ask_pause = (pause * 2).min(ASK_PAUSE_MAX);
+        tokio::time::sleep(pause).await;
+    }
+
+    async fn ask_others(&mut self, leader: &Leader) -> Vec<(RaftId, LeaderLost)> {
+        let questions = leader.others.iter().map(|(id, member)| {
+            let question = self.network.ask_leader_lost(*id, member, leader.vote, ASK_TIMEOUT);
+            async move { Some((*id, question.await?)) }
+        });
+        join_all(questions.collect::<Vec<_>>()).await.into_iter().flatten().collect()
+    }
+}
+
+/// Whether the port at `address` is closed. A slow or disconnected machine does not refuse connections; it does not
+/// answer.
+async fn refuses_connections(address: &str) -> bool {
+    for refusals in 1..=REFUSALS_NEEDED {
+        match tokio::time::timeout(PROBE_TIMEOUT, dns::connect(address)).await {
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {}
+            _ => return false,
+        }
+        if refusals < REFUSALS_NEEDED {
+            tokio::time::sleep(PROBE_PAUSE).await;
+        }
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Action, LeaderLost, RaftId, next_action};
+    use crate::raft::log_store::test_entries::log_id;
+
+    fn id(replica: u64) -> RaftId {
+        RaftId::initial(replica)
+    }
+
+    fn answer(replica: u64, agrees: bool, index: u64) -> (RaftId, LeaderLost) {
+        (id(replica), LeaderLost { agrees, last_log_id: Some(log_id(4, index)) })
+    }
+
+    fn own(replica: u64, index: u64) -> (Option<crate::raft::types::LogId>, RaftId) {
+        (Some(log_id(4, index)), id(replica))
+    }
+
+    #[test]
+    fn no_election_starts_unless_a_majority_has_lost_the_leader() {
+        assert_eq!(next_action(own(1, 9), &[answer(2, false, 5)], 3), Action::Wait);
+        assert_eq!(next_action(own(1, 9), &[], 3), Action::Wait);
+        let answers = [answer(2, true, 5), answer(3, false, 5), answer(4, false, 5)];
+        assert_eq!(next_action(own(1, 9), &answers, 5), Action::Wait);
+    }
+
+    #[test]
+    fn exactly_one_of_the_agreeing_voters_starts_the_election() {
+        assert_eq!(next_action(own(1, 9), &[answer(2, true, 8)], 3), Action::Campaign);
+        assert_eq!(next_action(own(2, 8), &[answer(1, true, 9)], 3), Action::Defer);
+        assert_eq!(next_action(own(1, 9), &[answer(2, true, 9)], 3), Action::Defer, "the higher id goes first");
+        assert_eq!(next_action(own(2, 9), &[answer(1, true, 9)], 3), Action::Campaign);
+    }
+
+    #[test]
+    fn the_log_of_a_voter_that_still_hears_the_leader_does_not_matter() {
+        let answers = [answer(2, true, 8), answer(3, true, 8), answer(4, false, 99)];
+        assert_eq!(next_action(own(1, 9), &answers, 5), Action::Campaign);
+    }
+
+    #[test]
+    fn with_two_voters_one_alone_starts_no_election() {
+        assert_eq!(next_action(own(1, 9), &[], 2), Action::Wait);
+    }
+}

@@ -1,0 +1,176 @@
+//! Tracks whether frontends can reach this replica. A leader behind a firewall, for example, can be connected to all
+//! replicas but to no frontend. It then transfers its leadership to a replica that a frontend can reach.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use crate::raft::types::RaftId;
+
+/// A leader that no frontend has contacted for so many health check intervals may hand over.
+const MISSED_CHECKS: u32 = 4;
+/// The leader waits at least this long, even if frontends check it more often.
+const SILENCE_MIN: Duration = Duration::from_secs(2);
+/// The time doubles with each handover, up to this.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// After this time without a handover, the doubling starts over.
+const BACKOFF_RESET: Duration = Duration::from_secs(600);
+/// For this time, a replica that frontends could not reach is not preferred as the leader.
+const AVOIDED_MIN: Duration = Duration::from_secs(600);
+/// The time doubles each time that frontends again cannot reach the replica, up to this.
+const AVOIDED_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+#[derive(Debug)]
+pub struct Frontends {
+    silence_min: Duration,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// When a frontend last contacted this replica, or when this replica last did not lead.
+    heard: Instant,
+    /// A leader hands over after this time without a contact. Kept while another replica leads: otherwise, replicas
+    /// that frontends reach only now and then would hand over to each other all the time.
+    silence: Duration,
+    last_handover: Option<Instant>,
+    /// A replica that offered to lead because a frontend reaches it.
+    offer: Option<RaftId>,
+    /// Leaders that a frontend could not reach.
+    unreachable: BTreeMap<RaftId, Avoidance>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Avoidance {
+    until: Instant,
+    duration: Duration,
+}
+
+impl Frontends {
+    /// `check_interval` is the interval at which frontends check the leader.
+    pub fn new(check_interval: Duration) -> Self {
+        let silence_min = SILENCE_MIN.max(check_interval * MISSED_CHECKS);
+        let state = State {
+            heard: Instant::now(),
+            silence: silence_min,
+            last_handover: None,
+            offer: None,
+            unreachable: BTreeMap::new(),
+        };
+        Self { silence_min, state: Mutex::new(state) }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that a frontend contacted this replica.
+    pub fn heard(&self) {
+        self.state().heard = Instant::now();
+    }
+
+    /// Records that another replica offered to lead.
+    pub fn offered(&self, by: RaftId) {
+        self.state().offer = Some(by);
+    }
+
+    /// Called while this replica does not lead, because frontends need not reach it then.
+    pub fn reset(&self) {
+        let mut state = self.state();
+        (state.heard, state.offer) = (Instant::now(), None);
+    }
+
+    /// The replica that this leader should hand over to now. While any frontend reaches the leader, it ignores offers.
+    pub fn successor(&self, now: Instant) -> Option<RaftId> {
+        let mut state = self.state();
+        let offer = state.offer.take()?;
+        if state.last_handover.is_some_and(|at| now.saturating_duration_since(at) >= BACKOFF_RESET) {
+            state.silence = self.silence_min;
+        }
+        if now.saturating_duration_since(state.heard) < state.silence {
+            return None;
+        }
+        (state.heard, state.last_handover) = (now, Some(now));
+        state.silence = (state.silence * 2).min(SILENCE_MAX.max(self.silence_min));
+        Some(offer)
+    }
+
+    /// Records that a frontend cannot reach `leader`.
+    pub fn note_unreachable(&self, leader: RaftId, now: Instant) {
+        let mut state = self.state();
+        let duration = match state.unreachable.get(&leader) {
+            Some(known) if now < known.until => return,
+            Some(known) => (known.duration * 2).min(AVOIDED_MAX),
+            None => AVOIDED_MIN,
+        };
+        state.unreachable.insert(leader, Avoidance { until: now + duration, duration });
+    }
+
+    /// Whether a frontend recently could not reach this replica while it led.
+    pub fn is_avoided(&self, replica: RaftId, now: Instant) -> bool {
+        self.state().unreachable.get(&replica).is_some_and(|avoidance| now < avoidance.until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: RaftId = RaftId { replica: 2, incarnation: 0 };
+    const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+    fn later(seconds: u64) -> Instant {
+        Instant::now() + Duration::from_secs(seconds)
+    }
+
+    fn accepts_offer(frontends: &Frontends, now: Instant) -> bool {
+        frontends.offered(SECOND);
+        frontends.successor(now) == Some(SECOND)
+    }
+
+    #[test]
+    fn a_leader_hands_over_only_if_no_frontend_reaches_it_and_one_reaches_another_replica() {
+        let frontends = Frontends::new(CHECK_INTERVAL);
+        assert_eq!(frontends.successor(later(60)), None, "nobody offered");
+        assert!(!accepts_offer(&frontends, later(1)), "a frontend reached it a second ago");
+        assert_eq!(frontends.successor(later(60)), None, "an offer is used once");
+        assert!(accepts_offer(&frontends, later(3)));
+        assert!(!accepts_offer(&frontends, later(6)), "the next attempt waits twice as long");
+        assert!(accepts_offer(&frontends, later(8)));
+    }
+
+    #[test]
+    fn a_leader_that_frontends_rarely_check_waits_for_several_checks() {
+        let frontends = Frontends::new(Duration::from_secs(5));
+        assert!(!accepts_offer(&frontends, later(19)));
+        assert!(accepts_offer(&frontends, later(21)));
+    }
+
+    #[test]
+    fn replicas_that_keep_handing_over_to_each_other_do_so_less_and_less_often() {
+        let frontends = Frontends::new(CHECK_INTERVAL);
+        assert!(accepts_offer(&frontends, later(3)));
+        frontends.reset();
+        assert!(!accepts_offer(&frontends, later(3)), "another replica led in the meantime");
+        assert!(accepts_offer(&frontends, later(5)));
+        frontends.state().heard = later(700);
+        assert!(accepts_offer(&frontends, later(703)), "the last handover was long ago");
+    }
+
+    #[test]
+    fn a_replica_that_frontends_cannot_reach_is_avoided_for_longer_each_time() {
+        let (frontends, start) = (Frontends::new(CHECK_INTERVAL), Instant::now());
+        assert!(!frontends.is_avoided(SECOND, start));
+        frontends.note_unreachable(SECOND, start);
+        frontends.note_unreachable(SECOND, start + AVOIDED_MIN / 2);
+        assert!(frontends.is_avoided(SECOND, start + AVOIDED_MIN / 2));
+        let again = start + AVOIDED_MIN;
+        assert!(!frontends.is_avoided(SECOND, again));
+        frontends.note_unreachable(SECOND, again);
+        assert!(frontends.is_avoided(SECOND, again + AVOIDED_MIN));
+        assert!(!frontends.is_avoided(SECOND, again + AVOIDED_MIN * 2));
+        assert!(!frontends.is_avoided(RaftId { replica: 3, incarnation: 0 }, start));
+    }
+}

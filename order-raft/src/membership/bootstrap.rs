@@ -1,0 +1,193 @@
+//! Bootstraps a cluster in two steps (ADR 0010): every member agrees to one plan, and then every member starts.
+
+use std::{collections::BTreeMap, io};
+
+use bazaar_domain::{
+    ApiError, ErrorKind,
+    api::{BootstrapPlan, BootstrapStep, BootstrapView},
+    config::ClusterConfig,
+};
+use openraft::{
+    EntryPayload, Membership,
+    storage::{IOFlushed, RaftLogStorage as _},
+    vote::RaftLeaderId as _,
+};
+
+use crate::{
+    membership::identity::Identity,
+    raft::{
+        log_store::{LogPositions, LogStore},
+        types::{Entry, LogId, Member, RaftId, Vote},
+    },
+    run::initial_members,
+};
+
+/// What a replica must do for a [`BootstrapStep`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// The step was done before.
+    Nothing,
+    /// Durably record this plan.
+    Prepare(BootstrapPlan),
+    /// Durably join this cluster, and start.
+    Begin(String),
+}
+
+/// Checks whether the replica may do a step. A replica must not join under the incarnation of an earlier data
+/// directory, because it may have voted before it lost that directory.
+pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, ApiError> {
+    let (BootstrapStep::Prepare(plan) | BootstrapStep::Begin(plan)) = step;
+    let id = identity.replica_id;
+    let conflict = |why: &str| {
+        let text = format!("replica {id} {why}; run bazaar init again");
+        Err(ApiError::new(ErrorKind::MembershipConflict, text))
+    };
+    if let Some(own) = &identity.cluster_id {
+        return if *own == plan.cluster_id {
+            Ok(Action::Nothing)
+        } else {
+            Err(ApiError::new(ErrorKind::WrongCluster, format!("replica {id} belongs to cluster {own}")))
+        };
+    }
+    if !plan.names(id, identity.incarnation) {
+        return conflict("has a new data directory since the bootstrap began");
+    }
+    match (&identity.bootstrap_plan, step) {
+        (Some(own), _) if own != plan => conflict("agreed to bootstrap with a different plan"),
+        (Some(_), BootstrapStep::Prepare(_)) => Ok(Action::Nothing),
+        (None, BootstrapStep::Prepare(_)) => Ok(Action::Prepare(plan.clone())),
+        (Some(_), BootstrapStep::Begin(_)) => Ok(Action::Begin(plan.cluster_id.clone())),
+        (None, BootstrapStep::Begin(_)) => conflict("has not agreed to this bootstrap plan yet"),
+    }
+}
+
+pub fn view(identity: &Identity) -> BootstrapView {
+    BootstrapView {
+        id: identity.replica_id,
+        incarnation: identity.incarnation,
+        cluster_id: identity.cluster_id.clone(),
+        prepared: identity.bootstrap_plan.clone().filter(|_| identity.cluster_id.is_none()),
+    }
+}
+
+/// Writes the first entry of a new cluster, which lists its members. Returns whether this replica is one of the first
+/// members and has no entry of any leader yet, as also after a restore.
+///
+/// All members write the same entry, so it does not matter which one leads first. openraft's `initialize` writes it too,
+/// but would start an election on every replica.
+pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &ClusterConfig) -> io::Result<bool> {
+    let Some(members) = first_members(identity, config) else { return Ok(false) };
+    if log.positions() == LogPositions::default() {
+        let membership =
+            Membership::new(vec![members.keys().copied().collect()], members).expect("every voter is a member");
+        let log_id = LogId::new(Vote::new(0, identity.raft_id()).leader_id.to_committed(), 0);
+        log.append([Entry { log_id, payload: EntryPayload::Membership(membership) }], IOFlushed::noop()).await?;
+        log.flushed().await?;
+    }
+    Ok(identity.starts == 1 || log.positions().last.is_some_and(|last| last.index == 0))
+}
+
+/// The members with which this replica may start a log. `None` if it joined an existing cluster, because the leader
+/// then sends the log.
+fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap<RaftId, Member>> {
+    if identity.raft_id() == RaftId::initial(identity.replica_id) {
+        return Some(initial_members(config));
+    }
+    let plan =
+        identity.bootstrap_plan.as_ref().filter(|plan| identity.cluster_id.as_ref() == Some(&plan.cluster_id))?;
+    let member = |member: &bazaar_domain::api::InitialMember| {
+        let id = RaftId { replica: member.id, incarnation: member.incarnation };
+        let (peers, service, admin) = (member.peers.clone(), member.service.clone(), member.admin.clone());
+        (id, Member { peers, service, admin })
+    };
+    Some(plan.members.iter().map(member).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_domain::api::InitialMember;
+
+    use super::*;
+
+    fn plan(cluster: &str, incarnations: [u64; 3]) -> BootstrapPlan {
+        let member = |(id, incarnation)| InitialMember {
+            id,
+            incarnation,
+            service: format!("s{id}:1"),
+            peers: format!("p{id}:1"),
+            admin: format!("a{id}:1"),
+        };
+        BootstrapPlan { cluster_id: cluster.into(), members: (1..).zip(incarnations).map(member).collect() }
+    }
+
+    fn replica_2(folder: &tempfile::TempDir) -> Identity {
+        Identity::establish(folder.path(), 2, None).unwrap()
+    }
+
+    fn kind(result: Result<Action, ApiError>) -> ErrorKind {
+        result.unwrap_err().kind
+    }
+
+    #[test]
+    fn a_replica_starts_only_a_cluster_to_which_it_agreed() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut identity = replica_2(&folder);
+        let [own, other] = ["c", "d"].map(|cluster| plan(cluster, [11, identity.incarnation, 13]));
+        let begin = BootstrapStep::Begin(own.clone());
+        assert_eq!(kind(check_step(&identity, &begin)), ErrorKind::MembershipConflict);
+        let prepare = BootstrapStep::Prepare(own.clone());
+        assert_eq!(check_step(&identity, &prepare).unwrap(), Action::Prepare(own.clone()));
+        identity.prepare(folder.path(), own.clone()).unwrap();
+
+        // The plan survives a restart, and other plans are rejected.
+        let identity = replica_2(&folder);
+        assert_eq!(view(&identity).prepared, Some(own.clone()));
+        assert_eq!(check_step(&identity, &prepare).unwrap(), Action::Nothing);
+        for step in [BootstrapStep::Prepare(other.clone()), BootstrapStep::Begin(other)] {
+            assert_eq!(kind(check_step(&identity, &step)), ErrorKind::MembershipConflict);
+        }
+        assert_eq!(check_step(&identity, &begin).unwrap(), Action::Begin("c".into()));
+    }
+
+    #[test]
+    fn a_replica_with_a_new_data_directory_cannot_continue_the_bootstrap() {
+        let [before, after] = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let own = plan("c", [11, replica_2(&before).incarnation, 13]);
+        let wiped = replica_2(&after);
+        for step in [BootstrapStep::Prepare(own.clone()), BootstrapStep::Begin(own)] {
+            assert_eq!(kind(check_step(&wiped, &step)), ErrorKind::MembershipConflict);
+        }
+    }
+
+    #[test]
+    fn a_member_does_not_join_another_bootstrap() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut identity = replica_2(&folder);
+        let own = plan("c", [11, identity.incarnation, 13]);
+        identity.prepare(folder.path(), own.clone()).unwrap();
+        identity.join(folder.path(), "c".into()).unwrap();
+        assert_eq!(check_step(&identity, &BootstrapStep::Begin(own)).unwrap(), Action::Nothing);
+        let other = BootstrapStep::Prepare(plan("d", [11, identity.incarnation, 13]));
+        assert_eq!(kind(check_step(&identity, &other)), ErrorKind::WrongCluster);
+        assert_eq!(view(&identity).prepared, None);
+    }
+
+    #[test]
+    fn only_a_bootstrapped_member_starts_a_log() {
+        let config =
+            ClusterConfig::parse("[[replica]]\nid = 2\nservice = \"s2:1\"\npeers = \"p2:1\"\nadmin = \"a2:1\"\n")
+                .unwrap();
+        let folder = tempfile::tempdir().unwrap();
+        let mut identity = replica_2(&folder);
+        let own = plan("c", [11, identity.incarnation, 13]);
+        identity.prepare(folder.path(), own).unwrap();
+        identity.join(folder.path(), "c".into()).unwrap();
+        let members = first_members(&identity, &config).unwrap();
+        assert_eq!(members.keys().map(|id| id.incarnation).collect::<Vec<_>>(), [11, identity.incarnation, 13]);
+        assert_eq!(members[&identity.raft_id()].peers, "p2:1");
+
+        // The replica agreed to a plan, but joined another cluster before it was carried out.
+        identity.join(folder.path(), "d".into()).unwrap();
+        assert_eq!(first_members(&identity, &config), None);
+    }
+}

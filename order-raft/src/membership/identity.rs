@@ -1,0 +1,289 @@
+//! The identity of a replica, stored in its data directory.
+
+use std::{fs, path::Path};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use bazaar_domain::{
+    ReplicaId,
+    api::{BootstrapPlan, RESTORED_CLUSTER},
+};
+use bazaar_service::storage::data_dir::write_durably;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use crate::raft::{
+    disk_errors::DAMAGED,
+    log_store::{LogStore, SYNC_MARK_FILE},
+    types::RaftId,
+};
+
+pub(crate) const IDENTITY_FILE: &str = "identity.json";
+/// The directory of the Raft log. It is created after the identity.
+pub(crate) const LOG_FOLDER: &str = "raft";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+// Otherwise a damaged field name would look like a missing field.
+#[serde(deny_unknown_fields)]
+pub struct Identity {
+    /// `None` until the replica has joined a cluster.
+    pub cluster_id: Option<String>,
+    pub replica_id: ReplicaId,
+    /// Differs for each data directory, see [`RaftId`].
+    #[serde(rename = "life")]
+    pub incarnation: u64,
+    /// The number of starts.
+    #[serde(rename = "incarnation")]
+    pub starts: u64,
+    /// The log was created. If it has no owner later, it was lost and replaced by a new one.
+    pub has_log: bool,
+    /// The plan to which this replica agreed. The cluster starts when all members have agreed (ADR 0010).
+    #[serde(rename = "founding", default, skip_serializing_if = "Option::is_none")]
+    pub bootstrap_plan: Option<BootstrapPlan>,
+    /// A repair created this identity, so the replica asks the leader to add it until it is a voter.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub rejoins: bool,
+}
+
+impl Identity {
+    /// Loads the identity from a data directory and counts the start. In a new directory, creates an identity: a member
+    /// of the cluster `bootstrap`, or a replica that waits to join one. The latter gets a new incarnation, because a
+    /// replica with the same number may have voted before.
+    pub fn establish(data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<Self> {
+        let file = data.join(IDENTITY_FILE);
+        let has_run = [LOG_FOLDER, SYNC_MARK_FILE, "state"].iter().any(|name| data.join(name).exists());
+        let identity = match fs::read(&file) {
+            Ok(bytes) => {
+                let found: Self = serde_json::from_slice(&bytes)
+                    .map_err(|error| anyhow!("{} is damaged: {error}; {DAMAGED}", file.display()))?;
+                if let Err(mismatch) = found.check(data, replica_id, bootstrap) {
+                    // A flipped bit can make the file name another replica or cluster. The log has a second copy.
+                    let is_confirmed = LogStore::owner_in(&data.join(LOG_FOLDER)).is_none_or(|owner| {
+                        owner.id == found.raft_id() && Some(&owner.cluster_id) == found.cluster_id.as_ref()
+                    });
+                    ensure!(is_confirmed, "{} does not name the owner of the Raft log; {DAMAGED}", file.display());
+                    return Err(mismatch);
+                }
+                if found.cluster_id.is_none() && data.join(LOG_FOLDER).exists() {
+                    bail!("{} names no cluster, but the replica has a Raft log; {DAMAGED}", file.display());
+                }
+                let starts = found.starts.checked_add(1);
+                let starts = starts
+                    .ok_or_else(|| anyhow!("{} is damaged: implausible start count; {DAMAGED}", file.display()))?;
+                Self { starts, ..found }
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_run => {
+                bail!("{} is missing, but the replica has other files; {DAMAGED}", file.display())
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self {
+                cluster_id: bootstrap.map(str::to_owned),
+                replica_id,
+                incarnation: if bootstrap.is_some() { 0 } else { new_incarnation() },
+                starts: 1,
+                has_log: false,
+                bootstrap_plan: None,
+                rejoins: false,
+            },
+            Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.display())),
+        };
+        identity.save(data)?;
+        Ok(identity)
+    }
+
+    /// Durably creates the identity of a replica that was restored from a backup and has a log.
+    pub fn create_restored(data: &Path, replica_id: ReplicaId, cluster_id: String) -> Result<Self> {
+        let cluster_id = Some(cluster_id);
+        let identity = Self {
+            cluster_id,
+            replica_id,
+            incarnation: 0,
+            starts: 0,
+            has_log: true,
+            bootstrap_plan: None,
+            rejoins: false,
+        };
+        identity.save(data)?;
+        Ok(identity)
+    }
+
+    /// Durably creates a new incarnation of a member whose files were set aside.
+    pub fn create_rejoining(data: &Path, replica_id: ReplicaId, cluster_id: String) -> Result<()> {
+        let (cluster_id, incarnation) = (Some(cluster_id), new_incarnation());
+        Self { cluster_id, replica_id, incarnation, starts: 0, has_log: false, bootstrap_plan: None, rejoins: true }
+            .save(data)
+    }
+
+    fn check(&self, data: &Path, replica_id: ReplicaId, bootstrap: Option<&str>) -> Result<()> {
+        let data = data.display();
+        if self.replica_id != replica_id {
+            bail!(
+                "{data} is the data directory of replica {}, not of replica {replica_id}; check --id and --data",
+                self.replica_id
+            );
+        }
+        match (&self.cluster_id, bootstrap) {
+            (Some(found), Some(wanted)) if found != wanted => {
+                bail!(
+                    "{data} belongs to cluster {found} and cannot be bootstrapped into {wanted}; use another data \
+                     directory"
+                )
+            }
+            (None, Some(wanted)) => {
+                bail!(
+                    "{data} waits to join a cluster and cannot be bootstrapped into {wanted}; start the replica \
+                     without --bootstrap"
+                )
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The identity in a data directory, if it can be read. Changes nothing.
+    pub fn peek(data: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(data.join(IDENTITY_FILE)).ok()?).ok()
+    }
+
+    pub fn raft_id(&self) -> RaftId {
+        RaftId { replica: self.replica_id, incarnation: self.incarnation }
+    }
+
+    /// Durably records that this replica joined a cluster.
+    pub fn join(&mut self, data: &Path, cluster_id: String) -> Result<()> {
+        self.change(data, |identity| identity.cluster_id = Some(cluster_id))
+    }
+
+    /// Durably records the plan to which this replica agrees.
+    pub fn prepare(&mut self, data: &Path, plan: BootstrapPlan) -> Result<()> {
+        self.change(data, |identity| identity.bootstrap_plan = Some(plan))
+    }
+
+    /// Durably records that the log was created.
+    pub fn note_log(&mut self, data: &Path) -> Result<()> {
+        self.change(data, |identity| identity.has_log = true)
+    }
+
+    /// Changes the identity in memory only after the file is written.
+    fn change(&mut self, data: &Path, change: impl FnOnce(&mut Self)) -> Result<()> {
+        let mut changed = self.clone();
+        change(&mut changed);
+        changed.save(data)?;
+        *self = changed;
+        Ok(())
+    }
+
+    fn save(&self, data: &Path) -> Result<()> {
+        let file = data.join(IDENTITY_FILE);
+        let text = serde_json::to_vec_pretty(self).expect("an identity is plain JSON");
+        write_durably(&file, &text).with_context(|| format!("cannot write {}", file.display()))
+    }
+}
+
+/// 48 random bits, but never 0, which is the incarnation of members that were bootstrapped by flag or restored.
+fn new_incarnation() -> u64 {
+    let (random, _) = Uuid::new_v4().as_u64_pair();
+    (random >> 16).max(1)
+}
+
+/// A unique id for a cluster that is restored from a backup.
+pub fn new_cluster_id() -> String {
+    let (random, _) = Uuid::new_v4().as_u64_pair();
+    format!("{RESTORED_CLUSTER}{random:016x}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::Identity;
+
+    #[test]
+    fn a_new_directory_waits_to_join_with_a_new_incarnation() {
+        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let [one, other] = folders.each_ref().map(|folder| Identity::establish(folder.path(), 1, None).unwrap());
+        assert_eq!(one.cluster_id, None);
+        assert_ne!(one.raft_id(), other.raft_id());
+        let again = Identity::establish(folders[0].path(), 1, None).unwrap();
+        assert_eq!(again.raft_id(), one.raft_id(), "a restart keeps the incarnation");
+    }
+
+    #[test]
+    fn an_identity_survives_and_counts_its_starts() {
+        let folder = tempfile::tempdir().unwrap();
+        let first = Identity::establish(folder.path(), 2, Some("c")).unwrap();
+        let second = Identity::establish(folder.path(), 2, None).unwrap();
+        assert_eq!((first.starts, second.starts), (1, 2));
+        assert_eq!((second.cluster_id.as_deref(), second.incarnation), (Some("c"), 0));
+    }
+
+    #[test]
+    fn a_flipped_bit_is_detected_here_or_by_comparing_the_logs_owner() {
+        let folder = tempfile::tempdir().unwrap();
+        let intact = Identity::establish(folder.path(), 2, Some("c")).unwrap();
+        let file = folder.path().join("identity.json");
+        let bytes = fs::read(&file).unwrap();
+        for (position, bit) in (0..bytes.len()).flat_map(|position| (0..8).map(move |bit| (position, bit))) {
+            let mut flipped = bytes.clone();
+            flipped[position] ^= 1 << bit;
+            fs::write(&file, &flipped).unwrap();
+            if let Ok(read) = Identity::establish(folder.path(), 2, None) {
+                // `claim_log` compares these two with the log's owner.
+                let same_owner = (&read.cluster_id, read.incarnation) == (&intact.cluster_id, intact.incarnation);
+                assert!(!same_owner || read.has_log == intact.has_log, "byte {position}, bit {bit}: {read:?}");
+                assert!(read.cluster_id.is_some(), "byte {position}, bit {bit}: {read:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn an_implausible_start_count_is_an_error() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut last = Identity::establish(folder.path(), 2, Some("c")).unwrap();
+        last.change(folder.path(), |identity| identity.starts = u64::MAX).unwrap();
+        let refused = Identity::establish(folder.path(), 2, None).unwrap_err().to_string();
+        assert!(refused.contains("identity.json is damaged"), "{refused}");
+    }
+
+    #[test]
+    fn a_log_without_an_identity_is_an_error() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("raft")).unwrap();
+        for bootstrap in [None, Some("c")] {
+            let refused = Identity::establish(folder.path(), 2, bootstrap).unwrap_err().to_string();
+            assert!(refused.contains("identity.json is missing"), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_replica_that_joined_a_cluster_stays_in_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut joining = Identity::establish(folder.path(), 2, None).unwrap();
+        joining.join(folder.path(), "c".into()).unwrap();
+        let again = Identity::establish(folder.path(), 2, None).unwrap();
+        assert_eq!((again.cluster_id.as_deref(), again.incarnation), (Some("c"), joining.incarnation));
+    }
+
+    #[test]
+    fn a_change_that_cannot_be_written_has_no_effect() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut waiting = Identity::establish(folder.path(), 2, None).unwrap();
+        waiting.join(&folder.path().join("gone"), "c".into()).unwrap_err();
+        assert_eq!(
+            waiting,
+            Identity::establish(folder.path(), 2, None).map(|found| Identity { starts: 1, ..found }).unwrap()
+        );
+    }
+
+    #[test]
+    fn the_directory_of_another_replica_or_cluster_is_rejected() {
+        let folder = tempfile::tempdir().unwrap();
+        Identity::establish(folder.path(), 2, Some("c")).unwrap();
+        let replica = Identity::establish(folder.path(), 3, None).unwrap_err().to_string();
+        assert!(replica.contains("replica 2, not of replica 3"), "{replica}");
+        let cluster = Identity::establish(folder.path(), 2, Some("d")).unwrap_err().to_string();
+        assert!(cluster.contains("belongs to cluster c"), "{cluster}");
+        let waiting = tempfile::tempdir().unwrap();
+        Identity::establish(waiting.path(), 2, None).unwrap();
+        let late = Identity::establish(waiting.path(), 2, Some("d")).unwrap_err().to_string();
+        assert!(late.contains("waits to join a cluster"), "{late}");
+        Identity::establish(waiting.path(), 2, None).expect("the mistake has changed nothing");
+    }
+}

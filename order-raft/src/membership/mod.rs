@@ -1,0 +1,4 @@
+//! Who a replica is, and how the first members form a cluster.
+
+pub mod bootstrap;
+pub mod identity;

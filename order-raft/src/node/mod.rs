@@ -1,0 +1,393 @@
+//! The order node: owns Raft, proposes trades and confirms reads.
+//!
+//! Its submodules start and stop it, change its members, and transfer its leadership. Only they know its fields.
+
+mod auditor;
+mod catch_up;
+mod handover;
+mod maintenance;
+mod members;
+pub(crate) mod run;
+mod upgrade;
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use bazaar_domain::{
+    ApiError, Command, ErrorKind, ReplicaId, TradeFate,
+    api::{Health, Role},
+    codec::ENTRY_VERSION,
+    config::ClusterConfig,
+    internal::{LeaseGrant, OrderRead, OrderReadAnswer, Submitted},
+};
+use bazaar_service::{Caller, RequestContext};
+use openraft::{Raft, ReadPolicy, async_runtime::watch::WatchReceiver};
+use tokio::sync::{
+    mpsc::{self, error::TrySendError},
+    oneshot, watch,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    catalog_sync::gate::{Gate, LeadershipLost},
+    leadership::{followers::Followers, frontends::Frontends},
+    network::{PeerLiveness, PeerNetwork, Reachability},
+    proposer::task::{Submission, overloaded},
+    raft::{
+        events::{Events, describe},
+        log_store::LogStore,
+        status::ReplicaStatus,
+        types::{RaftId, RaftMetrics, TypeConfig},
+    },
+    startup::repair,
+    state_machine::{
+        State,
+        adapter::StateMachine,
+        apply::StoreFault,
+        audit::{Audit, STALL_MAX},
+    },
+};
+
+use self::handover::Handover;
+
+pub type OrderRaft = Raft<TypeConfig, StateMachine>;
+
+/// Most time for a read to be confirmed and released.
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Most single orders that one request reads on a runtime thread. Larger reads use a blocking thread.
+const INLINE_READS_MAX: usize = 64;
+
+/// The shared state of one replica.
+pub struct Node {
+    raft_id: RaftId,
+    cluster_id: String,
+    /// A repair created this incarnation.
+    rejoins: bool,
+    config: Arc<ClusterConfig>,
+    raft: OrderRaft,
+    /// The applied state.
+    state: Arc<State>,
+    /// The data directory.
+    data: PathBuf,
+    log: LogStore,
+    audit: Arc<Audit>,
+    gate: Arc<Gate>,
+    events: Arc<Events>,
+    liveness: Arc<PeerLiveness>,
+    reachability: Arc<Reachability>,
+    /// For messages to peers that are not part of Raft.
+    network: Mutex<PeerNetwork>,
+    frontends: Arc<Frontends>,
+    /// The queue of the intake.
+    submissions: mpsc::Sender<Submission>,
+    /// The incarnation of the catalog that last requested a lease.
+    catalog_incarnation: watch::Sender<u64>,
+    caller: Caller,
+    handover: Handover,
+    /// The leader's view of its followers; empty on other replicas.
+    followers: Mutex<Followers>,
+    /// Read-locked while a key with quotes or spaces is proposed as it was sent, during an upgrade.
+    unchanged_keys: Arc<tokio::sync::RwLock<()>>,
+    /// Held during a membership change.
+    changing_members: tokio::sync::Mutex<()>,
+}
+
+impl Node {
+    /// The replica's number in the configuration.
+    pub fn id(&self) -> ReplicaId {
+        self.raft_id.replica
+    }
+
+    pub fn raft_id(&self) -> RaftId {
+        self.raft_id
+    }
+
+    pub fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
+    /// The port of the service listener in the configuration; 0 if the replica is not in it.
+    pub(crate) fn service_port(&self) -> u16 {
+        self.config.replica(self.id()).map_or(0, |replica| replica.service.port())
+    }
+
+    /// Records that a frontend contacted this replica.
+    pub(crate) fn heard_frontend(&self) {
+        self.frontends.heard();
+    }
+
+    /// Starts a snapshot.
+    ///
+    /// # Errors
+    /// If Raft has stopped.
+    pub(crate) async fn start_snapshot(&self) -> Result<(), ApiError> {
+        let started = self.raft.trigger().snapshot().await;
+        started.map_err(|fatal| ApiError::new(ErrorKind::Internal, fatal.to_string()))
+    }
+
+    pub fn status(&self) -> ReplicaStatus {
+        let mut status = ReplicaStatus::of(&self.raft.metrics().borrow_watched());
+        // The gate learns of a new term a moment later. Until then, this replica cannot answer.
+        status.own_term_applied &= self.gate.term() == Some(status.term);
+        status
+    }
+
+    /// A copy of Raft's metrics. Holding the borrow would block Raft.
+    pub fn raft_metrics(&self) -> RaftMetrics {
+        self.raft.metrics().borrow_watched().clone()
+    }
+
+    /// Returns the status if this replica accepts trades and reads now.
+    ///
+    /// # Errors
+    /// `not_leader`, `no_leader` or `no_quorum`; nothing was proposed.
+    pub(crate) fn admit(&self) -> Result<ReplicaStatus, ApiError> {
+        let status = self.status();
+        if let Some(successor) = self.handover.successor() {
+            let text = format!("the leader is transferring its leadership to replica {successor}; try again");
+            return Err(ApiError::new(ErrorKind::NoLeader, text)
+                .with_outcome(TradeFate::NotApplied)
+                .with_leader(Some(successor)));
+        }
+        status.admit(self.config.raft.quorum_ack_age_max_ms, Instant::now())?;
+        Ok(status)
+    }
+
+    /// Submits trades or listing changes to the log, and returns once they are committed, applied and released.
+    ///
+    /// # Errors
+    /// `not_leader`, `no_leader`, `no_quorum`, `overloaded`: nothing was proposed. `outcome_unknown`: retry with the
+    /// same keys.
+    pub async fn submit(self: &Arc<Self>, mut command: Command) -> Result<Submitted, ApiError> {
+        if command.keys_mut().all(|key| key.normalized().is_none()) {
+            return self.propose(command).await;
+        }
+        self.admit()?;
+        if !self.state.is_upgraded() {
+            // A replica of an earlier version may take over, and would not find a key under another spelling. In a task
+            // of its own, so that the lock is held even if the client disconnects.
+            let undecided = Arc::clone(&self.unchanged_keys).try_read_owned().map_err(|_| ApiError::upgrading())?;
+            let node = Arc::clone(self);
+            let proposal = tokio::spawn(async move {
+                let _undecided = undecided;
+                node.propose(command).await
+            });
+            return proposal.await.unwrap_or_else(|_| Err(stopping()));
+        }
+        // Once those keys are decided, an admitted leader knows how it and all earlier leaders have spelled each key.
+        drop(self.unchanged_keys.write().await);
+        self.admit()?;
+        let state = Arc::clone(&self.state);
+        let normalized = bazaar_service::offload(move || state.with_stored_keys(command)).await;
+        self.propose(normalized.map_err(|StoreFault(fault)| ApiError::new(ErrorKind::Internal, fault))?).await
+    }
+
+    async fn propose(&self, command: Command) -> Result<Submitted, ApiError> {
+        self.admit()?;
+        if !command.is_plain() && !self.state.accepts_terms() {
+            return Err(ApiError::upgrading());
+        }
+        let (reply, answer) = oneshot::channel();
+        let submission = Submission { command, context: RequestContext::current(), reply };
+        self.submissions.try_send(submission).map_err(|error| match error {
+            TrySendError::Full(_) => overloaded(),
+            TrySendError::Closed(_) => ApiError::new(ErrorKind::NoLeader, "this replica is stopping; try again")
+                .with_outcome(TradeFate::NotApplied),
+        })?;
+        answer.await.map_err(|_| stopping())?
+    }
+
+    /// Answers order reads (R5): takes the commit index, confirms the leadership with a quorum round that starts after
+    /// the read arrived, and waits until everything in the answers is released.
+    ///
+    /// # Errors
+    /// As [`Self::submit`], without an outcome; `internal` if the store fails.
+    pub async fn read(&self, reads: &[OrderRead]) -> Result<Vec<OrderReadAnswer>, ApiError> {
+        let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
+        let leadership_lost = || {
+            ApiError::new(ErrorKind::NoLeader, "the leader changed during the read; try again")
+                .with_leader(self.status().leader)
+        };
+        let confirmed = async {
+            let confirmed = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
+            let read_index = confirmed.map_err(|_| leadership_lost())?.0.index();
+            self.wait_applied(read_index).await;
+            self.gate.pass(read_index).await.map_err(|LeadershipLost| leadership_lost())?;
+            self.read_released(reads, &leadership_lost).await
+        };
+        match tokio::time::timeout(READ_TIMEOUT, confirmed).await {
+            Ok(result) => result,
+            Err(_) => {
+                let text = format!("the read was not confirmed by a quorum within {READ_TIMEOUT:?}; try again");
+                Err(ApiError::new(ErrorKind::NoQuorum, text).with_leader(status.leader))
+            }
+        }
+    }
+
+    /// Reads the applied state. Entries after the read index must be released too; otherwise a client could see an
+    /// order before the stock's new quantity.
+    async fn read_released(
+        &self,
+        reads: &[OrderRead],
+        leadership_lost: &impl Fn() -> ApiError,
+    ) -> Result<Vec<OrderReadAnswer>, ApiError> {
+        let items = reads.iter().map(OrderRead::items_max).fold(0, usize::saturating_add);
+        let state = Arc::clone(&self.state);
+        let reads = reads.to_vec();
+        let read = move || -> Result<_, StoreFault> {
+            let mut shown = 0;
+            let mut answers = Vec::with_capacity(reads.len());
+            for read in &reads {
+                let (answer, index) = state.read(read)?;
+                shown = shown.max(index);
+                answers.push(answer);
+            }
+            Ok((answers, shown))
+        };
+        // A few items are read quickly. More could block the runtime thread and with it Raft.
+        let result = if items > INLINE_READS_MAX {
+            tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(StoreFault(error.to_string())))
+        } else {
+            read()
+        };
+        let (answers, shown) = result.map_err(|StoreFault(fault)| {
+            tracing::error!(fault, "cannot read orders");
+            ApiError::new(ErrorKind::Internal, "the order store failed; see the log of the replica")
+        })?;
+        self.gate.pass(shown).await.map_err(|LeadershipLost| leadership_lost())?;
+        Ok(answers)
+    }
+
+    async fn wait_applied(&self, index: u64) {
+        let mut applied = self.state.watch_applied();
+        // It cannot fail: `self.state` holds the sender.
+        let _ = applied.wait_for(|id| crate::state_machine::index_of(*id) >= index).await;
+    }
+
+    /// Grants the catalog a lease (R1, R2) if this replica leads and heard from a quorum recently. Notes the catalog's
+    /// incarnation, because a restarted catalog may lack entries that the previous one had.
+    ///
+    /// # Errors
+    /// `not_leader`, `no_leader` or `no_quorum`.
+    pub fn grant(&self, incarnation: u64) -> Result<LeaseGrant, ApiError> {
+        let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
+        self.catalog_incarnation.send_if_modified(|known| std::mem::replace(known, incarnation) != incarnation);
+        let refuse = || ApiError::new(ErrorKind::NoLeader, "cannot grant a lease right now").with_leader(status.leader);
+        let ack = status.quorum_ack_at(Instant::now()).ok_or_else(refuse)?;
+        let committed = status.committed.map_or(0, |id| id.index);
+        let granted = self.gate.grant(status.term, ack, committed).ok_or_else(refuse)?;
+        Ok(LeaseGrant {
+            cluster_id: self.cluster_id.clone(),
+            leader: self.id(),
+            term: status.term,
+            duration_micros: u64::try_from(granted.duration.as_micros()).unwrap_or(u64::MAX),
+            floor: granted.floor,
+            voters: status.voters.clone(),
+        })
+    }
+
+    /// The answer of `GET /health`.
+    pub fn health(&self) -> Health {
+        let status = self.status();
+        let now = Instant::now();
+        let ready = match status.role {
+            Role::Leader => self.admit().is_ok(),
+            Role::Follower | Role::Learner => self.why_not_following().is_none(),
+            Role::Candidate | Role::Joining => false,
+        };
+        Health {
+            id: self.id(),
+            role: status.role,
+            leader: status.leader,
+            term: status.term,
+            ready,
+            quorum_ack_age_ms: status.quorum_ack_age_ms(now),
+            last_log_index: status.last_log_index,
+            committed: status.committed.map(|id| id.index),
+            applied: status.applied.map(|id| id.index),
+            orders: self.state.totals().orders,
+            accepts_terms: Some(self.state.accepts_terms()),
+            entry_version: Some(ENTRY_VERSION),
+            cluster_id: Some(self.cluster_id.clone()),
+            voters: status.voters,
+            problems: self.problems(),
+            damaged_copies: repair::copies(&self.data),
+        }
+    }
+
+    /// Why this replica is not a follower on which the cluster can rely; `None` if it is one.
+    pub(crate) fn why_not_following(&self) -> Option<String> {
+        if self.rejoins && self.status().role == Role::Learner {
+            Some("it is being repaired, and has no vote yet".into())
+        } else if !self.hears_leader() {
+            Some(self.why_no_leader())
+        } else if self.log.unsynced_for() > STALL_MAX {
+            Some("its disk does not complete writes".into())
+        } else if !self.audit.keeps_up() {
+            Some("it lacks entries that the leader has committed; if this lasts, check its disk and network".into())
+        } else {
+            None
+        }
+    }
+
+    /// Why this replica has no leader, as far as it knows.
+    pub fn why_no_leader(&self) -> String {
+        let report = self.raft_metrics();
+        let voters: Vec<RaftId> = report.membership_config.voter_ids().collect();
+        let others = voters.iter().filter(|voter| **voter != self.raft_id);
+        let failures: Vec<String> = others.filter_map(|voter| self.reachability.failure(*voter)).collect();
+        if failures.is_empty() || voters.len() - failures.len() > voters.len() / 2 {
+            "this replica does not hear from a leader; an election may be in progress".into()
+        } else {
+            format!("no leader can be elected without a quorum: {}", failures.join("; "))
+        }
+    }
+
+    /// Whether this replica hears from the leader that Raft knows.
+    pub(crate) fn hears_leader(&self) -> bool {
+        let leader = self.raft.metrics().borrow_watched().current_leader;
+        leader.is_some_and(|leader| self.liveness.hears(leader))
+    }
+
+    /// Updates the gate and the events when Raft's role, members or snapshot change, until `shutdown`.
+    ///
+    /// # Errors
+    /// If Raft stopped, for example because its storage failed. The process must exit.
+    pub async fn follow_raft(&self, shutdown: CancellationToken) -> anyhow::Result<()> {
+        // Raft reports all metrics about ten times per trade, and these parts rarely.
+        let (mut server, mut snapshot) = (self.raft.server_metrics(), self.raft.watch_snapshot_progress());
+        let mut all = self.raft.metrics();
+        let mut before = self.status();
+        loop {
+            let status = self.status();
+            let leads = (status.role == Role::Leader).then_some(status.term);
+            if self.gate.term() != leads {
+                self.gate.set_term(leads);
+            }
+            let after = self.status();
+            for event in describe(&before, &after) {
+                self.events.note(after.term, event);
+            }
+            before = after;
+            let changed = tokio::select! {
+                () = shutdown.cancelled() => return Ok(()),
+                changed = server.changed() => changed,
+                changed = snapshot.changed() => changed,
+                // A new leader becomes ready when it has applied its first entry.
+                changed = all.changed(), if leads.is_some() && !before.own_term_applied => changed,
+            };
+            if changed.is_err() {
+                let fatal = self.raft_metrics().running_state.err().map(|fatal| fatal.to_string());
+                anyhow::bail!("Raft failed: {}", fatal.as_deref().unwrap_or("it stopped unexpectedly"));
+            }
+        }
+    }
+}
+
+fn stopping() -> ApiError {
+    let text = "outcome unknown: the replica is stopping; retry with the same idempotency key";
+    ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(TradeFate::Unknown)
+}

@@ -1,0 +1,320 @@
+//! The leader's intake: puts requests into log entries, and answers them when the entries are applied and released.
+//! Without I/O.
+//!
+//! It batches only under load: while the pipeline is full, new requests wait and then share the next entry. Every queue
+//! is bounded.
+
+pub mod task;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bazaar_domain::{limits::BATCH_TRADES_MAX, order::Decision};
+
+/// Most entries that are proposed but not applied yet.
+const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
+/// While so many items are proposed but not applied, only small requests are proposed. Two full entries keep the replicas
+/// busy. More would only delay other requests, heartbeats and health checks.
+const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
+/// Too few for small requests alone to reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
+const SMALL_REQUEST_ITEMS_MAX: usize = 256;
+/// Most items (trades, listing changes) that wait for an entry or an answer.
+const INTAKE_ITEMS_MAX: usize = 262_144;
+
+/// Identifies a request within one process.
+pub type RequestKey = u64;
+/// Identifies a proposal within one process.
+pub type ProposalKey = u64;
+
+/// The kind of a request's items. A log entry holds one kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ItemKind {
+    Trades,
+    Listings,
+}
+
+/// The input of [`Intake::step`].
+#[derive(Debug)]
+pub enum Event {
+    /// A request arrived.
+    Submit { request: RequestKey, kind: ItemKind, items: usize },
+    /// A proposal's entry was committed and applied, with one decision per item.
+    Applied { proposal: ProposalKey, index: u64, decisions: Vec<Decision> },
+    /// A proposal failed. Its entry may still be applied.
+    ProposalFailed { proposal: ProposalKey },
+    /// Everything up to this index may be answered.
+    Released(u64),
+    /// This replica started or stopped leading, or its term changed. The outcome of applied entries that are not
+    /// released is reported as unknown.
+    Leading(bool),
+}
+
+/// The output of [`Intake::step`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Propose one entry with the items of these requests, in order.
+    Propose { proposal: ProposalKey, kind: ItemKind, requests: Vec<RequestKey> },
+    /// Answer a request with one decision per item.
+    Answer { request: RequestKey, index: u64, decisions: Vec<Decision> },
+    /// Answer that the outcome is unknown.
+    Unknown { request: RequestKey },
+    /// Answer that too many requests wait. Nothing was proposed.
+    Overloaded { request: RequestKey },
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Waiting {
+    request: RequestKey,
+    kind: ItemKind,
+    items: usize,
+}
+
+#[derive(Debug)]
+struct Applied {
+    requests: Vec<Waiting>,
+    decisions: Vec<Decision>,
+}
+
+#[derive(Debug, Default)]
+pub struct Intake {
+    /// Requests that wait for an entry.
+    queue: VecDeque<Waiting>,
+    /// Requests whose entries are proposed but not applied.
+    proposed: BTreeMap<ProposalKey, Vec<Waiting>>,
+    /// Applied entries that are not released, by index.
+    applied: BTreeMap<u64, Applied>,
+    /// Items in `queue`, `proposed` and `applied` together.
+    items: usize,
+    leading: bool,
+    released: u64,
+    next_proposal: ProposalKey,
+}
+
+impl Intake {
+    pub fn step(&mut self, event: Event) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        match event {
+            Event::Submit { request, kind, items } => {
+                // A request must leave room for another of its size. So the batches of some frontends are rejected
+                // before the single trades of others.
+                if items > (INTAKE_ITEMS_MAX - self.items) / 2 {
+                    return vec![Effect::Overloaded { request }];
+                }
+                self.items += items;
+                self.queue.push_back(Waiting { request, kind, items });
+            }
+            Event::Applied { proposal, index, decisions } => {
+                let requests = self.proposed.remove(&proposal).unwrap_or_default();
+                if self.leading {
+                    self.applied.insert(index, Applied { requests, decisions });
+                } else {
+                    // A replica that does not lead releases nothing.
+                    self.give_up(requests, &mut effects);
+                }
+            }
+            Event::ProposalFailed { proposal } => {
+                let requests = self.proposed.remove(&proposal).unwrap_or_default();
+                self.give_up(requests, &mut effects);
+            }
+            Event::Released(index) => self.released = index,
+            Event::Leading(leading) => {
+                self.leading = leading;
+                self.released = 0;
+                for (_, entry) in std::mem::take(&mut self.applied) {
+                    self.give_up(entry.requests, &mut effects);
+                }
+            }
+        }
+        self.answer_released(&mut effects);
+        self.propose(&mut effects);
+        effects
+    }
+
+    /// The lowest applied index that is not released.
+    pub fn waits_for(&self) -> Option<u64> {
+        self.applied.first_key_value().map(|(index, _)| *index)
+    }
+
+    fn give_up(&mut self, requests: Vec<Waiting>, effects: &mut Vec<Effect>) {
+        for waiting in requests {
+            self.items -= waiting.items;
+            effects.push(Effect::Unknown { request: waiting.request });
+        }
+    }
+
+    fn answer_released(&mut self, effects: &mut Vec<Effect>) {
+        while let Some(first) = self.applied.first_entry()
+            && *first.key() <= self.released
+        {
+            let (index, entry) = first.remove_entry();
+            let mut decisions = entry.decisions.into_iter();
+            for waiting in entry.requests {
+                self.items -= waiting.items;
+                let decisions: Vec<Decision> = decisions.by_ref().take(waiting.items).collect();
+                assert_eq!(decisions.len(), waiting.items, "apply makes one decision per item");
+                effects.push(Effect::Answer { request: waiting.request, index, decisions });
+            }
+        }
+    }
+
+    fn propose(&mut self, effects: &mut Vec<Effect>) {
+        while self.proposed.len() < PROPOSALS_IN_FLIGHT_MAX && !self.queue.is_empty() {
+            let proposed: usize = self.proposed.values().flatten().map(|waiting| waiting.items).sum();
+            let has_room = proposed < PROPOSED_ITEMS_MAX;
+            let position = self.queue.iter().position(|waiting| has_room || waiting.items <= SMALL_REQUEST_ITEMS_MAX);
+            let Some(first) = position.and_then(|position| self.queue.remove(position)) else { return };
+            let mut items = first.items;
+            let mut requests = vec![first];
+            while has_room
+                && let Some(next) = self.queue.front()
+                && next.kind == first.kind
+                && items + next.items <= BATCH_TRADES_MAX
+            {
+                items += next.items;
+                requests.extend(self.queue.pop_front());
+            }
+            let proposal = self.next_proposal;
+            self.next_proposal += 1;
+            let keys = requests.iter().map(|waiting| waiting.request).collect();
+            self.proposed.insert(proposal, requests);
+            effects.push(Effect::Propose { proposal, kind: first.kind, requests: keys });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_domain::order::Decision;
+
+    use super::{Effect, Event, INTAKE_ITEMS_MAX, Intake, ItemKind, PROPOSALS_IN_FLIGHT_MAX};
+
+    fn leading() -> Intake {
+        let mut intake = Intake::default();
+        intake.step(Event::Leading(true));
+        intake
+    }
+
+    fn submit(request: u64, items: usize) -> Event {
+        Event::Submit { request, kind: ItemKind::Trades, items }
+    }
+
+    fn applied(proposal: u64, index: u64, items: usize) -> Event {
+        Event::Applied { proposal, index, decisions: vec![Decision::KeyReused; items] }
+    }
+
+    fn proposed(effects: &[Effect]) -> Vec<&[u64]> {
+        effects
+            .iter()
+            .filter_map(|effect| match effect {
+                Effect::Propose { requests, .. } => Some(&requests[..]),
+                _ => None,
+            })
+            .collect()
+    }
+
+    fn answered(effects: &[Effect]) -> Vec<(u64, usize)> {
+        effects
+            .iter()
+            .filter_map(|effect| match effect {
+                Effect::Answer { request, decisions, .. } => Some((*request, decisions.len())),
+                _ => None,
+            })
+            .collect()
+    }
+
+    #[test]
+    fn a_request_is_proposed_at_once_when_the_pipeline_is_empty() {
+        let mut intake = leading();
+        assert_eq!(proposed(&intake.step(submit(1, 1))), [&[1][..]]);
+    }
+
+    #[test]
+    fn requests_that_arrive_while_the_pipeline_is_full_share_the_next_entry() {
+        let mut intake = leading();
+        for request in 0..PROPOSALS_IN_FLIGHT_MAX as u64 {
+            intake.step(submit(request, 1));
+        }
+        assert_eq!(intake.step(submit(100, 2)), []);
+        assert_eq!(intake.step(submit(101, 3)), []);
+        assert_eq!(proposed(&intake.step(applied(0, 10, 1))), [&[100, 101][..]]);
+    }
+
+    #[test]
+    fn an_answer_waits_for_the_release_of_its_entry() {
+        let mut intake = leading();
+        intake.step(submit(1, 2));
+        assert_eq!(answered(&intake.step(applied(0, 10, 2))), []);
+        assert_eq!(intake.waits_for(), Some(10));
+        assert_eq!(answered(&intake.step(Event::Released(9))), []);
+        assert_eq!(answered(&intake.step(Event::Released(10))), [(1, 2)]);
+    }
+
+    #[test]
+    fn requests_that_share_an_entry_get_their_own_decisions() {
+        let mut intake = leading();
+        for request in 0..PROPOSALS_IN_FLIGHT_MAX as u64 {
+            intake.step(submit(request, 1));
+        }
+        intake.step(submit(100, 2));
+        intake.step(submit(101, 3));
+        intake.step(applied(0, 10, 1));
+        intake.step(applied(PROPOSALS_IN_FLIGHT_MAX as u64, 20, 5));
+        let effects = intake.step(Event::Released(20));
+        assert_eq!(answered(&effects), [(0, 1), (100, 2), (101, 3)]);
+    }
+
+    #[test]
+    fn unreleased_entries_are_unknown_after_the_leadership_is_lost() {
+        let mut intake = leading();
+        intake.step(submit(1, 1));
+        intake.step(applied(0, 10, 1));
+        assert_eq!(intake.step(Event::Leading(false)), [Effect::Unknown { request: 1 }]);
+        assert_eq!(intake.step(Event::Released(u64::MAX)), []);
+    }
+
+    #[test]
+    fn an_entry_applied_after_the_leadership_is_lost_is_unknown() {
+        let mut intake = leading();
+        intake.step(submit(1, 1));
+        intake.step(Event::Leading(false));
+        assert_eq!(intake.step(applied(0, 10, 1)), [Effect::Unknown { request: 1 }]);
+    }
+
+    #[test]
+    fn a_failed_proposal_is_unknown_and_frees_its_place_in_the_queue() {
+        let mut intake = leading();
+        intake.step(submit(1, INTAKE_ITEMS_MAX / 2));
+        assert_eq!(intake.step(submit(2, INTAKE_ITEMS_MAX / 2)), [Effect::Overloaded { request: 2 }]);
+        assert_eq!(intake.step(Event::ProposalFailed { proposal: 0 }), [Effect::Unknown { request: 1 }]);
+        assert_eq!(proposed(&intake.step(submit(3, INTAKE_ITEMS_MAX / 2))), [&[3][..]]);
+    }
+
+    #[test]
+    fn a_small_request_passes_batches_that_wait() {
+        let mut intake = leading();
+        intake.step(submit(0, 8_192));
+        intake.step(submit(1, 8_192));
+        assert_eq!(intake.step(submit(2, 8_000)), []);
+        assert_eq!(proposed(&intake.step(submit(3, 1))), [&[3][..]]);
+        assert_eq!(proposed(&intake.step(applied(0, 10, 8_192))), [&[2][..]]);
+    }
+
+    #[test]
+    fn large_requests_leave_room_for_smaller_ones() {
+        let (mut intake, mut requests) = (leading(), 0..);
+        for items in [8_192, 1_024, 16, 1] {
+            let is_taken = |&request: &u64| intake.step(submit(request, items)) != [Effect::Overloaded { request }];
+            assert!(requests.by_ref().take_while(is_taken).count() > 0, "{items}");
+        }
+    }
+
+    #[test]
+    fn trades_and_listing_changes_do_not_share_an_entry() {
+        let mut intake = leading();
+        for request in 0..PROPOSALS_IN_FLIGHT_MAX as u64 {
+            intake.step(submit(request, 1));
+        }
+        intake.step(submit(100, 1));
+        intake.step(Event::Submit { request: 101, kind: ItemKind::Listings, items: 1 });
+        assert_eq!(proposed(&intake.step(applied(0, 10, 1))), [&[100][..]]);
+    }
+}

@@ -1,0 +1,209 @@
+//! Runs the [`Intake`]: proposes its entries to Raft, watches the gate and answers requests.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Instant, SystemTime},
+};
+
+use bazaar_domain::{ApiError, Command, ErrorKind, Timestamp, TradeFate, internal::Submitted};
+use bazaar_service::{RequestContext, telemetry::traces::Span};
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tokio::sync::{mpsc, oneshot};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    catalog_sync::gate::{Gate, sleep_until},
+    metrics,
+    node::OrderRaft,
+    proposer::{Effect, Event, Intake, ItemKind, ProposalKey, RequestKey},
+    raft::types::{AppliedCommand, LogCommand},
+    state_machine::State,
+};
+
+/// A request for the intake.
+#[derive(Debug)]
+pub struct Submission {
+    pub command: Command,
+    /// For logs and traces.
+    pub context: Option<RequestContext>,
+    pub reply: oneshot::Sender<Result<Submitted, ApiError>>,
+}
+
+type Proposal = BoxFuture<'static, (ProposalKey, Result<(u64, AppliedCommand), String>)>;
+
+struct Driver {
+    raft: OrderRaft,
+    state: Arc<State>,
+    intake: Intake,
+    /// The requests that wait for their proposal.
+    commands: BTreeMap<RequestKey, (Command, Option<RequestContext>)>,
+    replies: BTreeMap<RequestKey, oneshot::Sender<Result<Submitted, ApiError>>>,
+    proposals: FuturesUnordered<Proposal>,
+    /// When each entry was applied, by index; for the release metric.
+    applied_at: BTreeMap<u64, Instant>,
+    next_request: RequestKey,
+}
+
+/// Runs the intake until `shutdown`.
+pub async fn run(
+    raft: OrderRaft,
+    state: Arc<State>,
+    gate: Arc<Gate>,
+    mut submissions: mpsc::Receiver<Submission>,
+    shutdown: CancellationToken,
+) {
+    let mut driver = Driver {
+        raft,
+        state,
+        intake: Intake::default(),
+        commands: BTreeMap::new(),
+        replies: BTreeMap::new(),
+        proposals: FuturesUnordered::new(),
+        applied_at: BTreeMap::new(),
+        next_request: 0,
+    };
+    let waiting = metrics::WAITING_REQUESTS.gauge();
+    let mut changed = gate.watch();
+    let mut term = gate.term();
+    driver.step(Event::Leading(term.is_some()));
+    loop {
+        let wake = match driver.intake.waits_for() {
+            Some(_) => gate.next_change().map(|time| gate.instant(time)),
+            None => None,
+        };
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            Some(submission) = submissions.recv() => driver.submit(submission),
+            Some((proposal, result)) = driver.proposals.next() => driver.proposed(proposal, result),
+            _ = changed.changed() => {
+                let now = gate.term();
+                if now != term {
+                    term = now;
+                    driver.step(Event::Leading(term.is_some()));
+                }
+            }
+            () = sleep_until(wake) => {}
+        }
+        waiting.set(driver.replies.len() as f64);
+        match driver.intake.waits_for() {
+            Some(_) => driver.step(Event::Released(gate.released())),
+            None => driver.applied_at.clear(),
+        }
+    }
+}
+
+impl Driver {
+    fn submit(&mut self, submission: Submission) {
+        let request = self.next_request;
+        self.next_request += 1;
+        let (kind, items) = match &submission.command {
+            Command::Trades(trades) => (ItemKind::Trades, trades.len()),
+            Command::Listings(listings) => (ItemKind::Listings, listings.len()),
+        };
+        self.commands.insert(request, (submission.command, submission.context));
+        self.replies.insert(request, submission.reply);
+        self.step(Event::Submit { request, kind, items });
+    }
+
+    fn proposed(&mut self, proposal: ProposalKey, result: Result<(u64, AppliedCommand), String>) {
+        let event = match result {
+            Ok((index, applied)) => {
+                self.applied_at.insert(index, Instant::now());
+                Event::Applied { proposal, index, decisions: applied.decisions }
+            }
+            Err(error) => {
+                tracing::debug!(proposal, error, "proposal failed");
+                Event::ProposalFailed { proposal }
+            }
+        };
+        self.step(event);
+    }
+
+    fn step(&mut self, event: Event) {
+        for effect in self.intake.step(event) {
+            match effect {
+                Effect::Propose { proposal, kind, requests } => self.propose(proposal, kind, &requests),
+                Effect::Answer { request, index, decisions } => {
+                    if let Some(applied) = self.applied_at.remove(&index) {
+                        metrics::RELEASE_SECONDS.histogram().record(applied.elapsed());
+                    }
+                    self.reply(request, Ok(Submitted { log_index: index, decisions }));
+                }
+                Effect::Unknown { request } => {
+                    let text = "outcome unknown: the leader changed; retry with the same idempotency key";
+                    let error = ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(TradeFate::Unknown);
+                    self.reply(request, Err(error));
+                }
+                Effect::Overloaded { request } => {
+                    self.commands.remove(&request);
+                    self.reply(request, Err(overloaded()));
+                }
+            }
+        }
+    }
+
+    fn propose(&mut self, proposal: ProposalKey, kind: ItemKind, requests: &[RequestKey]) {
+        let mut trades = Vec::new();
+        let mut listings = Vec::new();
+        let mut contexts = Vec::with_capacity(requests.len());
+        for request in requests {
+            let (command, context) = self.commands.remove(request).expect("a waiting request has its command");
+            contexts.extend(context);
+            match command {
+                Command::Trades(items) if trades.is_empty() => trades = items,
+                Command::Trades(items) => trades.extend(items),
+                Command::Listings(items) => listings.extend(items),
+            }
+        }
+        let command = match kind {
+            ItemKind::Trades => Command::Trades(trades),
+            ItemKind::Listings => Command::Listings(listings),
+        };
+        let time = Timestamp::of(SystemTime::now());
+        let command = if self.state.is_upgraded() {
+            LogCommand::encode_newest(&command, time)
+        } else {
+            LogCommand::encode(&command, self.state.accepts_terms().then_some(time))
+        };
+        let span = Span::part("propose", contexts.iter().filter_map(|context| context.trace.clone()));
+        let shared = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
+        if let Some(shared) = shared.as_ref().filter(|_| contexts.len() > 1 && tracing::enabled!(tracing::Level::DEBUG))
+        {
+            for context in &contexts {
+                tracing::debug!(
+                    request = context.id.as_str(),
+                    sent_as = shared.id.as_str(),
+                    "request shares a log entry"
+                );
+            }
+        }
+        let command = command.with_context(shared);
+        let raft = self.raft.clone();
+        self.proposals.push(Box::pin(async move {
+            let started = Instant::now();
+            let result = raft.client_write(command).await;
+            metrics::PROPOSE_SECONDS.histogram().record(started.elapsed());
+            let result = result.map(|written| (written.log_id.index, written.data)).map_err(|error| error.to_string());
+            end_propose(span, &result);
+            (proposal, result)
+        }));
+    }
+
+    fn reply(&mut self, request: RequestKey, result: Result<Submitted, ApiError>) {
+        // Sending fails if the caller has disconnected. That does not affect the log entry.
+        let _ = self.replies.remove(&request).expect("each request is answered once").send(result);
+    }
+}
+
+fn end_propose(span: Option<Span>, result: &Result<(u64, AppliedCommand), String>) {
+    let Some(mut span) = span else { return };
+    match result {
+        Ok((index, _)) => span.set("bazaar.log_index", i64::try_from(*index).unwrap_or(i64::MAX)),
+        Err(error) => span.fail(error.clone()),
+    }
+}
+
+pub fn overloaded() -> ApiError {
+    ApiError::new(ErrorKind::Overloaded, "the leader is overloaded; try again").with_outcome(TradeFate::NotApplied)
+}

@@ -1,0 +1,263 @@
+//! The newest events of this replica, in memory for `GET /admin/raft` and in a file that survives the process.
+
+use std::{
+    collections::VecDeque,
+    fs::{self, File},
+    io::{self, BufRead, BufReader, Write},
+    path::{Path, PathBuf},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        mpsc::{Receiver, Sender, SyncSender, channel, sync_channel},
+    },
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use bazaar_domain::{
+    api::Role,
+    events::{Event, EventDetails},
+};
+use bazaar_service::storage::data_dir::write_durably;
+
+use crate::raft::status::ReplicaStatus;
+
+const FILE: &str = "events.jsonl";
+const EVENTS_MAX: usize = 1_000;
+/// At this length the file is rewritten with the newest [`EVENTS_MAX`] events.
+const FILE_LINES_MAX: usize = 2 * EVENTS_MAX;
+/// Events that wait for the disk. Further ones are kept in memory only.
+const UNWRITTEN_MAX: usize = 256;
+/// How long shutdown waits for the last events to be written.
+const LAST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The newest events. If the file cannot be read or written, only the events of earlier starts are lost.
+#[derive(Debug)]
+pub struct Events {
+    ring: Mutex<VecDeque<Event>>,
+    /// `None` only during drop.
+    writer: Option<SyncSender<Event>>,
+    /// Disconnects once everything is written.
+    written: Mutex<Receiver<()>>,
+}
+
+impl Events {
+    /// Reads the events of earlier starts from a replica's data directory, and appends new ones there. Skips a line that a
+    /// crash left incomplete.
+    pub fn open(data: &Path) -> Self {
+        let path = data.join(FILE);
+        let ring = read(&path).unwrap_or_else(|error| {
+            tracing::warn!(%error, path = %path.display(), "cannot read the events of earlier starts");
+            VecDeque::new()
+        });
+        let file = EventFile { path, newest: ring.clone(), open: None };
+        let (writer, unwritten) = sync_channel(UNWRITTEN_MAX);
+        let (writing, written) = channel();
+        // A slow disk must not delay an election.
+        let thread = std::thread::Builder::new().name("events".into());
+        if let Err(error) = thread.spawn(move || file.run(&unwritten, writing)) {
+            tracing::warn!(%error, "cannot start the thread that writes events");
+        }
+        Self { ring: Mutex::new(ring), writer: Some(writer), written: Mutex::new(written) }
+    }
+
+    fn ring(&self) -> MutexGuard<'_, VecDeque<Event>> {
+        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records an event, and logs it.
+    pub fn note(&self, term: u64, details: EventDetails) {
+        let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let event = Event::new(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX), term, details);
+        tracing::info!(term, "{}", event.what);
+        push(&mut self.ring(), event.clone());
+        if self.writer.as_ref().is_none_or(|writer| writer.try_send(event).is_err()) {
+            tracing::warn!("this event is missing from the event file: too many events are waiting for the disk");
+        }
+    }
+
+    /// The events, oldest first.
+    pub fn all(&self) -> Vec<Event> {
+        self.ring().iter().cloned().collect()
+    }
+}
+
+impl Drop for Events {
+    fn drop(&mut self) {
+        self.writer = None;
+        // The thread sends nothing; the channel disconnects when it ends.
+        let _ = self.written.get_mut().unwrap_or_else(PoisonError::into_inner).recv_timeout(LAST_TIMEOUT);
+    }
+}
+
+fn push(ring: &mut VecDeque<Event>, event: Event) {
+    if ring.len() == EVENTS_MAX {
+        ring.pop_front();
+    }
+    ring.push_back(event);
+}
+
+fn read(path: &Path) -> io::Result<VecDeque<Event>> {
+    let mut ring = VecDeque::new();
+    let file = match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ring),
+        file => file?,
+    };
+    for line in BufReader::new(file).split(b'\n') {
+        if let Ok(event) = serde_json::from_slice(&line?) {
+            push(&mut ring, event);
+        }
+    }
+    Ok(ring)
+}
+
+fn line(event: &Event) -> Vec<u8> {
+    let mut line = serde_json::to_vec(event).expect("an event is plain JSON");
+    line.push(b'\n');
+    line
+}
+
+/// The file, and a copy of the events that it should hold.
+struct EventFile {
+    path: PathBuf,
+    newest: VecDeque<Event>,
+    /// The file and its number of lines; `None` if the next write must rewrite it: at first, and after a failed write.
+    open: Option<(File, usize)>,
+}
+
+impl EventFile {
+    /// Writes events until the channel closes. Dropping `_writing` signals the end.
+    fn run(mut self, unwritten: &Receiver<Event>, _writing: Sender<()>) {
+        while let Ok(event) = unwritten.recv() {
+            if let Err(error) = self.write(event) {
+                tracing::warn!(%error, path = %self.path.display(), "cannot write an event");
+            }
+        }
+    }
+
+    fn write(&mut self, event: Event) -> io::Result<()> {
+        let line = line(&event);
+        push(&mut self.newest, event);
+        self.open = Some(match self.open.take() {
+            Some((mut file, lines)) if lines + 1 < FILE_LINES_MAX => {
+                file.write_all(&line)?;
+                file.sync_data()?;
+                (file, lines + 1)
+            }
+            _ => self.rewrite()?,
+        });
+        Ok(())
+    }
+
+    fn rewrite(&self) -> io::Result<(File, usize)> {
+        write_durably(&self.path, &self.newest.iter().flat_map(line).collect::<Vec<u8>>())?;
+        Ok((fs::OpenOptions::new().append(true).open(&self.path)?, self.newest.len()))
+    }
+}
+
+/// The events that a change of status amounts to.
+pub fn describe(before: &ReplicaStatus, after: &ReplicaStatus) -> Vec<EventDetails> {
+    let mut events: Vec<EventDetails> = role_change(before, after).into_iter().collect();
+    if after.own_term_applied && !before.own_term_applied {
+        events.push(EventDetails::Ready);
+    }
+    if let Some(covers) = after.snapshot.filter(|_| before.snapshot != after.snapshot) {
+        events.push(EventDetails::Snapshot { index: covers.index });
+    }
+    if before.voters != after.voters {
+        events.push(EventDetails::VotersChanged { voters: after.voters.iter().map(|voter| voter.id).collect() });
+    }
+    events
+}
+
+fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDetails> {
+    let leader = after.leader;
+    if before.role != after.role {
+        return Some(match (before.role, after.role) {
+            (_, Role::Leader) => EventDetails::Elected,
+            (_, Role::Candidate) => EventDetails::StoodForElection,
+            (Role::Leader, _) => EventDetails::SteppedDown { successor: leader },
+            (_, Role::Follower) => EventDetails::LeaderChanged { leader },
+            (_, Role::Learner | Role::Joining) => EventDetails::BecameLearner,
+        });
+    }
+    (before.leader != leader && after.role != Role::Leader).then_some(EventDetails::LeaderChanged { leader })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, time::Duration};
+
+    use super::{EVENTS_MAX, EventDetails, Events, FILE, FILE_LINES_MAX};
+
+    /// Waits for the writing thread.
+    fn wait_until(holds: impl Fn() -> bool) {
+        for _ in 0..1_000 {
+            if holds() {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        panic!("the events were not written");
+    }
+
+    fn wait_for_lines(folder: &std::path::Path, holds: impl Fn(usize) -> bool) {
+        wait_until(|| holds(fs::read_to_string(folder.join(FILE)).unwrap_or_default().lines().count()));
+    }
+
+    #[test]
+    fn events_survive_the_process_and_a_torn_line() {
+        let folder = tempfile::tempdir().unwrap();
+        let events = Events::open(folder.path());
+        events.note(3, EventDetails::Elected);
+        wait_for_lines(folder.path(), |lines| lines == 1);
+        drop(events);
+        let mut torn = fs::read(folder.path().join(FILE)).unwrap();
+        torn.extend_from_slice(b"{\"unix_ms\":17");
+        fs::write(folder.path().join(FILE), torn).unwrap();
+        let events = Events::open(folder.path());
+        assert_eq!(events.all().len(), 1);
+        events.note(4, EventDetails::Stopping);
+        assert_eq!(events.all()[1].details, EventDetails::Stopping);
+        wait_for_lines(folder.path(), |lines| lines == 2);
+    }
+
+    #[test]
+    fn events_of_earlier_versions_are_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let earlier = "{\"unix_ms\":17,\"term\":3,\"kind\":\"election\",\"what\":\"elected leader\"}\n";
+        fs::write(folder.path().join(FILE), earlier).unwrap();
+        let events = Events::open(folder.path());
+        events.note(4, EventDetails::Elected);
+        drop(events);
+        let sentences: Vec<String> = Events::open(folder.path()).all().into_iter().map(|event| event.what).collect();
+        assert_eq!(sentences, ["elected leader", "elected leader"]);
+    }
+
+    #[test]
+    fn events_that_could_not_be_written_follow_with_the_next_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join(FILE);
+        // In the file's place, so that it can be neither read nor written.
+        fs::create_dir(&file).unwrap();
+        let events = Events::open(folder.path());
+        events.note(1, EventDetails::Stopping);
+        wait_until(|| file.with_extension("new").exists());
+        fs::remove_dir(&file).unwrap();
+        events.note(2, EventDetails::Elected);
+        drop(events);
+        assert_eq!(Events::open(folder.path()).all().len(), 2);
+    }
+
+    #[test]
+    fn only_the_newest_are_kept_in_memory_and_on_disk() {
+        let folder = tempfile::tempdir().unwrap();
+        let events = Events::open(folder.path());
+        for number in 0..FILE_LINES_MAX {
+            events.note(1, EventDetails::Snapshot { index: number as u64 });
+            wait_for_lines(folder.path(), |lines| lines > number || number + 1 == FILE_LINES_MAX);
+        }
+        wait_for_lines(folder.path(), |lines| lines == EVENTS_MAX);
+        let again = Events::open(folder.path());
+        assert_eq!(again.all(), events.all());
+        assert_eq!(again.all()[0].details, EventDetails::Snapshot { index: EVENTS_MAX as u64 });
+    }
+}

@@ -1,0 +1,363 @@
+//! The RocksDB database of the log: keys and records, without Raft's rules.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use anyhow::anyhow;
+use bazaar_domain::codec::{self, DecodeError};
+use bazaar_service::process::open_files;
+use rocksdb::{
+    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBRecoveryMode,
+    IteratorMode, LogLevel, Options, ReadOptions, WriteBatch, properties::LIVE_SST_FILES_SIZE,
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::SYNC_MARK_FILE;
+use crate::raft::{disk_errors, disk_errors::with_advice, types::Entry};
+
+/// Column family: log index to entry.
+const LOG: &str = "log";
+/// Column family for the keys below.
+const META: &str = "meta";
+
+pub(super) const OWNER: &[u8] = b"owner";
+pub(super) const VOTE: &[u8] = b"vote";
+/// The last log id that this replica knew to be committed.
+pub(super) const COMMITTED: &[u8] = b"committed";
+/// The last purged log id.
+pub(super) const PURGED: &[u8] = b"purged";
+/// Exists once the log has a sync mark. It tells a deleted mark from a log of a version without one.
+pub(super) const HAS_SYNC_MARK: &[u8] = b"has-sync-mark";
+
+const WRITE_BUFFER_BYTES: usize = 16 * 1024 * 1024;
+/// Includes the memtables that are being flushed.
+const WRITE_BUFFERS_MAX: i32 = 3;
+/// Small, because the log is read from disk only for followers that are far behind.
+const BLOCK_CACHE_BYTES: usize = 8 * 1024 * 1024;
+const BACKGROUND_JOBS_MAX: i32 = 2;
+const OPEN_FILES_MAX: usize = 256;
+/// RocksDB flushes column families when the write-ahead log exceeds this size. Without a limit, the rarely written
+/// `meta` would keep old files alive.
+const WAL_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// RocksDB's own text logs.
+const INFO_LOGS_KEPT: usize = 2;
+
+/// Both column families share one write-ahead log, so a crash never reorders writes.
+pub(super) struct Database {
+    db: DB,
+    path: PathBuf,
+}
+
+/// Changes that are written atomically.
+#[derive(Default)]
+pub(super) struct Changes(WriteBatch);
+
+impl Database {
+    /// Opens the database, or creates it.
+    pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
+        let families =
+            [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
+        let mut options = database_options();
+        options.set_wal_recovery_mode(recovery_mode(path));
+        let db = DB::open_cf_descriptors(&options, path, families)
+            .map_err(|error| anyhow!("cannot open the Raft log in {}: {}", path.display(), with_advice(&error)))?;
+        Ok(Self { db, path: path.to_owned() })
+    }
+
+    /// Opens a database that no process uses, without changing a file.
+    pub(super) fn open_read_only(path: &Path) -> anyhow::Result<Self> {
+        Self::open_read_only_with(path, recovery_mode(path))
+    }
+
+    /// Like [`Self::open_read_only`]; `mode` says which damage of the write-ahead log is accepted.
+    pub(super) fn open_read_only_with(path: &Path, mode: DBRecoveryMode) -> anyhow::Result<Self> {
+        // Even opening it read-only would create the folder.
+        if !path.try_exists()? {
+            return Err(damaged(path, "the folder is missing").into());
+        }
+        let families =
+            [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
+        let mut options = database_options();
+        options.set_wal_recovery_mode(mode);
+        options.create_if_missing(false);
+        options.create_missing_column_families(false);
+        let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
+            .map_err(|error| anyhow!("cannot open the Raft log in {}: {}", path.display(), with_advice(&error)))?;
+        Ok(Self { db, path: path.to_owned() })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    fn log(&self) -> &ColumnFamily {
+        self.db.cf_handle(LOG).expect("opened with the database")
+    }
+
+    fn meta(&self) -> &ColumnFamily {
+        self.db.cf_handle(META).expect("opened with the database")
+    }
+
+    /// Returns the encoded size in bytes.
+    pub(super) fn put_entry(&self, changes: &mut Changes, entry: &Entry) -> usize {
+        let value = codec::encode(entry);
+        changes.0.put_cf(self.log(), log_key(entry.log_id.index), &value);
+        value.len()
+    }
+
+    /// Stores bytes in place of an entry, to simulate damage.
+    #[cfg(test)]
+    pub(super) fn put_raw(&self, index: u64, bytes: &[u8]) {
+        self.db.put_cf(self.log(), log_key(index), bytes).expect("a test can write");
+    }
+
+    /// Deletes the entries in `[start, end)` with one range tombstone.
+    pub(super) fn delete_entries(&self, changes: &mut Changes, start: u64, end: u64) {
+        changes.0.delete_range_cf(self.log(), log_key(start), log_key(end));
+    }
+
+    pub(super) fn put_meta<T: Serialize>(&self, changes: &mut Changes, key: &[u8], value: &T) {
+        changes.0.put_cf(self.meta(), key, codec::encode(value));
+    }
+
+    /// The changes are readable now, and durable after the next [`Self::sync`].
+    pub(super) fn write(&self, changes: Changes) -> Result<(), String> {
+        self.db.write(changes.0).map_err(|error| with_advice(&error))
+    }
+
+    /// Size of the files that hold entries, without those that are still in memory.
+    pub(super) fn log_file_bytes(&self) -> Result<u64, String> {
+        let bytes =
+            self.db.property_int_value_cf(self.log(), LIVE_SST_FILES_SIZE).map_err(|error| error.to_string())?;
+        Ok(bytes.unwrap_or(0))
+    }
+
+    /// Makes all earlier writes durable.
+    pub(super) fn sync(&self) -> Result<(), String> {
+        self.db.flush_wal(true).map_err(|error| with_advice(&error))
+    }
+
+    /// Deletes files that hold only entries before `end`. This takes effect at once and survives a power failure, so
+    /// the purge of these entries must already be durable.
+    pub(super) fn delete_files_before(&self, end: u64) -> Result<(), String> {
+        self.db.delete_file_in_range_cf(self.log(), log_key(0), log_key(end)).map_err(|error| error.to_string())
+    }
+
+    pub(super) fn meta_record<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
+        let bytes = self.db.get_pinned_cf(self.meta(), key).map_err(|error| self.read_error(&error))?;
+        bytes.map(|bytes| decode_meta(&self.path, key, &bytes)).transpose()
+    }
+
+    /// Reads one entry. Unlike a scan, this can read entries after a damaged one.
+    pub(super) fn entry(&self, index: u64) -> io::Result<Option<Entry>> {
+        let key = log_key(index);
+        let bytes = self.db.get_pinned_cf(self.log(), key).map_err(|error| self.read_error(&error))?;
+        bytes.map(|bytes| decode_entry(&self.path, index, &bytes)).transpose()
+    }
+
+    /// The first and the last index at or after `start`. Reads only keys, so damaged entries do not matter.
+    pub(super) fn bounds(&self, start: u64) -> io::Result<Option<(u64, u64)>> {
+        let end = |mode| {
+            let mut options = ReadOptions::default();
+            options.set_iterate_lower_bound(log_key(start));
+            let found = self.db.iterator_cf_opt(self.log(), options, mode).next().transpose();
+            let key = found.map_err(|error| self.read_error(&error))?.map(|(key, _)| key);
+            key.map(|key| self.index(&key)).transpose()
+        };
+        Ok(end(IteratorMode::Start)?.zip(end(IteratorMode::End)?))
+    }
+
+    fn index(&self, key: &[u8]) -> io::Result<u64> {
+        index_of(key)
+            .ok_or_else(|| damaged(&self.path, &format!("an entry's key has {} bytes instead of 8", key.len())))
+    }
+
+    /// The first entry at or after `start`.
+    pub(super) fn first_entry(&self, start: u64) -> io::Result<Option<Entry>> {
+        self.scan(start, None, IteratorMode::Start).next().transpose().map(|found| found.map(|(_, entry)| entry))
+    }
+
+    /// The last entry at or after `start`.
+    pub(super) fn last_entry(&self, start: u64) -> io::Result<Option<Entry>> {
+        self.scan(start, None, IteratorMode::End).next().transpose().map(|found| found.map(|(_, entry)| entry))
+    }
+
+    /// The entries of `[start, end)` with their encoded sizes. Later changes to the database are not visible.
+    pub(super) fn entries(&self, start: u64, end: u64) -> impl Iterator<Item = io::Result<(usize, Entry)>> {
+        self.scan(start, Some(end), IteratorMode::Start)
+    }
+
+    fn scan(
+        &self,
+        start: u64,
+        end: Option<u64>,
+        mode: IteratorMode,
+    ) -> impl Iterator<Item = io::Result<(usize, Entry)>> {
+        let mut options = ReadOptions::default();
+        // Without this bound, the iterator would have to skip the tombstones of purged entries.
+        options.set_iterate_lower_bound(log_key(start));
+        if let Some(end) = end {
+            options.set_iterate_upper_bound(log_key(end));
+        }
+        options.fill_cache(false);
+        self.db.iterator_cf_opt(self.log(), options, mode).map(|item| {
+            let (key, value) = item.map_err(|error| self.read_error(&error))?;
+            Ok((value.len(), decode_entry(&self.path, self.index(&key)?, &value)?))
+        })
+    }
+
+    fn read_error(&self, error: &rocksdb::Error) -> io::Error {
+        io::Error::other(format!("cannot read the Raft log in {}: {}", self.path.display(), with_advice(error)))
+    }
+}
+
+/// Big-endian, because RocksDB sorts keys by their bytes.
+pub(super) fn log_key(index: u64) -> [u8; 8] {
+    index.to_be_bytes()
+}
+
+/// Returns `None` if the key is not 8 bytes long.
+pub(super) fn index_of(key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(key.try_into().ok()?))
+}
+
+/// Decodes the entry that is stored under `index`.
+pub(super) fn decode_entry(path: &Path, index: u64, bytes: &[u8]) -> io::Result<Entry> {
+    let entry: Entry = codec::decode(bytes).map_err(|error| unreadable(path, &format!("entry {index}"), &error))?;
+    if entry.log_id.index == index {
+        Ok(entry)
+    } else {
+        Err(damaged(path, &format!("entry {} is stored under index {index}", entry.log_id.index)))
+    }
+}
+
+/// Decodes a record of the `meta` column family.
+pub(super) fn decode_meta<T: DeserializeOwned>(path: &Path, key: &[u8], bytes: &[u8]) -> io::Result<T> {
+    codec::decode(bytes)
+        .map_err(|error| unreadable(path, &format!("the record '{}'", String::from_utf8_lossy(key)), &error))
+}
+
+fn unreadable(path: &Path, what: &str, error: &DecodeError) -> io::Error {
+    let error = disk_errors::decode_error_with_advice(error);
+    let text = format!("cannot read {what} of the Raft log in {}: {error}", path.display());
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+/// The error for a log whose records contradict each other.
+pub(super) fn damaged(path: &Path, what: &str) -> io::Error {
+    let text = format!("the Raft log in {} is damaged: {what}; {}", path.display(), disk_errors::DAMAGED);
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+fn recovery_mode(path: &Path) -> DBRecoveryMode {
+    if path.with_file_name(SYNC_MARK_FILE).exists() {
+        // The log ends before the first unreadable record, because a power failure can leave any bytes after the last
+        // sync. The sync mark decides whether the rest was acknowledged.
+        DBRecoveryMode::PointInTime
+    } else {
+        // Nothing would notice lost records, so only an incomplete last one is allowed.
+        DBRecoveryMode::TolerateCorruptedTailRecords
+    }
+}
+
+fn database_options() -> Options {
+    let mut options = Options::default();
+    options.create_if_missing(true);
+    options.create_missing_column_families(true);
+    // The flusher decides when the write-ahead log is synced.
+    options.set_manual_wal_flush(true);
+    options.set_max_background_jobs(BACKGROUND_JOBS_MAX);
+    options.set_max_open_files(open_files::percent(12).min(OPEN_FILES_MAX) as i32);
+    // By default RocksDB starts 15 threads to open files, and aborts the process if it cannot.
+    options.set_max_file_opening_threads(1);
+    options.set_max_total_wal_size(WAL_BYTES_MAX);
+    options.set_keep_log_file_num(INFO_LOGS_KEPT);
+    options.set_log_level(LogLevel::Warn);
+    options
+}
+
+fn log_options() -> Options {
+    let mut table = BlockBasedOptions::default();
+    table.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
+    let mut options = Options::default();
+    options.set_block_based_table_factory(&table);
+    options.set_compression_type(DBCompressionType::None);
+    options.set_write_buffer_size(WRITE_BUFFER_BYTES);
+    options.set_max_write_buffer_number(WRITE_BUFFERS_MAX);
+    options
+}
+
+fn meta_options() -> Options {
+    let mut options = Options::default();
+    options.set_compression_type(DBCompressionType::None);
+    options
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use openraft::{EntryPayload, Membership};
+
+    use super::*;
+    use crate::raft::{
+        log_store::test_entries::{blank, normal},
+        types::{Member, RaftId, Vote},
+    };
+
+    fn path() -> &'static Path {
+        Path::new("replica-1/raft")
+    }
+
+    #[test]
+    fn entries_of_every_kind_survive_encoding() {
+        let member = Member { peers: "a:1".into(), service: "a:2".into(), admin: "a:3".into() };
+        let id = RaftId { replica: 1, incarnation: 9 };
+        let membership = Membership::new(vec![[id].into()], BTreeMap::from([(id, member)])).unwrap();
+        let mut with_members = blank(2, 9);
+        with_members.payload = EntryPayload::Membership(membership);
+        for entry in [blank(1, 0), normal(3, 7, 1_000), with_members] {
+            let index = entry.log_id.index;
+            assert_eq!(decode_entry(path(), index, &codec::encode(&entry)).unwrap(), entry);
+        }
+    }
+
+    #[test]
+    fn a_vote_survives_encoding() {
+        let vote = Vote::new_committed(7, RaftId::initial(3));
+        assert_eq!(decode_meta::<Vote>(path(), b"vote", &codec::encode(&vote)).unwrap(), vote);
+    }
+
+    #[test]
+    fn the_error_for_a_damaged_entry_names_the_log_and_the_index() {
+        let mut bytes = codec::encode(&normal(3, 7, 100));
+        bytes.truncate(20);
+        let error = decode_entry(path(), 7, &bytes).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+        let text = error.to_string();
+        assert!(text.contains("replica-1/raft") && text.contains("entry 7"), "{text}");
+    }
+
+    #[test]
+    fn an_entry_stored_under_the_wrong_index_is_an_error() {
+        let error = decode_entry(path(), 8, &codec::encode(&blank(3, 7))).unwrap_err();
+        assert!(error.to_string().contains("entry 7 is stored under index 8"), "{error}");
+    }
+
+    #[test]
+    fn keys_sort_like_indexes() {
+        let indexes = [0, 1, 255, 256, 65_535, 65_536, u64::from(u32::MAX), u64::MAX - 1, u64::MAX];
+        for pair in indexes.windows(2) {
+            assert!(log_key(pair[0]) < log_key(pair[1]), "{pair:?}");
+        }
+    }
+
+    #[test]
+    fn index_of_reads_only_keys_of_8_bytes() {
+        assert_eq!(index_of(&log_key(81_985_529_216_486_895)), Some(81_985_529_216_486_895));
+        assert_eq!(index_of(b"short"), None);
+        assert_eq!(index_of(b"nine byte"), None);
+    }
+}

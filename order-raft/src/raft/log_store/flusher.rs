@@ -1,0 +1,244 @@
+//! The thread that makes the write-ahead log durable.
+//!
+//! Requests that arrive during an fsync share the next one. No timer is needed: batches grow with the load.
+
+use std::{
+    io,
+    sync::{Arc, OnceLock, mpsc},
+    thread,
+    time::{Duration, Instant},
+};
+
+use crate::{metrics, raft::disk_errors};
+
+/// When this many wait, the next append blocks.
+const FLUSH_WAITERS_MAX: usize = 16_384;
+
+/// How long a repeated failure waits for the original one, which names the cause.
+const CAUSE_WAIT_MAX: Duration = Duration::from_secs(1);
+const CAUSE_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Called once, when everything written before it was submitted is durable or could not be made durable.
+pub(super) type Waiter = Box<dyn FnOnce(io::Result<()>) + Send>;
+
+/// The first failure of the store. Nothing is retried after it, because the state of the file is unknown after a failed
+/// fsync.
+pub(super) struct Fatal {
+    on_fatal: Box<dyn Fn(String) + Send + Sync>,
+    failure: OnceLock<String>,
+}
+
+impl Fatal {
+    /// `on_fatal` is called at most once, with the error message.
+    pub(super) fn new(on_fatal: impl Fn(String) + Send + Sync + 'static) -> Self {
+        Self { on_fatal: Box::new(on_fatal), failure: OnceLock::new() }
+    }
+
+    /// Records a failure. Returns the first recorded failure, which all later calls get too.
+    pub(super) fn report(&self, message: String) -> io::Error {
+        if disk_errors::is_repeated_failure(&message) {
+            self.wait_for_cause();
+        }
+        if self.failure.set(message.clone()).is_ok() {
+            (self.on_fatal)(message);
+        }
+        self.check().expect_err("a failure was just recorded")
+    }
+
+    /// The writer and the flusher run into the same failure. The one that knows the cause may report it second.
+    fn wait_for_cause(&self) {
+        let deadline = Instant::now() + CAUSE_WAIT_MAX;
+        while self.failure.get().is_none() && Instant::now() < deadline {
+            thread::sleep(CAUSE_POLL_INTERVAL);
+        }
+    }
+
+    /// Returns the first failure as an error.
+    pub(super) fn check(&self) -> io::Result<()> {
+        match self.failure.get() {
+            Some(message) => Err(io::Error::other(message.clone())),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Dropping it completes the remaining waiters, syncs once more and ends the thread.
+pub(super) struct Flusher {
+    waiters: Option<mpsc::SyncSender<Waiter>>,
+    thread: Option<thread::JoinHandle<()>>,
+}
+
+impl Flusher {
+    /// `sync` must make all earlier writes durable. Its argument is true for the last sync.
+    pub(super) fn start(
+        fatal: Arc<Fatal>,
+        sync: impl FnMut(bool) -> Result<(), String> + Send + 'static,
+    ) -> io::Result<Self> {
+        let (sender, receiver) = mpsc::sync_channel(FLUSH_WAITERS_MAX);
+        let thread = thread::Builder::new().name("log-flusher".into()).spawn(move || run(&receiver, &fatal, sync))?;
+        Ok(Self { waiters: Some(sender), thread: Some(thread) })
+    }
+
+    /// Queues a waiter for the next fsync.
+    pub(super) fn submit(&self, waiter: Waiter) {
+        let sender = self.waiters.as_ref().expect("taken only by drop");
+        if let Err(mpsc::SendError(waiter)) = sender.send(waiter) {
+            waiter(Err(io::Error::other("the thread that syncs the Raft log has stopped")));
+        }
+    }
+}
+
+impl Drop for Flusher {
+    fn drop(&mut self) {
+        drop(self.waiters.take());
+        if let Some(thread) = self.thread.take()
+            && thread.join().is_err()
+        {
+            tracing::error!("the thread that syncs the Raft log panicked");
+        }
+    }
+}
+
+fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bool) -> Result<(), String>) {
+    let mut batch: Vec<Waiter> = Vec::new();
+    while let Ok(first) = receiver.recv() {
+        batch.push(first);
+        batch.extend(receiver.try_iter().take(FLUSH_WAITERS_MAX));
+        let synced = flush(fatal, || sync(false));
+        if synced.is_ok() {
+            count(batch.len());
+        }
+        for waiter in batch.drain(..) {
+            waiter(match &synced {
+                Ok(()) => Ok(()),
+                Err(error) => Err(io::Error::other(error.to_string())),
+            });
+        }
+    }
+    let _ = flush(fatal, || sync(true));
+}
+
+fn flush(fatal: &Fatal, sync: impl FnOnce() -> Result<(), String>) -> io::Result<()> {
+    fatal.check()?;
+    let started = Instant::now();
+    let result = sync();
+    metrics::LOG_FSYNC_SECONDS.histogram().record(started.elapsed().as_secs_f64());
+    result.map_err(|message| fatal.report(message))
+}
+
+fn count(waiters: usize) {
+    metrics::LOG_FLUSHES.counter().increment(1);
+    metrics::LOG_CALLBACKS.histogram().record(f64::from(u32::try_from(waiters).unwrap_or(u32::MAX)));
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::*;
+
+    const WAIT_MAX: Duration = Duration::from_secs(10);
+
+    /// A flusher whose syncs wait until the test sends their results.
+    struct TestFlusher {
+        started: mpsc::Receiver<()>,
+        results: mpsc::Sender<Result<(), String>>,
+        fatal_calls: Arc<AtomicUsize>,
+        syncs: Arc<AtomicUsize>,
+        /// Dropped last, because its thread ends only after `results` is dropped.
+        inner: Option<Flusher>,
+    }
+
+    fn flusher() -> TestFlusher {
+        let (started_sender, started) = mpsc::channel();
+        let (results, results_receiver) = mpsc::channel();
+        let (fatal_calls, syncs) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let (calls, count) = (Arc::clone(&fatal_calls), Arc::clone(&syncs));
+        let fatal = Arc::new(Fatal::new(move |_| {
+            calls.fetch_add(1, Ordering::SeqCst);
+        }));
+        let inner = Flusher::start(fatal, move |_| {
+            count.fetch_add(1, Ordering::SeqCst);
+            let _ = started_sender.send(());
+            // After the test has dropped the sender, syncs succeed, so that the thread can end.
+            results_receiver.recv().unwrap_or(Ok(()))
+        });
+        TestFlusher { started, results, fatal_calls, syncs, inner: Some(inner.unwrap()) }
+    }
+
+    impl TestFlusher {
+        fn submit(&self) -> mpsc::Receiver<io::Result<()>> {
+            let (sender, receiver) = mpsc::channel();
+            self.inner.as_ref().unwrap().submit(Box::new(move |result| sender.send(result).unwrap()));
+            receiver
+        }
+
+        fn wait_for_sync(&self) {
+            self.started.recv_timeout(WAIT_MAX).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_waiter_completes_only_after_the_sync() {
+        let flusher = flusher();
+        let waiter = flusher.submit();
+        flusher.wait_for_sync();
+        assert!(waiter.try_recv().is_err());
+        flusher.results.send(Ok(())).unwrap();
+        waiter.recv_timeout(WAIT_MAX).unwrap().unwrap();
+    }
+
+    #[test]
+    fn one_sync_completes_all_waiters() {
+        let flusher = flusher();
+        let first = flusher.submit();
+        flusher.wait_for_sync();
+        let waiting: Vec<_> = (0..100).map(|_| flusher.submit()).collect();
+        flusher.results.send(Ok(())).unwrap();
+        first.recv_timeout(WAIT_MAX).unwrap().unwrap();
+        flusher.wait_for_sync();
+        assert!(waiting.iter().all(|waiter| waiter.try_recv().is_err()));
+        flusher.results.send(Ok(())).unwrap();
+        for waiter in waiting {
+            waiter.recv_timeout(WAIT_MAX).unwrap().unwrap();
+        }
+        assert_eq!(flusher.syncs.load(Ordering::SeqCst), 2);
+    }
+
+    #[test]
+    fn a_failed_sync_fails_all_waiters_and_is_never_retried() {
+        let flusher = flusher();
+        let first = flusher.submit();
+        flusher.wait_for_sync();
+        let second = flusher.submit();
+        flusher.results.send(Err("input/output error".into())).unwrap();
+        let error = first.recv_timeout(WAIT_MAX).unwrap().unwrap_err();
+        assert!(error.to_string().contains("input/output error"), "{error}");
+        second.recv_timeout(WAIT_MAX).unwrap().unwrap_err();
+        flusher.submit().recv_timeout(WAIT_MAX).unwrap().unwrap_err();
+        assert_eq!(flusher.syncs.load(Ordering::SeqCst), 1);
+        assert_eq!(flusher.fatal_calls.load(Ordering::SeqCst), 1);
+    }
+
+    #[test]
+    fn the_failure_that_names_the_cause_is_reported() {
+        let fatal = Arc::new(Fatal::new(|_| {}));
+        let repeated = Arc::clone(&fatal);
+        let writer = thread::spawn(move || repeated.report("IO error: Seen error. Skip writing buffer.".into()));
+        fatal.report("input/output error".into());
+        assert_eq!(writer.join().unwrap().to_string(), "input/output error");
+        let alone = Fatal::new(|_| {});
+        assert!(alone.report("Seen error".into()).to_string().contains("Seen error"));
+    }
+
+    #[test]
+    fn dropping_the_flusher_completes_the_remaining_waiters() {
+        let mut flusher = flusher();
+        let waiters: Vec<_> = (0..10).map(|_| flusher.submit()).collect();
+        drop(std::mem::replace(&mut flusher.results, mpsc::channel().0));
+        drop(flusher.inner.take());
+        for waiter in waiters {
+            waiter.try_recv().unwrap().unwrap();
+        }
+    }
+}

@@ -1,0 +1,538 @@
+//! Stores the Raft log, the vote, and the committed and purged positions in one RocksDB database.
+//!
+//! A write is readable at once. A flusher thread makes many writes durable with one fsync. Votes and entries are
+//! acknowledged only after their fsync, and the first failed write, fsync or read ends the process (see
+//! [`LogStore::open`]). A sync mark beside the database shows at the next start whether anything durable is gone.
+
+mod database;
+mod flusher;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzzed;
+mod recent;
+pub(crate) mod salvaged;
+pub mod stopped;
+mod sync_mark;
+#[cfg(test)]
+pub(crate) mod test_entries;
+#[cfg(test)]
+mod tests;
+pub mod view;
+
+use std::{
+    fmt::Debug,
+    io,
+    ops::{Bound, RangeBounds},
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use futures::{Stream, TryStreamExt, stream};
+use openraft::{
+    RaftLogReader,
+    storage::{IOFlushed, LogState, RaftLogStorage},
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
+
+pub(crate) use self::sync_mark::SYNC_MARK_FILE;
+use self::{
+    database::{COMMITTED, Changes, Database, HAS_SYNC_MARK, OWNER, PURGED, VOTE, damaged},
+    flusher::{Fatal, Flusher},
+    recent::RecentEntries,
+    sync_mark::{SyncMark, SyncMarkFile},
+};
+use crate::raft::{
+    disk_errors,
+    types::{Entry, LogId, RaftId, TypeConfig, Vote},
+};
+
+/// Limit on the encoded entries in a message to a follower and in one step of apply. A single larger entry is allowed.
+pub const MESSAGE_ENTRIES_BYTES_MAX: usize = 1024 * 1024;
+
+/// The replica to which a log belongs, stored in the log. If it is missing, the original log was lost.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogOwner {
+    pub cluster_id: String,
+    pub id: RaftId,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct LogPositions {
+    /// The first entry; `None` if the log is empty.
+    pub first: Option<u64>,
+    /// The last entry; `None` if the log is empty.
+    pub last: Option<LogId>,
+    /// The last purged entry.
+    pub purged: Option<LogId>,
+}
+
+impl LogPositions {
+    /// The part of `range` that is in the log, as `[start, end)`; `None` if it is empty.
+    fn clamp(&self, range: &impl RangeBounds<u64>) -> Option<(u64, u64)> {
+        let start = match range.start_bound() {
+            Bound::Included(start) => *start,
+            Bound::Excluded(before) => before.checked_add(1)?,
+            Bound::Unbounded => 0,
+        };
+        let end = match range.end_bound() {
+            Bound::Included(last) => last.saturating_add(1),
+            Bound::Excluded(end) => *end,
+            Bound::Unbounded => u64::MAX,
+        };
+        let (start, end) = (start.max(self.first?), end.min(self.last?.index + 1));
+        (start < end).then_some((start, end))
+    }
+
+    /// The index of the next entry; `None` if the log is new and may begin anywhere.
+    fn next(&self) -> Option<u64> {
+        self.last.or(self.purged).map(|id| id.index + 1)
+    }
+}
+
+/// Behind one mutex, so that readers see consistent positions and entries.
+struct State {
+    positions: LogPositions,
+    recent: RecentEntries,
+    /// The last committed log id, if it is not written yet. The next append writes it, or the last sync.
+    committed: Option<LogId>,
+    /// The sync mark after the next sync. It is raised after a write, and lowered before one.
+    mark: SyncMark,
+}
+
+impl State {
+    /// Adds the committed log id to a write.
+    fn take_committed(&mut self, db: &Database, changes: &mut Changes) {
+        if let committed @ Some(_) = self.committed.take() {
+            db.put_meta(changes, COMMITTED, &committed);
+        }
+    }
+}
+
+/// A replica's Raft log. Clones share it; dropping the last one makes it durable and closes it.
+#[derive(Clone)]
+pub struct LogStore {
+    state: Arc<Mutex<State>>,
+    fatal: Arc<Fatal>,
+    flusher: Arc<Flusher>,
+    mark_file: Arc<SyncMarkFile>,
+    db: Arc<Database>,
+}
+
+impl LogStore {
+    /// Opens the log in the directory `path`, or creates it. Fails if it has lost entries or a vote that were
+    /// synced. The sync mark is a file in the parent directory.
+    ///
+    /// `on_fatal` is called once, with the error and the advice, when a write, fsync or read fails. It must end the
+    /// process, because the content of the disk is then unknown. All later operations on the log fail.
+    pub fn open(path: &Path, on_fatal: impl Fn(String) + Send + Sync + 'static) -> anyhow::Result<Self> {
+        Self::open_with_sync(path, on_fatal, Database::sync)
+    }
+
+    /// Like [`Self::open`], with a `sync` that tests can make fail.
+    fn open_with_sync(
+        path: &Path,
+        on_fatal: impl Fn(String) + Send + Sync + 'static,
+        sync: impl Fn(&Database) -> Result<(), String> + Send + 'static,
+    ) -> anyhow::Result<Self> {
+        if SyncMark::read(path)?.is_some() {
+            // Opening a damaged log for writing would delete everything after the damage.
+            check_complete(&Database::open_read_only(path)?)?;
+        }
+        let db = Arc::new(Database::open(path)?);
+        let mark = check_complete(&db)?;
+        let positions = find_positions(&db)?;
+        let fatal = Arc::new(Fatal::new(on_fatal));
+        // Opening the database has made all that it found durable.
+        let mark_file = Arc::new(SyncMarkFile::create(path, mark, Arc::clone(&fatal))?);
+        let state = State { positions, recent: RecentEntries::default(), committed: None, mark };
+        let state = Arc::new(Mutex::new(state));
+        let (synced, unwritten, file) = (Arc::clone(&db), Arc::clone(&state), Arc::clone(&mark_file));
+        let flusher = Flusher::start(Arc::clone(&fatal), move |is_last| {
+            // Before the sync, which need not cover what is written while it runs.
+            let mark = lock(&unwritten).mark;
+            let written = if is_last {
+                let mut changes = Changes::default();
+                lock(&unwritten).take_committed(&synced, &mut changes);
+                synced.write(changes)
+            } else {
+                Ok(())
+            };
+            let result = written.and_then(|()| sync(&synced));
+            let result =
+                result.and_then(|()| file.write(mark, is_last).map_err(|error| disk_errors::io_with_advice(&error)));
+            result.map_err(|message| format!("cannot sync the Raft log in {}: {message}", synced.path().display()))
+        })?;
+        let log = Self { state, fatal, flusher: Arc::new(flusher), mark_file, db };
+        log.put_meta(HAS_SYNC_MARK, &())?;
+        Ok(log)
+    }
+
+    /// The owner of the log in the directory `path`; `None` if it cannot be read. Changes no file.
+    pub(crate) fn owner_in(path: &Path) -> Option<LogOwner> {
+        Database::open_read_only(path).ok()?.meta_record(OWNER).ok()?
+    }
+
+    /// The time since the disk last completed a sync. A working disk does so about once a second, even without trades.
+    pub fn unsynced_for(&self) -> Duration {
+        self.mark_file.unsynced_for()
+    }
+
+    /// How long the disk currently needs for a sync.
+    pub fn sync_time(&self) -> Duration {
+        self.mark_file.sync_time()
+    }
+
+    /// Prepares for a write after which the log ends at `last`. If that is before the sync mark, the mark must go back
+    /// first and durably; otherwise a crash after the write would look like damage.
+    async fn lower_mark(&self, last: Option<LogId>) -> io::Result<()> {
+        let mark = self.state().mark;
+        let lowered = SyncMark { last, ..mark };
+        if mark.missing_from(&lowered).is_none() {
+            return Ok(());
+        }
+        self.state().mark = lowered;
+        self.flushed().await
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// The owner; `None` in a new log.
+    pub fn owner(&self) -> io::Result<Option<LogOwner>> {
+        self.db.meta_record(OWNER)
+    }
+
+    /// Stores the owner durably.
+    pub async fn claim(&self, owner: &LogOwner) -> io::Result<()> {
+        self.put_meta(OWNER, owner)?;
+        self.flushed().await
+    }
+
+    /// Makes a new log continue after `last`, as if all entries up to it had been purged, and stores the owner durably.
+    /// Fails if the log is not new.
+    pub async fn bootstrap_behind(&mut self, last: LogId, owner: &LogOwner) -> io::Result<()> {
+        if self.owner()?.is_some() || self.positions() != LogPositions::default() {
+            return Err(io::Error::other("the log is not new"));
+        }
+        // Log ids must increase, so the first leader needs a later term than `last`. A vote in the term of `last`
+        // ensures that.
+        self.save_vote(&Vote::new(last.leader_id.term, owner.id)).await?;
+        self.purge(last).await?;
+        self.claim(owner).await
+    }
+
+    pub fn positions(&self) -> LogPositions {
+        self.state().positions
+    }
+
+    /// Size of the entries on disk, without the newest ones, which are still in memory.
+    pub fn file_bytes(&self) -> io::Result<u64> {
+        self.db.log_file_bytes().map_err(io::Error::other)
+    }
+
+    /// At most `limit` entries after the index `after` (`None`: from the first one), and at most 1 MiB. May read the
+    /// disk, so do not call it on the runtime's threads.
+    pub fn entries(&self, after: Option<u64>, limit: usize) -> io::Result<Vec<Entry>> {
+        let Some(start) = after.map_or(Some(0), |after| after.checked_add(1)) else { return Ok(Vec::new()) };
+        let start = start.max(self.positions().first.unwrap_or(start));
+        let end = start.saturating_add(u64::try_from(limit).unwrap_or(u64::MAX));
+        self.read_disk(&(start..end), MESSAGE_ENTRIES_BYTES_MAX)
+    }
+
+    /// Reads about 1 MiB of entries from the disk, from the index `start` on, which verifies their checksums. Returns the
+    /// index at which to continue; `None` at the end. Raft does not need these entries now, so an error is not fatal.
+    pub(crate) fn scrub(&self, start: u64) -> io::Result<Option<u64>> {
+        let entries = self.read_unchecked(&(start..), MESSAGE_ENTRIES_BYTES_MAX)?;
+        Ok(entries.last().map(|entry| entry.log_id.index + 1))
+    }
+
+    /// Makes all writes durable. The database closes when the last clone is dropped.
+    pub async fn close(self) -> io::Result<()> {
+        self.flushed().await
+    }
+
+    /// Waits until all earlier writes are durable.
+    pub(crate) async fn flushed(&self) -> io::Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.flusher.submit(Box::new(move |result| {
+            // Fails if the caller no longer waits.
+            let _ = sender.send(result);
+        }));
+        receiver.await.unwrap_or_else(|_| Err(io::Error::other("the thread that syncs the Raft log has stopped")))
+    }
+
+    /// The record is durable after the next flush.
+    fn put_meta<T: Serialize>(&self, key: &[u8], value: &T) -> io::Result<()> {
+        let mut changes = Changes::default();
+        self.db.put_meta(&mut changes, key, value);
+        self.write(changes)
+    }
+
+    fn write(&self, changes: Changes) -> io::Result<()> {
+        self.fatal.check()?;
+        self.db.write(changes).map_err(|message| {
+            self.fatal.report(format!("cannot write the Raft log in {}: {message}", self.db.path().display()))
+        })
+    }
+
+    /// The entries of `range`: as many as fit into `bytes_max`, but at least one. Reads from memory if the whole range
+    /// is there, otherwise from the disk on a blocking thread.
+    async fn read<R>(&self, range: R, bytes_max: usize) -> io::Result<Vec<Entry>>
+    where
+        R: RangeBounds<u64> + Send + 'static,
+    {
+        if let Some(entries) = self.read_memory(&range, bytes_max) {
+            return Ok(entries);
+        }
+        let log = self.clone();
+        tokio::task::spawn_blocking(move || log.read_disk(&range, bytes_max)).await.map_err(io::Error::other)?
+    }
+
+    /// Returns `None` if the disk must be read.
+    fn read_memory(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> Option<Vec<Entry>> {
+        let state = self.state();
+        match state.positions.clamp(range) {
+            Some((start, end)) => state.recent.range(start, end, bytes_max),
+            None => Some(Vec::new()),
+        }
+    }
+
+    /// A failed read is fatal, because a replica must not run without a part of its log.
+    fn read_disk(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        self.read_unchecked(range, bytes_max).map_err(|error| self.fatal.report(error.to_string()))
+    }
+
+    fn read_unchecked(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        let state = self.state();
+        let Some((start, end)) = state.positions.clamp(range) else { return Ok(Vec::new()) };
+        // The iterator is a snapshot taken under the lock, so it still contains entries that are removed later.
+        let mut stored = self.db.entries(start, end);
+        drop(state);
+        let mut bytes_left = bytes_max;
+        let mut found = Vec::new();
+        for expected in start..end {
+            let (bytes, entry) = stored.next().unwrap_or_else(|| Err(self.missing(expected)))?;
+            if entry.log_id.index != expected {
+                return Err(self.missing(expected));
+            }
+            if bytes > bytes_left && !found.is_empty() {
+                break;
+            }
+            bytes_left = bytes_left.saturating_sub(bytes);
+            found.push(entry);
+        }
+        Ok(found)
+    }
+
+    fn missing(&self, index: u64) -> io::Error {
+        damaged(self.db.path(), &format!("entry {index} is missing"))
+    }
+
+    /// Frees disk space once the purge is durable. If files were deleted earlier, a power failure could leave a log
+    /// that has lost entries after its stored purged position.
+    fn delete_purged_files(&self, end: u64) {
+        let db = Arc::clone(&self.db);
+        self.flusher.submit(Box::new(move |durable| {
+            if durable.is_ok()
+                && let Err(error) = db.delete_files_before(end)
+            {
+                tracing::warn!(%error, end, "cannot delete the files of purged log entries; a later compaction will");
+            }
+        }));
+    }
+}
+
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn find_positions(db: &Database) -> io::Result<LogPositions> {
+    let purged: Option<LogId> = db.meta_record(PURGED)?;
+    let start = purged.map_or(0, |id| id.index + 1);
+    let first = db.first_entry(start)?.map(|entry| entry.log_id.index);
+    if let Some(first) = first.filter(|first| *first != start) {
+        return Err(damaged(db.path(), &format!("it begins with entry {first} instead of {start}")));
+    }
+    let last = db.last_entry(start)?.map(|entry| entry.log_id);
+    Ok(LogPositions { first, last, purged })
+}
+
+/// Checks that the log has everything up to its sync mark. Returns where it ends.
+fn check_complete(db: &Database) -> io::Result<SyncMark> {
+    let positions = find_positions(db)?;
+    let vote: Option<Vote> = db.meta_record(VOTE)?;
+    let found =
+        SyncMark { term: vote.map_or(0, |vote| vote.leader_id.term), last: positions.last.or(positions.purged) };
+    let missing = match SyncMark::read(db.path())? {
+        Some(mark) => mark.missing_from(&found),
+        None => db.meta_record(HAS_SYNC_MARK)?.map(|()| format!("the file '{SYNC_MARK_FILE}' beside it is missing")),
+    };
+    match missing {
+        Some(what) => Err(damaged(db.path(), &what)),
+        None => Ok(found),
+    }
+}
+
+impl Debug for LogStore {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LogStore").field("positions", &self.positions()).finish_non_exhaustive()
+    }
+}
+
+fn owned<R: RangeBounds<u64>>(range: &R) -> (Bound<u64>, Bound<u64>) {
+    (range.start_bound().cloned(), range.end_bound().cloned())
+}
+
+impl RaftLogReader<TypeConfig> for LogStore {
+    async fn try_get_log_entries<R>(&mut self, range: R) -> Result<Vec<Entry>, io::Error>
+    where
+        R: RangeBounds<u64> + Clone + Debug + Send,
+    {
+        self.read(owned(&range), usize::MAX).await
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
+        self.read(start..end, MESSAGE_ENTRIES_BYTES_MAX).await
+    }
+
+    /// Reads in steps, because apply may need hundreds of thousands of entries after a restart.
+    async fn entries_stream<R>(&mut self, range: R) -> impl Stream<Item = Result<Entry, io::Error>> + Send
+    where
+        R: RangeBounds<u64> + Clone + Debug + Send,
+    {
+        let (start, end) = owned(&range);
+        let steps = stream::try_unfold((self.clone(), start), move |(log, start)| async move {
+            let entries = log.read((start, end), MESSAGE_ENTRIES_BYTES_MAX).await?;
+            let Some(last) = entries.last().map(|entry| entry.log_id.index) else { return Ok::<_, io::Error>(None) };
+            Ok(Some((stream::iter(entries.into_iter().map(Ok)), (log, Bound::Excluded(last)))))
+        });
+        Box::pin(steps.try_flatten())
+    }
+
+    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+        self.db.meta_record(VOTE)
+    }
+}
+
+impl RaftLogStorage<TypeConfig> for LogStore {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
+        let positions = self.positions();
+        Ok(LogState { last_purged_log_id: positions.purged, last_log_id: positions.last.or(positions.purged) })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.put_meta(VOTE, vote)?;
+        self.state().mark.term = vote.leader_id.term;
+        self.flushed().await
+    }
+
+    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+        self.fatal.check()?;
+        self.state().committed = committed;
+        Ok(())
+    }
+
+    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        let unwritten = self.state().committed;
+        Ok(unwritten.or(self.db.meta_record::<Option<LogId>>(COMMITTED)?.flatten()))
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
+    where
+        I: IntoIterator<Item = Entry> + Send,
+        I::IntoIter: Send,
+    {
+        let started = Instant::now();
+        let mut changes = Changes::default();
+        let mut expected = {
+            let mut state = self.state();
+            state.take_committed(&self.db, &mut changes);
+            state.positions.next()
+        };
+        let mut sized = Vec::new();
+        for entry in entries {
+            let index = entry.log_id.index;
+            if let Some(expected) = expected.filter(|expected| *expected != index) {
+                let what = format!("entry {expected} must be appended next, not entry {index}");
+                return Err(damaged(self.db.path(), &what));
+            }
+            expected = Some(index + 1);
+            sized.push((self.db.put_entry(&mut changes, &entry), entry));
+        }
+        self.write(changes)?;
+        let mut state = self.state();
+        for (bytes, entry) in sized {
+            state.positions.first.get_or_insert(entry.log_id.index);
+            state.positions.last = Some(entry.log_id);
+            state.mark.last = Some(entry.log_id);
+            state.recent.push(entry, bytes);
+        }
+        drop(state);
+        crate::metrics::LOG_APPEND_SECONDS.histogram().record(started.elapsed());
+        self.flusher.submit(Box::new(move |result| callback.io_completed(result)));
+        Ok(())
+    }
+
+    /// Removes the entries after `last_kept`; `None` removes all.
+    async fn truncate_after(&mut self, last_kept: Option<LogId>) -> Result<(), io::Error> {
+        let start = last_kept.map_or(0, |id| id.index + 1);
+        let LogPositions { first: Some(first), last: Some(last), purged } = self.positions() else { return Ok(()) };
+        if start > last.index {
+            return Ok(());
+        }
+        self.lower_mark(last_kept.max(purged)).await?;
+        {
+            let mut state = self.state();
+            let mut changes = Changes::default();
+            self.db.delete_entries(&mut changes, start.max(first), last.index + 1);
+            self.write(changes)?;
+            state.recent.truncate_from(start);
+            if start <= first {
+                (state.positions.first, state.positions.last) = (None, None);
+            } else {
+                state.positions.last = last_kept;
+            }
+        }
+        // A snapshot may be installed next. After a crash, the old entries would contradict it, and Raft would not start.
+        self.flushed().await
+    }
+
+    /// Removes the entries up to and including `purged`, which may be after the end of the log if a snapshot was
+    /// installed.
+    async fn purge(&mut self, purged: LogId) -> Result<(), io::Error> {
+        let positions = self.positions();
+        if positions.purged.is_some_and(|before| before.index >= purged.index) {
+            return Ok(());
+        }
+        if positions.last.is_some_and(|last| last.index <= purged.index && last > purged) {
+            // A snapshot replaces uncommitted entries of a later term. The mark must fit the log before and after that.
+            self.lower_mark(positions.purged).await?;
+        }
+        let mut state = self.state();
+        let mut changes = Changes::default();
+        self.db.put_meta(&mut changes, PURGED, &purged);
+        if let Some(first) = positions.first.filter(|first| *first <= purged.index) {
+            self.db.delete_entries(&mut changes, first, purged.index + 1);
+        }
+        self.write(changes)?;
+        state.recent.purge_through(purged.index);
+        state.positions.purged = Some(purged);
+        if positions.last.is_some_and(|last| last.index > purged.index) {
+            state.positions.first = positions.first.max(Some(purged.index + 1));
+        } else {
+            (state.positions.first, state.positions.last) = (None, None);
+            state.mark.last = Some(purged);
+        }
+        drop(state);
+        self.delete_purged_files(purged.index + 1);
+        Ok(())
+    }
+}

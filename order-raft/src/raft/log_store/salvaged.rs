@@ -1,0 +1,69 @@
+//! Reads what is left of a stopped replica's log, for a recovery. Changes no file.
+
+use std::{io, path::Path};
+
+use anyhow::Result;
+use rocksdb::DBRecoveryMode;
+
+use super::{
+    LogOwner, check_complete,
+    database::{COMMITTED, Database, OWNER, PURGED},
+    sync_mark::SyncMark,
+};
+use crate::raft::types::{Entry, LogId};
+
+/// The last entry that the log in the directory `path` once had, according to its sync mark.
+pub(crate) fn synced_end(path: &Path) -> Option<LogId> {
+    SyncMark::read(path).ok()??.last
+}
+
+pub(crate) struct SalvagedLog {
+    db: Database,
+    purged: Option<LogId>,
+    pub owner: Option<LogOwner>,
+    /// The last entry that the replica knew to be committed.
+    pub committed: Option<LogId>,
+    /// The last entry that can be read, or else the last purged one.
+    pub end: Option<LogId>,
+    /// The damage that may hide entries after `end`.
+    pub error: Option<anyhow::Error>,
+}
+
+impl SalvagedLog {
+    /// Opens the log in the directory `path`. Fails if no part of it can be read.
+    pub(crate) fn open(path: &Path) -> Result<Self> {
+        let (db, mut error) = match Database::open_read_only(path) {
+            Ok(db) => (db, None),
+            // This mode stops at the first damaged write, and so shows the log as it was at an earlier time.
+            Err(error) => (Database::open_read_only_with(path, DBRecoveryMode::PointInTime)?, Some(error)),
+        };
+        let meta = || -> io::Result<(Option<LogOwner>, Option<LogId>, Option<LogId>)> {
+            Ok((db.meta_record(OWNER)?, db.meta_record(PURGED)?, db.meta_record(COMMITTED)?.flatten()))
+        };
+        // The entries are in other files than these records.
+        let (owner, purged, committed) = meta().unwrap_or_else(|unreadable| {
+            error.get_or_insert(unreadable.into());
+            (None, None, None)
+        });
+        let start = purged.map_or(0, |id| id.index + 1);
+        let last = db.last_entry(start).unwrap_or_else(|unreadable| {
+            error.get_or_insert(unreadable.into());
+            (start..).map_while(|index| db.entry(index).transpose()).flatten().last()
+        });
+        let error = error.or_else(|| check_complete(&db).err().map(Into::into));
+        Ok(Self { db, purged, owner, committed, end: last.map(|entry| entry.log_id).or(purged), error })
+    }
+
+    /// Returns `None` if the entry is purged or after the end.
+    pub(crate) fn entry(&self, index: u64) -> io::Result<Option<Entry>> {
+        if self.purged.is_some_and(|purged| index <= purged.index) {
+            return Ok(None);
+        }
+        self.db.entry(index)
+    }
+
+    /// Whether this entry is in the log, or is the last purged one.
+    pub(crate) fn has(&self, id: LogId) -> bool {
+        self.purged == Some(id) || matches!(self.entry(id.index), Ok(Some(entry)) if entry.log_id == id)
+    }
+}

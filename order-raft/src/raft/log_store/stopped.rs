@@ -1,0 +1,197 @@
+//! Reads the log of a stopped replica without changing a file. Entries that cannot be read are reported as such.
+
+use std::{io, path::Path};
+
+use anyhow::Result;
+use bazaar_domain::raft_view::{LogPosition, StoppedEntry, StoppedLog, StoppedVote};
+use bazaar_service::storage::data_dir::DataDir;
+
+use super::{
+    LogOwner,
+    database::{COMMITTED, Database, OWNER, PURGED, VOTE},
+    view::{entry_view, position},
+};
+use crate::{
+    membership::identity::LOG_FOLDER,
+    raft::types::{Entry, LogId, Vote},
+    run::{DATA_FORMAT, DATA_KIND},
+    state_machine::{snapshot::current_generation, store::StateDb},
+};
+
+/// Reads at most `limit` entries after the index `after` (`None`: the last ones) from a replica's data directory. Fails
+/// if a process uses the directory.
+pub fn read(data: &Path, after: Option<u64>, limit: u64) -> Result<StoppedLog> {
+    let folder = DataDir::open_stopped(data, DATA_KIND, DATA_FORMAT)?;
+    let db = Database::open_read_only(&folder.path().join(LOG_FOLDER))?;
+    let owner: Option<LogOwner> = db.meta_record(OWNER)?;
+    let vote: Option<Vote> = db.meta_record(VOTE)?;
+    let purged: Option<LogId> = db.meta_record(PURGED)?;
+    let start = purged.map_or(0, |id| id.index + 1);
+    let bounds = db.bounds(start)?;
+    Ok(StoppedLog {
+        cluster_id: owner.as_ref().map(|owner| owner.cluster_id.clone()),
+        replica: owner.as_ref().map(|owner| owner.id.replica),
+        incarnation: owner.map(|owner| owner.id.incarnation),
+        vote: vote.map(|vote| StoppedVote {
+            term: vote.leader_id.term,
+            voted_for: vote.leader_id.voted_for.replica,
+            committed: vote.committed,
+        }),
+        first: bounds.map(|(first, _)| first),
+        last: bounds.map(|(_, last)| last),
+        committed: db.meta_record::<Option<LogId>>(COMMITTED)?.flatten().map(position),
+        purged: purged.map(position),
+        applied: applied(data)?,
+        entries: bounds.map_or(Vec::new(), |(_, last)| entries(&db, start, last, after, limit)),
+    })
+}
+
+fn applied(data: &Path) -> Result<Option<LogPosition>> {
+    if !data.join("state").exists() {
+        return Ok(None);
+    }
+    let state = StateDb::position_in(&current_generation(&data.join("state"))?)?;
+    Ok(state.last_applied.map(position))
+}
+
+fn entries(db: &Database, start: u64, last: u64, after: Option<u64>, limit: u64) -> Vec<StoppedEntry> {
+    let after = after.map_or_else(|| (last + 1).saturating_sub(limit), |after| after.saturating_add(1));
+    let from = after.max(start);
+    let to = last.min(from.saturating_add(limit - 1));
+    (from..=to).map(|index| found(index, db.entry(index))).collect()
+}
+
+fn found(index: u64, entry: io::Result<Option<Entry>>) -> StoppedEntry {
+    let unreadable = |error: String| StoppedEntry::Unreadable { index, error };
+    match entry {
+        Ok(Some(entry)) => entry_view(&entry).map_or_else(|error| unreadable(error.to_string()), StoppedEntry::Entry),
+        Ok(None) => unreadable("missing".to_owned()),
+        Err(error) => unreadable(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeMap, fs};
+
+    use bazaar_domain::{Command, IdempotencyKey, Quantity, Side, StockName, command::Trade};
+    use openraft::EntryPayload;
+    use serde_json::json;
+    use tempfile::TempDir;
+
+    use super::*;
+    use crate::raft::{
+        log_store::{
+            database::Changes,
+            test_entries::{blank, log_id},
+        },
+        types::{LogCommand, RaftId},
+    };
+
+    fn trade(index: u64) -> Entry {
+        let trade = Trade::new(
+            IdempotencyKey::new(&format!("k{index}")).unwrap(),
+            StockName::new("BoarCo").unwrap(),
+            Side::Buy,
+            Quantity::new(3).unwrap(),
+        );
+        let payload = EntryPayload::Normal(LogCommand::encode(&Command::Trades(vec![trade]), None));
+        Entry { log_id: log_id(2, index), payload }
+    }
+
+    /// The data directory of a replica with the entries 0 to 9, of which 0 to 3 are purged.
+    fn replica() -> TempDir {
+        let folder = TempDir::new().unwrap();
+        drop(DataDir::open(folder.path(), DATA_KIND, DATA_FORMAT).unwrap());
+        let db = Database::open(&folder.path().join(LOG_FOLDER)).unwrap();
+        let mut changes = Changes::default();
+        for entry in (0..9).map(trade).chain([blank(3, 9)]) {
+            db.put_entry(&mut changes, &entry);
+        }
+        db.delete_entries(&mut changes, 0, 4);
+        db.put_meta(&mut changes, PURGED, &log_id(2, 3));
+        db.put_meta(&mut changes, COMMITTED, &Some(log_id(2, 8)));
+        db.put_meta(&mut changes, VOTE, &Vote::new_committed(3, RaftId::initial(1)));
+        db.put_meta(&mut changes, OWNER, &LogOwner { cluster_id: "c".into(), id: RaftId::initial(1) });
+        db.write(changes).unwrap();
+        db.sync().unwrap();
+        folder
+    }
+
+    fn content(folder: &Path) -> BTreeMap<std::path::PathBuf, Vec<u8>> {
+        let mut files = BTreeMap::new();
+        for entry in fs::read_dir(folder).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                files.extend(content(&path));
+            } else {
+                files.insert(path.clone(), fs::read(path).unwrap());
+            }
+        }
+        files
+    }
+
+    fn indexes(log: &StoppedLog) -> Vec<u64> {
+        let index = |found: &StoppedEntry| match found {
+            StoppedEntry::Entry(entry) => entry.index,
+            StoppedEntry::Unreadable { index, .. } => *index,
+        };
+        log.entries.iter().map(index).collect()
+    }
+
+    #[test]
+    fn reading_a_stopped_log_changes_no_file() {
+        let folder = replica();
+        let before = content(folder.path());
+        let log = read(folder.path(), None, 3).unwrap();
+        assert_eq!(indexes(&log), [7, 8, 9]);
+        assert_eq!((log.first, log.last, log.unreadable()), (Some(4), Some(9), 0));
+        assert_eq!(log.purged, Some(LogPosition { term: 2, index: 3 }));
+        assert_eq!(log.committed, Some(LogPosition { term: 2, index: 8 }));
+        assert_eq!(log.vote, Some(StoppedVote { term: 3, voted_for: 1, committed: true }));
+        assert_eq!((log.cluster_id.as_deref(), log.replica, log.incarnation), (Some("c"), Some(1), Some(0)));
+        let StoppedEntry::Entry(entry) = &log.entries[0] else { panic!("{log:?}") };
+        assert_eq!(entry.kind, "trades");
+        assert_eq!(entry.items, [json!({ "key": "k7", "name": "BoarCo", "side": "buy", "quantity": 3 })]);
+        assert_eq!(indexes(&read(folder.path(), Some(0), 2).unwrap()), [4, 5], "the log begins after the purge");
+        assert_eq!(indexes(&read(folder.path(), Some(9), 2).unwrap()), [0_u64; 0]);
+        assert!(before == content(folder.path()), "a file was changed");
+    }
+
+    #[test]
+    fn damaged_and_missing_entries_do_not_hide_later_ones() {
+        let folder = replica();
+        let db = Database::open(&folder.path().join(LOG_FOLDER)).unwrap();
+        let mut changes = Changes::default();
+        db.delete_entries(&mut changes, 5, 6);
+        db.write(changes).unwrap();
+        db.put_raw(7, b"\x01nonsense");
+        db.sync().unwrap();
+        drop(db);
+        let log = read(folder.path(), Some(4), 5).unwrap();
+        assert_eq!((indexes(&log), log.unreadable()), (vec![5, 6, 7, 8, 9], 2));
+        let error = |at: usize| match &log.entries[at] {
+            StoppedEntry::Unreadable { error, .. } => error.clone(),
+            StoppedEntry::Entry(entry) => panic!("{entry:?}"),
+        };
+        assert_eq!(error(0), "missing");
+        assert!(error(2).contains("cannot read entry 7"), "{}", error(2));
+    }
+
+    #[test]
+    fn only_the_data_directory_of_a_stopped_replica_is_read() {
+        let refused = |folder: &Path| format!("{:#}", read(folder, None, 1).unwrap_err());
+        let folder = replica();
+        let held = DataDir::open(folder.path(), DATA_KIND, DATA_FORMAT).unwrap();
+        assert!(refused(folder.path()).contains("is in use by a running process"));
+        drop(held);
+        let other = TempDir::new().unwrap();
+        assert!(refused(other.path()).contains("is not a data directory"));
+        assert!(refused(&other.path().join("nowhere")).contains("not found"));
+        fs::create_dir(other.path().join("replica-2")).unwrap();
+        assert!(refused(other.path()).contains("replica-2"));
+        fs::remove_dir(other.path().join("replica-2")).unwrap();
+        drop(DataDir::open(other.path(), "catalog", 1).unwrap());
+        assert!(refused(other.path()).contains("catalog format 1"));
+    }
+}

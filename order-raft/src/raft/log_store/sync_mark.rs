@@ -1,0 +1,223 @@
+//! The sync mark: a small file beside the log that records how far the log was synced.
+//!
+//! A log that ends in an unreadable record looks the same in two cases. After a power failure, the record was never
+//! acknowledged and can be dropped. After damage, it may have been acknowledged, and the replica must not vote. Only
+//! information outside the log tells them apart ("Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018).
+//!
+//! The mark is written after each sync of the log and before the acknowledgement. So it is never ahead of an intact
+//! log, and it is exact after a crash of the process. It is synced in the background, because a second fsync would
+//! slow down every trade. After a power failure, it can therefore lack the last [`SYNC_EVERY`] (ADR 0014).
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        mpsc::{self, RecvTimeoutError},
+    },
+    thread,
+    time::{Duration, Instant},
+};
+
+use bazaar_domain::codec;
+use bazaar_service::storage::data_dir::write_durably;
+use serde::{Deserialize, Serialize};
+
+use super::{database::damaged, flusher::Fatal};
+use crate::raft::{disk_errors, types::LogId};
+
+/// The name of the file in the data directory.
+pub(crate) const SYNC_MARK_FILE: &str = "synced";
+/// The file is overwritten in place. It is smaller than a sector, so that a power failure cannot tear it.
+const FILE_BYTES: usize = 64;
+const CHECKSUM_BYTES: usize = 4;
+/// How often a changed mark is synced.
+const SYNC_EVERY: Duration = Duration::from_millis(100);
+/// How often an unchanged mark is written and synced. This finds a disk that hangs while nobody trades.
+const IDLE_SYNC_EVERY: Duration = Duration::from_secs(1);
+
+/// What a replica must remember to vote safely.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SyncMark {
+    /// The term of the newest vote.
+    pub(super) term: u64,
+    /// The last entry, which may be purged.
+    pub(super) last: Option<LogId>,
+}
+
+impl SyncMark {
+    /// Reads the mark of the log in the directory `log`; `None` if there is no file.
+    pub(super) fn read(log: &Path) -> io::Result<Option<Self>> {
+        let path = log.with_file_name(SYNC_MARK_FILE);
+        match fs::read(&path) {
+            Ok(bytes) => match Self::decode(&bytes) {
+                Some(mark) => Ok(Some(mark)),
+                None => Err(damaged(log, &format!("{} has a wrong checksum", path.display()))),
+            },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(io::Error::other(format!("cannot read {}: {error}", path.display()))),
+        }
+    }
+
+    /// Describes what a log that ends at `found` lacks; `None` if it has everything up to this mark.
+    pub(super) fn missing_from(&self, found: &Self) -> Option<String> {
+        // Log ids are ordered by term first, so the index needs its own comparison.
+        let index = |mark: &Self| mark.last.map(|id| id.index);
+        if found.last < self.last || index(found) < index(self) {
+            let name = |mark: &Self| match mark.last {
+                Some(id) => format!("entry {} of term {}", id.index, id.leader_id.term),
+                None => "no entry".to_owned(),
+            };
+            Some(format!("it ends with {}, but was synced up to {}", name(found), name(self)))
+        } else if found.term < self.term {
+            Some(format!("its vote is of term {}, but one of term {} was synced", found.term, self.term))
+        } else {
+            None
+        }
+    }
+
+    /// A CRC-32 of the rest, the length of the record, the record, and zeros.
+    fn encode(&self) -> [u8; FILE_BYTES] {
+        let record = codec::encode(self);
+        let mut bytes = [0; FILE_BYTES];
+        let (checksum, rest) = bytes.split_at_mut(CHECKSUM_BYTES);
+        rest[0] = u8::try_from(record.len()).expect("three integers are short");
+        rest[1..=record.len()].copy_from_slice(&record);
+        checksum.copy_from_slice(&crc32fast::hash(rest).to_le_bytes());
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (length, record) = bytes.get(CHECKSUM_BYTES..)?.split_first()?;
+        let mark: Self = codec::decode(record.get(..usize::from(*length))?).ok()?;
+        (mark.encode() == bytes).then_some(mark)
+    }
+}
+
+/// The open file. Dropping it ends the thread that syncs it.
+pub(super) struct SyncMarkFile {
+    shared: Arc<Shared>,
+    _keeps_syncing: mpsc::Sender<()>,
+}
+
+struct Shared {
+    file: File,
+    log: PathBuf,
+    /// The content of the file. Locked during a write.
+    written: Mutex<SyncMark>,
+    /// When the last sync ended. Never locked during I/O.
+    synced_at: Mutex<Instant>,
+    /// How long the last two syncs took.
+    sync_times: Mutex<[Duration; 2]>,
+}
+
+impl SyncMarkFile {
+    /// Durably writes the mark of the log in the directory `log`, which must be durable up to `mark`.
+    pub(super) fn create(log: &Path, mark: SyncMark, fatal: Arc<Fatal>) -> io::Result<Self> {
+        let path = log.with_file_name(SYNC_MARK_FILE);
+        let file = write_durably(&path, &mark.encode()).and_then(|()| File::options().write(true).open(&path));
+        let file = file.map_err(|error| {
+            io::Error::other(format!("cannot write {}: {}", path.display(), disk_errors::io_with_advice(&error)))
+        })?;
+        let (written, synced_at) = (Mutex::new(mark), Mutex::new(Instant::now()));
+        let shared = Arc::new(Shared { file, log: log.to_owned(), written, synced_at, sync_times: Mutex::default() });
+        let (keeps_syncing, dropped) = mpsc::channel();
+        let in_thread = Arc::clone(&shared);
+        thread::Builder::new().name("sync-mark".into()).spawn(move || {
+            if let Err(error) = in_thread.keep_synced(mark, &dropped) {
+                fatal.report(error);
+            }
+        })?;
+        Ok(Self { shared, _keeps_syncing: keeps_syncing })
+    }
+
+    /// How long a sync takes now: the shorter of the last two, because a single slow one means little.
+    pub(super) fn sync_time(&self) -> Duration {
+        let [before, last] = *lock(&self.shared.sync_times);
+        before.min(last)
+    }
+
+    /// Records that the log is durable up to `mark`. `is_last` says that the log is being closed.
+    pub(super) fn write(&self, mark: SyncMark, is_last: bool) -> io::Result<()> {
+        let mut written = lock(&self.shared.written);
+        self.shared.file.write_all_at(&mark.encode(), 0)?;
+        let before = std::mem::replace(&mut *written, mark);
+        drop(written);
+        // A lower mark announces a truncation. If only the truncation survived a power failure, the log would look
+        // damaged.
+        if is_last || before.missing_from(&mark).is_some() {
+            self.shared.file.sync_data()?;
+        }
+        Ok(())
+    }
+
+    /// The time since the disk last completed a sync of the mark.
+    pub(super) fn unsynced_for(&self) -> Duration {
+        lock(&self.shared.synced_at).elapsed()
+    }
+}
+
+impl Shared {
+    /// Whether RocksDB's write-ahead log is gone. Writes and syncs of a deleted file succeed, so the replica would go on
+    /// acknowledging entries that no restart finds. Other errors, such as too many open files, prove nothing.
+    fn is_log_deleted(&self) -> bool {
+        match fs::read_dir(&self.log) {
+            Ok(mut files) => files.all(|file| file.is_ok_and(|file| file.path().extension() != Some("log".as_ref()))),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Syncs the file until the sender of `dropped` is dropped.
+    fn keep_synced(&self, mut synced: SyncMark, dropped: &mpsc::Receiver<()>) -> Result<(), String> {
+        let failed = |error| {
+            format!("cannot sync the Raft log in {}: {}", self.log.display(), disk_errors::io_with_advice(&error))
+        };
+        while dropped.recv_timeout(SYNC_EVERY) == Err(RecvTimeoutError::Timeout) {
+            // Twice, because a listing can miss both files while RocksDB replaces one by the next.
+            if self.is_log_deleted() && self.is_log_deleted() {
+                return Err(damaged(&self.log, "its files were deleted while it was in use").to_string());
+            }
+            let written = lock(&self.written);
+            if *written == synced {
+                if lock(&self.synced_at).elapsed() < IDLE_SYNC_EVERY {
+                    continue;
+                }
+                // Without a write, the sync would not reach the disk.
+                self.file.write_all_at(&written.encode(), 0).map_err(failed)?;
+            }
+            synced = *written;
+            drop(written);
+            let started = Instant::now();
+            self.file.sync_data().map_err(failed)?;
+            let mut times = lock(&self.sync_times);
+            *times = [times[1], started.elapsed()];
+            *lock(&self.synced_at) = Instant::now();
+        }
+        Ok(())
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::log_store::test_entries::log_id;
+
+    #[test]
+    fn every_flipped_bit_and_every_truncation_of_the_file_is_detected() {
+        let mark = SyncMark { term: u64::MAX, last: Some(log_id(u64::MAX, u64::MAX)) };
+        let bytes = mark.encode();
+        assert_eq!(SyncMark::decode(&bytes), Some(mark));
+        for bit in 0..8 * FILE_BYTES {
+            let mut flipped = bytes;
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!((SyncMark::decode(&flipped), SyncMark::decode(&bytes[..bit / 8])), (None, None), "bit {bit}");
+        }
+        assert_eq!(SyncMark::decode(&[0; FILE_BYTES]), None);
+    }
+}

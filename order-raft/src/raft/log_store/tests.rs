@@ -1,0 +1,357 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bazaar_domain::{Command, IdempotencyKey, Quantity, Side, StockName, Trade};
+use openraft::{EntryPayload, type_config::TypeConfigExt};
+use tempfile::TempDir;
+
+use super::{
+    test_entries::{blank, indexes, log_id, normal},
+    view::EntryBrief,
+    *,
+};
+use crate::raft::types::LogCommand;
+
+fn path(folder: &TempDir) -> std::path::PathBuf {
+    folder.path().join("raft")
+}
+
+fn open(folder: &TempDir) -> LogStore {
+    LogStore::open(&path(folder), |message| panic!("fatal: {message}")).unwrap()
+}
+
+async fn append(log: &mut LogStore, entries: impl IntoIterator<Item = Entry, IntoIter: Send> + Send) {
+    let (sender, receiver) = TypeConfig::oneshot();
+    log.append(entries, IOFlushed::signal(sender)).await.unwrap();
+    receiver.await.unwrap().unwrap();
+}
+
+async fn all(log: &mut LogStore) -> Vec<Entry> {
+    log.try_get_log_entries(..).await.unwrap()
+}
+
+#[tokio::test]
+async fn the_log_survives_a_restart() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..10).map(|index| normal(1, index, 100))).await;
+    let vote = Vote::new(3, RaftId::initial(2));
+    log.save_vote(&vote).await.unwrap();
+    log.save_committed(Some(log_id(1, 7))).await.unwrap();
+    let (written, positions) = (all(&mut log).await, log.positions());
+    log.close().await.unwrap();
+
+    let mut log = open(&folder);
+    assert_eq!(all(&mut log).await, written);
+    assert_eq!(log.positions(), positions);
+    assert_eq!(log.read_vote().await.unwrap(), Some(vote));
+    assert_eq!(log.read_committed().await.unwrap(), Some(log_id(1, 7)));
+}
+
+#[tokio::test]
+async fn the_committed_log_id_is_written_with_the_next_entries() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, [blank(1, 0)]).await;
+    log.save_committed(Some(log_id(1, 0))).await.unwrap();
+    let stored = |log: &LogStore| log.db.meta_record::<Option<LogId>>(COMMITTED).unwrap().flatten();
+    assert_eq!((stored(&log), log.read_committed().await.unwrap()), (None, Some(log_id(1, 0))));
+    append(&mut log, [blank(1, 1)]).await;
+    assert_eq!(stored(&log), Some(log_id(1, 0)));
+}
+
+#[tokio::test]
+async fn truncated_entries_stay_removed_and_can_be_replaced() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..10).map(|index| blank(1, index))).await;
+    log.truncate_after(Some(log_id(1, 5))).await.unwrap();
+    append(&mut log, [blank(2, 6)]).await;
+    drop(log);
+
+    let mut log = open(&folder);
+    assert_eq!(indexes(&all(&mut log).await), [0, 1, 2, 3, 4, 5, 6]);
+    assert_eq!(log.positions().last, Some(log_id(2, 6)));
+    log.truncate_after(None).await.unwrap();
+    assert_eq!(all(&mut log).await, []);
+    assert_eq!(log.positions(), LogPositions::default());
+}
+
+#[tokio::test]
+async fn purged_entries_stay_removed() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..10).map(|index| blank(1, index))).await;
+    log.purge(log_id(1, 5)).await.unwrap();
+    assert_eq!(indexes(&all(&mut log).await), [6, 7, 8, 9]);
+    drop(log);
+
+    let mut log = open(&folder);
+    assert_eq!(indexes(&all(&mut log).await), [6, 7, 8, 9]);
+    let expected = LogPositions { first: Some(6), last: Some(log_id(1, 9)), purged: Some(log_id(1, 5)) };
+    assert_eq!(log.positions(), expected);
+}
+
+#[tokio::test]
+async fn after_a_purge_past_the_end_the_log_continues_there() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..10).map(|index| blank(1, index))).await;
+    log.purge(log_id(2, 20)).await.unwrap();
+    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(2, 20)));
+    append(&mut log, [blank(2, 21)]).await;
+    drop(log);
+
+    let mut log = open(&folder);
+    assert_eq!(indexes(&all(&mut log).await), [21]);
+    assert_eq!(log.positions().purged, Some(log_id(2, 20)));
+}
+
+#[tokio::test]
+async fn a_repeated_older_purge_changes_nothing() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..10).map(|index| blank(1, index))).await;
+    log.purge(log_id(1, 5)).await.unwrap();
+    let positions = log.positions();
+    log.purge(log_id(1, 3)).await.unwrap();
+    assert_eq!(log.positions(), positions);
+}
+
+#[tokio::test]
+async fn reads_stop_at_the_byte_limit_in_memory_and_on_disk() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..10).map(|index| normal(1, index, 300_000))).await;
+    append(&mut log, [normal(1, 10, 2 * MESSAGE_ENTRIES_BYTES_MAX)]).await;
+    for _ in ["from memory", "from disk"] {
+        assert_eq!(indexes(&log.limited_get_log_entries(0, 11).await.unwrap()), [0, 1, 2]);
+        assert_eq!(indexes(&log.limited_get_log_entries(8, 10).await.unwrap()), [8, 9]);
+        assert_eq!(indexes(&log.limited_get_log_entries(10, 11).await.unwrap()), [10]);
+        assert_eq!(all(&mut log).await.len(), 11);
+        drop(log);
+        log = open(&folder);
+    }
+}
+
+#[tokio::test]
+async fn a_brief_list_reaches_the_newest_entry_even_if_entries_are_large() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    let trade = |number: usize| {
+        Trade::new(
+            IdempotencyKey::new(&format!("{number:0>255}")).unwrap(),
+            StockName::new("GameStart").unwrap(),
+            Side::Buy,
+            Quantity::new(1).unwrap(),
+        )
+    };
+    let command = LogCommand::encode(&Command::Trades((0..2_000).map(trade).collect()), None);
+    let entry = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(command.clone()) };
+    append(&mut log, (0..30).map(entry)).await;
+    assert!(log.entries(None, 30).unwrap().len() < 5, "one read does not return all entries");
+    let list = EntryBrief::list(&log, None, 30).unwrap();
+    assert_eq!(list.iter().map(|entry| entry.index).collect::<Vec<_>>(), (0..30).collect::<Vec<_>>());
+    assert!(list.iter().all(|entry| (entry.kind, entry.count) == ("trades", 2_000)));
+    assert_eq!(EntryBrief::list(&log, Some(27), 30).unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn a_stream_returns_every_entry_of_its_range() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..20).map(|index| normal(1, index, 300_000))).await;
+    drop(log);
+    let mut log = open(&folder);
+    let entries: Vec<Entry> = log.entries_stream(3..50).await.try_collect().await.unwrap();
+    assert_eq!(indexes(&entries), (3..20).collect::<Vec<_>>());
+    let none: Vec<Entry> = log.entries_stream(5..5).await.try_collect().await.unwrap();
+    assert_eq!(none, []);
+}
+
+#[tokio::test]
+async fn entries_are_listed_from_the_first_unpurged_one() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..10).map(|index| blank(1, index))).await;
+    assert_eq!(indexes(&log.entries(Some(3), 2).unwrap()), [4, 5]);
+    log.purge(log_id(1, 5)).await.unwrap();
+    assert_eq!(indexes(&log.entries(None, 2).unwrap()), [6, 7]);
+    assert_eq!(log.entries(Some(9), 2).unwrap(), []);
+}
+
+#[tokio::test]
+async fn an_entry_that_would_leave_a_gap_is_rejected() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..3).map(|index| blank(1, index))).await;
+    let error = log.append([blank(1, 4)], IOFlushed::noop()).await.unwrap_err();
+    assert!(error.to_string().contains("entry 3 must be appended next, not entry 4"), "{error}");
+    assert_eq!(indexes(&all(&mut log).await), [0, 1, 2]);
+}
+
+#[tokio::test]
+async fn the_error_for_a_missing_entry_names_the_log_and_the_index() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..10).map(|index| blank(1, index))).await;
+    drop(log);
+    remove_entry(&folder, 4);
+    let (mut log, fatal) = open_collecting_errors(&folder);
+    assert_eq!(indexes(&log.try_get_log_entries(5..8).await.unwrap()), [5, 6, 7]);
+    let error = log.try_get_log_entries(2..8).await.unwrap_err().to_string();
+    assert!(error.contains("entry 4 is missing"), "{error}");
+    assert!(error.contains(path(&folder).to_str().unwrap()), "{error}");
+    assert_eq!(*fatal.lock().unwrap(), [error]);
+}
+
+/// Opens a log, and collects its fatal errors.
+fn open_collecting_errors(folder: &TempDir) -> (LogStore, Arc<Mutex<Vec<String>>>) {
+    let fatal = Arc::new(Mutex::new(Vec::new()));
+    let errors = Arc::clone(&fatal);
+    let log = LogStore::open(&path(folder), move |message| errors.lock().unwrap().push(message)).unwrap();
+    (log, fatal)
+}
+
+#[tokio::test]
+async fn reading_a_damaged_file_is_fatal_and_the_error_says_what_to_do() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..200).map(|index| normal(1, index, 1_000))).await;
+    drop(log);
+    // Opening the log again moves the entries from the write-ahead log to an SST file.
+    drop(open(&folder));
+    let file = largest_sst(&path(&folder));
+    let mut bytes = std::fs::read(&file).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    std::fs::write(&file, bytes).unwrap();
+    let (mut log, fatal) = open_collecting_errors(&folder);
+    let error = log.try_get_log_entries(0..200).await.unwrap_err().to_string();
+    assert!(error.contains("Corruption") && error.ends_with(crate::raft::disk_errors::DAMAGED), "{error}");
+    assert_eq!(fatal.lock().unwrap().len(), 1);
+    log.append([blank(1, 200)], IOFlushed::noop()).await.unwrap_err();
+}
+
+fn largest_sst(folder: &Path) -> std::path::PathBuf {
+    let files = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
+    tables.max_by_key(|path| path.metadata().unwrap().len()).unwrap()
+}
+
+#[tokio::test]
+async fn a_log_without_its_first_entry_does_not_open() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..10).map(|index| blank(1, index))).await;
+    drop(log);
+    remove_entry(&folder, 0);
+    let error = LogStore::open(&path(&folder), |_| {}).unwrap_err().to_string();
+    assert!(error.contains("it begins with entry 1 instead of 0"), "{error}");
+}
+
+fn remove_entry(folder: &TempDir, index: u64) {
+    let db = database::Database::open(&path(folder)).unwrap();
+    let mut changes = database::Changes::default();
+    db.delete_entries(&mut changes, index, index + 1);
+    db.write(changes).unwrap();
+    db.sync().unwrap();
+}
+
+#[tokio::test]
+async fn nothing_is_acknowledged_after_a_failed_sync() {
+    let folder = TempDir::new().unwrap();
+    let calls = Arc::new(AtomicUsize::new(0));
+    let message = Arc::new(Mutex::new(String::new()));
+    let (call_count, fatal) = (Arc::clone(&calls), Arc::clone(&message));
+    let on_fatal = move |text| {
+        call_count.fetch_add(1, Ordering::SeqCst);
+        *fatal.lock().unwrap() = text;
+    };
+    let failing = || Err("no space left on device".to_owned());
+    let mut log = LogStore::open_with_sync(&path(&folder), on_fatal, move |_| failing()).unwrap();
+
+    let (sender, receiver) = TypeConfig::oneshot();
+    log.append([blank(1, 0)], IOFlushed::signal(sender)).await.unwrap();
+    receiver.await.unwrap().unwrap_err();
+    log.save_vote(&Vote::new(1, RaftId::initial(1))).await.unwrap_err();
+    log.append([blank(1, 1)], IOFlushed::noop()).await.unwrap_err();
+    log.save_committed(None).await.unwrap_err();
+    assert_eq!(calls.load(Ordering::SeqCst), 1);
+    assert!(message.lock().unwrap().contains("no space left on device"));
+}
+
+fn write_ahead_log(folder: &TempDir) -> std::path::PathBuf {
+    let files = std::fs::read_dir(path(folder)).unwrap().map(|entry| entry.unwrap().path());
+    files.filter(|file| file.extension().is_some_and(|extension| extension == "log")).max().unwrap()
+}
+
+#[tokio::test]
+async fn damage_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is() {
+    for ends_with_vote in [false, true] {
+        let folder = TempDir::new().unwrap();
+        let mut log = open(&folder);
+        append(&mut log, [blank(1, 0)]).await;
+        append(&mut log, [blank(1, 1)]).await;
+        if ends_with_vote {
+            log.save_vote(&Vote::new(2, RaftId::initial(2))).await.unwrap();
+        }
+        let file = write_ahead_log(&folder);
+        let intact = std::fs::read(&file).unwrap();
+        drop(log);
+        for position in 0..intact.len() {
+            let mut flipped = intact.clone();
+            flipped[position] ^= 0x10;
+            for bytes in [&flipped, &intact[..position]] {
+                std::fs::write(&file, bytes).unwrap();
+                let error = LogStore::open(&path(&folder), |_| {}).unwrap_err().to_string();
+                assert!(disk_errors::is_untrusted(&error), "byte {position}: {error}");
+                assert_eq!(std::fs::read(&file).unwrap(), bytes);
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_power_failure_may_leave_anything_after_the_last_sync() {
+    let tears: [fn(&mut Vec<u8>, usize); 4] = [
+        |bytes, synced| bytes.truncate(synced + 20),
+        |bytes, synced| bytes[synced..].fill(0),
+        |bytes, synced| bytes[synced + 512..synced + 1_024].fill(0),
+        |bytes, synced| bytes[synced..].fill(0x5a),
+    ];
+    for tear in tears {
+        let folder = TempDir::new().unwrap();
+        let mut log = open(&folder);
+        append(&mut log, [blank(1, 0)]).await;
+        let (file, mark) = (write_ahead_log(&folder), folder.path().join(SYNC_MARK_FILE));
+        let (synced, old_mark) = (std::fs::read(&file).unwrap().len(), std::fs::read(&mark).unwrap());
+        append(&mut log, [normal(1, 1, 40_000)]).await;
+        append(&mut log, [blank(1, 2)]).await;
+        drop(log);
+        let mut bytes = std::fs::read(&file).unwrap();
+        tear(&mut bytes, synced);
+        std::fs::write(file, bytes).unwrap();
+        std::fs::write(mark, old_mark).unwrap();
+        assert_eq!(indexes(&all(&mut open(&folder)).await), [0]);
+    }
+}
+
+#[tokio::test]
+async fn the_sync_mark_fits_the_log_before_and_after_entries_are_removed() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, [blank(1, 0), blank(5, 1), blank(5, 2)]).await;
+    log.truncate_after(Some(log_id(5, 1))).await.unwrap();
+    check_complete(&log.db).unwrap();
+    log.purge(log_id(3, 7)).await.unwrap();
+    check_complete(&log.db).unwrap();
+}
+
+#[test]
+fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
+    let folder = TempDir::new().unwrap();
+    drop(database::Database::open(&path(&folder)).unwrap());
+    drop(open(&folder));
+    std::fs::remove_file(folder.path().join(SYNC_MARK_FILE)).unwrap();
+    assert!(disk_errors::is_untrusted(&LogStore::open(&path(&folder), |_| {}).unwrap_err().to_string()));
+}

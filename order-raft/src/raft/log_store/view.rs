@@ -1,0 +1,95 @@
+//! Log entries as JSON, for `GET /admin/log` and `bazaar log`.
+
+use std::io;
+
+use bazaar_domain::{
+    Command, Trade,
+    codec::DecodeError,
+    raft_view::{EntryView, LogPosition},
+};
+use openraft::EntryPayload;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::LogStore;
+use crate::raft::types::{Entry, LogId};
+
+/// A log entry with the number of its items in place of the items.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct EntryBrief {
+    pub index: u64,
+    pub term: u64,
+    /// As [`EntryView::kind`].
+    pub kind: &'static str,
+    /// The number of items.
+    pub count: usize,
+}
+
+/// Reads of the log for one list. Each read returns a limited number of bytes, so this limits the cost of a request.
+const BRIEF_READS_MAX: usize = 32;
+
+impl EntryBrief {
+    /// At most `limit` entries after the index `after` (`None`: from the first one). Reads the log in steps, so that
+    /// few large entries are in memory at a time.
+    pub fn list(log: &LogStore, mut after: Option<u64>, limit: usize) -> io::Result<Vec<Self>> {
+        let mut list = Vec::new();
+        for _ in 0..BRIEF_READS_MAX {
+            let entries = log.entries(after, limit - list.len())?;
+            let Some(last) = entries.last() else { break };
+            after = Some(last.log_id.index);
+            for entry in &entries {
+                list.push(Self::of(entry).map_err(io::Error::other)?);
+            }
+            if list.len() == limit {
+                break;
+            }
+        }
+        Ok(list)
+    }
+
+    pub fn of(entry: &Entry) -> Result<Self, DecodeError> {
+        let (kind, count) = match &entry.payload {
+            EntryPayload::Blank => ("blank", 0),
+            EntryPayload::Membership(_) => ("membership", 1),
+            EntryPayload::Normal(command) => match command.decode()?.1 {
+                Command::Trades(trades) => ("trades", trades.len()),
+                Command::Listings(listings) => ("listings", listings.len()),
+            },
+        };
+        Ok(Self { index: entry.log_id.index, term: entry.log_id.leader_id.term, kind, count })
+    }
+}
+
+pub fn position(id: LogId) -> LogPosition {
+    LogPosition { term: id.leader_id.term, index: id.index }
+}
+
+pub fn entry_view(entry: &Entry) -> Result<EntryView, DecodeError> {
+    let mut time = None;
+    let (kind, items) = match &entry.payload {
+        EntryPayload::Blank => ("blank", Vec::new()),
+        EntryPayload::Membership(membership) => {
+            let voters: Vec<u64> = membership.voter_ids().map(|id| id.replica).collect();
+            ("membership", vec![json!({ "voters": voters })])
+        }
+        EntryPayload::Normal(command) => {
+            let command = command.decode()?;
+            time = command.0;
+            match command.1 {
+                Command::Trades(trades) => ("trades", trades.iter().map(trade_item).collect()),
+                Command::Listings(listings) => ("listings", listings.iter().map(|listing| json!(listing)).collect()),
+            }
+        }
+    };
+    let (index, term) = (entry.log_id.index, entry.log_id.leader_id.term);
+    Ok(EntryView { index, term, kind: kind.to_owned(), time, items })
+}
+
+/// In the log, the field is called `side`; in requests, [`Trade`] calls it `type`.
+fn trade_item(trade: &Trade) -> Value {
+    let mut item = json!(trade);
+    if let Some(side) = item.as_object_mut().and_then(|item| item.remove("type")) {
+        item["side"] = side;
+    }
+    item
+}

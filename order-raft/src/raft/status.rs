@@ -1,0 +1,167 @@
+//! A replica's role and log positions, in a small value that requests can read without calling Raft.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use bazaar_domain::{
+    ApiError, ErrorKind, ReplicaId, TradeFate,
+    api::{Role, ServiceAddress},
+};
+use openraft::{Instant as _, ServerState, TokioInstant};
+
+use crate::raft::types::{LogId, RaftMetrics};
+
+/// A replica's status as of Raft's last report.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ReplicaStatus {
+    pub role: Role,
+    /// The leader that this replica knows; itself if it leads.
+    pub leader: Option<ReplicaId>,
+    pub term: u64,
+    /// This replica leads and has applied an entry of its own term (R1). So it has applied every trade that any leader
+    /// ever acknowledged.
+    pub own_term_applied: bool,
+    /// Leader: when it sent the newest message that a quorum has answered.
+    pub quorum_ack: Option<Instant>,
+    pub last_log_index: Option<u64>,
+    pub committed: Option<LogId>,
+    pub applied: Option<LogId>,
+    /// The last log entry in the newest snapshot.
+    pub snapshot: Option<LogId>,
+    /// The voters with their service addresses.
+    pub voters: Vec<ServiceAddress>,
+}
+
+impl ReplicaStatus {
+    pub fn of(metrics: &RaftMetrics) -> Self {
+        let leads = metrics.state == ServerState::Leader;
+        Self {
+            role: match metrics.state {
+                ServerState::Leader => Role::Leader,
+                ServerState::Follower => Role::Follower,
+                ServerState::Candidate => Role::Candidate,
+                ServerState::Learner | ServerState::Shutdown => Role::Learner,
+            },
+            leader: metrics.current_leader.map(|leader| leader.replica),
+            term: metrics.current_term,
+            own_term_applied: leads && metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term),
+            quorum_ack: metrics.last_quorum_acked.and_then(|at| as_std(at.into_inner())),
+            last_log_index: metrics.last_log_index,
+            committed: metrics.local_committed,
+            applied: metrics.last_applied,
+            snapshot: metrics.snapshot,
+            voters: voters(metrics),
+        }
+    }
+
+    /// When the leader sent the newest message that a quorum has answered.
+    pub fn quorum_ack_at(&self, now: Instant) -> Option<Instant> {
+        if self.role != Role::Leader {
+            None
+        } else if matches!(self.voters[..], [ref only] if Some(only.id) == self.leader) {
+            // A single voter is its own quorum.
+            Some(now)
+        } else {
+            self.quorum_ack
+        }
+    }
+
+    pub fn quorum_ack_age_ms(&self, now: Instant) -> Option<u64> {
+        let age = now.saturating_duration_since(self.quorum_ack_at(now)?);
+        Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
+    }
+
+    /// Checks that this replica may accept trades and reads now.
+    ///
+    /// # Errors
+    /// `not_leader` with the leader's id, `no_leader` or `no_quorum`; nothing was proposed.
+    pub fn admit(&self, quorum_ack_age_max_ms: u64, now: Instant) -> Result<(), ApiError> {
+        let refuse = |kind, text: String| {
+            Err(ApiError::new(kind, text).with_outcome(TradeFate::NotApplied).with_leader(self.leader))
+        };
+        if self.role != Role::Leader {
+            return match self.leader {
+                Some(leader) => {
+                    let text = format!("this replica is not the leader; replica {leader} leads term {}", self.term);
+                    refuse(ErrorKind::NotLeader, text)
+                }
+                None => refuse(ErrorKind::NoLeader, "no leader is known; try again after the election".into()),
+            };
+        }
+        match self.quorum_ack_age_ms(now) {
+            Some(age) if age <= quorum_ack_age_max_ms && self.own_term_applied => Ok(()),
+            Some(age) if age > quorum_ack_age_max_ms => {
+                refuse(ErrorKind::NoQuorum, format!("the leader has not heard from a quorum for {age} ms; try again"))
+            }
+            _ => refuse(ErrorKind::NoLeader, "the new leader is not ready yet; try again".into()),
+        }
+    }
+}
+
+fn voters(metrics: &RaftMetrics) -> Vec<ServiceAddress> {
+    let membership = metrics.membership_config.membership();
+    let address = |id| membership.get_node(id).map(|member| member.service.clone()).unwrap_or_default();
+    let voters = membership.get_joint_config().iter().flatten();
+    // While a replica is being replaced, its old and its new incarnation are both voters. The new one comes later and
+    // wins.
+    let newest: BTreeMap<ReplicaId, String> = voters.map(|id| (id.replica, address(id))).collect();
+    newest.into_iter().map(|(id, service)| ServiceAddress { id, service }).collect()
+}
+
+/// Converts openraft's instant. Reading the clock before the elapsed time means that the result is never too late, so a
+/// lease that starts there is never too long.
+fn as_std(at: TokioInstant) -> Option<Instant> {
+    let now = Instant::now();
+    now.checked_sub(at.elapsed())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use bazaar_domain::{ErrorKind, api::Role};
+
+    use super::{ReplicaStatus, ServiceAddress};
+
+    fn leader(now: Instant) -> ReplicaStatus {
+        ReplicaStatus {
+            role: Role::Leader,
+            leader: Some(1),
+            term: 4,
+            own_term_applied: true,
+            quorum_ack: Some(now),
+            last_log_index: Some(9),
+            committed: None,
+            applied: None,
+            snapshot: None,
+            voters: [1, 2, 3].map(|id| ServiceAddress { id, service: String::new() }).to_vec(),
+        }
+    }
+
+    #[test]
+    fn a_leader_with_a_recent_quorum_and_an_applied_entry_of_its_term_accepts_trades() {
+        let now = Instant::now();
+        assert_eq!(leader(now).admit(600, now), Ok(()));
+    }
+
+    #[test]
+    fn a_leader_without_a_recent_quorum_rejects_trades() {
+        let now = Instant::now();
+        let refused = leader(now).admit(600, now + Duration::from_millis(601)).unwrap_err();
+        assert_eq!(refused.kind, ErrorKind::NoQuorum);
+    }
+
+    #[test]
+    fn a_leader_that_has_not_applied_an_entry_of_its_own_term_is_not_ready() {
+        let now = Instant::now();
+        let elected = ReplicaStatus { own_term_applied: false, ..leader(now) };
+        assert_eq!(elected.admit(600, now).unwrap_err().kind, ErrorKind::NoLeader);
+    }
+
+    #[test]
+    fn a_follower_names_its_leader() {
+        let now = Instant::now();
+        let follower = ReplicaStatus { role: Role::Follower, leader: Some(3), ..leader(now) };
+        let refused = follower.admit(600, now).unwrap_err();
+        assert_eq!((refused.kind, refused.leader), (ErrorKind::NotLeader, Some(3)));
+    }
+}

@@ -1,0 +1,198 @@
+//! Runs a replica with a new data directory until it joins a cluster or takes part in a bootstrap. Until then it does
+//! not answer Raft messages, because a replica with the same number may have voted before.
+
+use std::{
+    net,
+    os::fd::AsFd,
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use axum::{
+    Router,
+    extract::State,
+    routing::{get, post},
+};
+use bazaar_domain::{
+    ApiError, ErrorKind, ReplicaId,
+    api::{BootstrapStep, BootstrapView, Data, Health, Role},
+    codec::ENTRY_VERSION,
+    internal::{JoinReply, JoinRequest},
+};
+use bazaar_service::{
+    ApiFailure, Auth, HttpLimits, Json, JsonAnswer, Postcard, Tls,
+    security::{auth::tokens::Permission, tls::Identity as ProcessIdentity},
+    serve,
+    server::middleware::{edge, liveness_and_metrics},
+};
+use futures::future::try_join_all;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    membership::{bootstrap, bootstrap::Action, identity::Identity},
+    run::Listeners,
+};
+
+const NOT_JOINED: &str = "this replica has a new data directory and has not joined a cluster; run 'bazaar init' for a new cluster, or \
+     'bazaar members add' or 'bazaar members replace' for an existing one";
+/// Pause after a failed accept.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const BOOTSTRAP_BODY_BYTES_MAX: usize = 64 * 1024;
+
+struct Waiting {
+    identity: Mutex<Identity>,
+    data: PathBuf,
+    joined: CancellationToken,
+}
+
+type Shared = State<Arc<Waiting>>;
+
+/// Waits until this replica joins a cluster, and returns its new identity; `None` if `shutdown` comes first.
+pub async fn wait(
+    listeners: &Listeners,
+    tls: &Tls,
+    auth: &Auth,
+    identity: Identity,
+    data: PathBuf,
+    shutdown: &CancellationToken,
+) -> Result<Option<Identity>> {
+    tracing::warn!(id = identity.replica_id, "{NOT_JOINED}");
+    let joined = shutdown.child_token();
+    let waiting = Arc::new(Waiting { identity: Mutex::new(identity), data, joined: joined.clone() });
+    let health = Router::new()
+        .route("/health", get(health))
+        .route("/readyz", get(not_joined))
+        .with_state(Arc::clone(&waiting))
+        .merge(liveness_and_metrics());
+    let join = Router::new().route("/admin/join", post(join));
+    let bootstrap = Router::new().route("/admin/founding", post(bootstrap_step));
+    let bootstrap = auth.guard(|_| Some(Permission::Admin), bootstrap).route("/admin/founding", get(bootstrap_view));
+    let joining = tls
+        .only(|who| matches!(who, ProcessIdentity::Replica(_)), join)
+        .merge(tls.only(|who| who == ProcessIdentity::Operator, bootstrap))
+        .with_state(Arc::clone(&waiting));
+    let admin = health.clone().merge(joining);
+    serve_without_raft(listeners, tls, health, admin, &joined).await?;
+    let identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    Ok(Some(identity).filter(|identity| identity.cluster_id.is_some()))
+}
+
+/// Serves these routes on the service and the admin listener until `done`, and turns peers away.
+pub(crate) async fn serve_without_raft(
+    listeners: &Listeners,
+    tls: &Tls,
+    service: Router,
+    admin: Router,
+    done: &CancellationToken,
+) -> Result<()> {
+    let serving =
+        try_join_all([(&listeners.service, service), (&listeners.admin, admin)].map(async |(listener, routes)| {
+            serve(tls.internal(clone_listener(listener)?), edge(routes), HttpLimits::default(), done.clone())
+                .await
+                .context("a listener failed")
+        }));
+    tokio::select! {
+        served = serving => served.map(drop),
+        () = close_peer_connections(&listeners.peers) => Ok(()),
+    }
+}
+
+/// Clones the socket, so that it stays open for the replica after joining.
+fn clone_listener(listener: &TcpListener) -> Result<TcpListener> {
+    let socket = listener.as_fd().try_clone_to_owned().context("cannot clone a listener")?;
+    TcpListener::from_std(net::TcpListener::from(socket)).context("cannot clone a listener")
+}
+
+/// Closes connections at once, so that peers that expect an earlier incarnation do not wait for an answer.
+async fn close_peer_connections(peers: &TcpListener) {
+    loop {
+        if peers.accept().await.is_err() {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+        }
+    }
+}
+
+async fn health(State(waiting): Shared) -> JsonAnswer<Data<Health>> {
+    let id = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner).replica_id;
+    JsonAnswer(Data { data: empty_health(id) })
+}
+
+/// The health of a replica that does not run Raft.
+pub(crate) fn empty_health(id: ReplicaId) -> Health {
+    Health {
+        id,
+        role: Role::Joining,
+        leader: None,
+        term: 0,
+        ready: false,
+        quorum_ack_age_ms: None,
+        last_log_index: None,
+        committed: None,
+        applied: None,
+        orders: 0,
+        accepts_terms: Some(false),
+        entry_version: Some(ENTRY_VERSION),
+        cluster_id: None,
+        voters: Vec::new(),
+        problems: Vec::new(),
+        damaged_copies: 0,
+    }
+}
+
+async fn not_joined() -> ApiFailure {
+    ApiFailure::new(ErrorKind::NoLeader, NOT_JOINED)
+}
+
+async fn join(
+    State(waiting): Shared,
+    Postcard(request): Postcard<JoinRequest>,
+) -> std::result::Result<Postcard<JoinReply>, ApiFailure> {
+    let mut identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner);
+    if identity.cluster_id.is_none() {
+        identity
+            .join(&waiting.data, request.cluster_id.clone())
+            .map_err(|error| ApiFailure::new(ErrorKind::Internal, format!("{error:#}")))?;
+        tracing::info!(cluster = request.cluster_id, "joined a cluster");
+        waiting.joined.cancel();
+    }
+    join_reply(identity.replica_id, identity.incarnation, identity.cluster_id.as_deref(), &request)
+}
+
+async fn bootstrap_view(State(waiting): Shared) -> JsonAnswer<Data<BootstrapView>> {
+    let identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner);
+    JsonAnswer(Data { data: bootstrap::view(&identity) })
+}
+
+async fn bootstrap_step(
+    State(waiting): Shared,
+    Json(step): Json<BootstrapStep, BOOTSTRAP_BODY_BYTES_MAX>,
+) -> std::result::Result<JsonAnswer<Data<BootstrapView>>, ApiFailure> {
+    let mut identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner);
+    let done = match bootstrap::check_step(&identity, &step)? {
+        Action::Nothing => Ok(()),
+        Action::Prepare(plan) => identity.prepare(&waiting.data, plan),
+        Action::Begin(cluster_id) => {
+            tracing::info!(cluster = cluster_id, "starting a new cluster");
+            identity.join(&waiting.data, cluster_id).inspect(|()| waiting.joined.cancel())
+        }
+    };
+    done.map_err(|error| ApiError::new(ErrorKind::Internal, format!("{error:#}")))?;
+    Ok(JsonAnswer(Data { data: bootstrap::view(&identity) }))
+}
+
+/// Answers a [`JoinRequest`]. A repeated request of the same cluster succeeds.
+pub fn join_reply(
+    id: ReplicaId,
+    incarnation: u64,
+    own: Option<&str>,
+    request: &JoinRequest,
+) -> std::result::Result<Postcard<JoinReply>, ApiFailure> {
+    if own == Some(&request.cluster_id) {
+        return Ok(Postcard(JoinReply { id, incarnation }));
+    }
+    let own = own.unwrap_or("none");
+    Err(ApiFailure::new(ErrorKind::WrongCluster, format!("replica {id} belongs to cluster {own}")))
+}

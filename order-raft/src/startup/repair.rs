@@ -1,0 +1,266 @@
+//! What a replica does with a data directory that it cannot trust (ADR 0014).
+//!
+//! 1. It does not run Raft, so it neither votes nor serves. Its listeners only say why.
+//! 2. It asks the other replicas until a leader confirms that they have a quorum without it. That leader has every
+//!    acknowledged order. Until then the files stay in place, because `bazaar recover` may need them.
+//! 3. It moves the files into a folder `damaged-N`, and takes a new Raft id (ADR 0008).
+//! 4. It starts empty, and asks the leader to add it as a learner and then to promote it.
+//!
+//! A replica whose orders differ from those of the others stops at step 1. It may have orders that the others lost, so
+//! an operator must look at it.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+    sync::Mutex,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, anyhow, bail};
+use axum::{
+    Router,
+    routing::{any, get},
+};
+use bazaar_domain::{
+    ErrorKind, ReplicaId,
+    api::{Data, Health, ReplicaProblem},
+    config::ClusterConfig,
+    events::EventDetails,
+    internal::{RejoinReply, RejoinRequest},
+};
+use bazaar_service::{
+    ApiFailure, CallError, Caller, JsonAnswer, Tls,
+    process::start::{exit_now, restart_now},
+    server::middleware::liveness_and_metrics,
+    storage::data_dir::{DataDir, write_durably},
+};
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    membership::identity::{IDENTITY_FILE, Identity, LOG_FOLDER},
+    metrics,
+    raft::{disk_errors, disk_errors::DIVERGED, events::Events, log_store::SYNC_MARK_FILE},
+    run::{DATA_FORMAT, DATA_KIND, Listeners},
+    startup::joining,
+};
+
+/// While this file exists, the replica does not use its data. It contains the reason.
+const REASON_FILE: &str = "DAMAGED";
+/// What a repair moves. Events stay, and so do files that an operator has put into the directory.
+const MOVED: [&str; 5] = [IDENTITY_FILE, LOG_FOLDER, SYNC_MARK_FILE, "state", "snapshots"];
+/// A replica with this many folders `damaged-N` waits for an operator. Otherwise a failing disk would cause repairs
+/// without end, and fill up with copies.
+const REPAIRS_MAX: usize = 3;
+/// Pause between two requests to the other replicas.
+pub(crate) const ASK_EVERY: Duration = Duration::from_millis(250);
+/// The leader continues a membership change after this time, and the next request finds it done.
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Exit code after a disk failure.
+const DISK_FAILED: i32 = 70;
+
+/// Ends a replica whose storage failed while it ran. Any thread may call this.
+///
+/// After damage, the program starts again in this process and begins the repair. That is the surest way to close all
+/// files and connections at once. After other failures, such as a full disk, the process exits.
+pub(crate) fn stop_after_fault(data: &Path, fault: &str, shutdown: &CancellationToken) -> ! {
+    // Several threads can run into the same damage.
+    static FIRST_CALLER: Mutex<()> = Mutex::new(());
+    let _first = FIRST_CALLER.lock();
+    // Without the file, the next start might not find the damage, and the replica would restart in a loop.
+    if disk_errors::is_untrusted(fault)
+        && write_durably(&data.join(REASON_FILE), fault.as_bytes()).is_ok()
+        && !shutdown.is_cancelled()
+    {
+        let error = restart_now();
+        tracing::error!(%error, "cannot restart; the repair begins at the next start");
+    }
+    exit_now(&anyhow!("storage failed: {fault}"), DISK_FAILED)
+}
+
+/// Why an earlier run stopped trusting this directory, if it did.
+pub(crate) fn recorded_reason(data: &Path) -> Result<Option<String>> {
+    let file = data.join(REASON_FILE);
+    match fs::read(&file) {
+        Ok(reason) => Ok(Some(String::from_utf8_lossy(&reason).into_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
+    }
+}
+
+/// A replica that cannot use its data directory.
+pub(crate) struct Damaged<'a> {
+    pub(crate) id: ReplicaId,
+    pub(crate) data: &'a Path,
+    pub(crate) config: &'a ClusterConfig,
+    pub(crate) tls: &'a Tls,
+    /// The error that showed it.
+    pub(crate) reason: &'a str,
+}
+
+impl Damaged<'_> {
+    /// Runs steps 1 to 3. Returns when the directory has a new identity and no data, or at `shutdown`.
+    pub(crate) async fn repair(&self, listeners: &Listeners, shutdown: &CancellationToken) -> Result<()> {
+        let (gauge, summary) = if self.reason.contains(DIVERGED) {
+            (metrics::DIVERGED.gauge(), "has different orders than the majority and does not serve")
+        } else {
+            (metrics::DAMAGED.gauge(), "has damaged data and does not vote")
+        };
+        gauge.set(1.0);
+        metrics::DAMAGED_COPIES.gauge().set(copies(self.data) as f64);
+        let problem = format!("replica {} {summary}", self.id);
+        tracing::error!("{problem}: {}", disk_errors::without_advice(self.reason));
+        let health =
+            Health { problems: vec![ReplicaProblem { id: self.id, problem }], ..joining::empty_health(self.id) };
+        let (explanation, newest) = watch::channel(disk_errors::without_advice(self.reason));
+        let routes = Router::new()
+            .route("/health", get(async move || JsonAnswer(Data { data: health.clone() })))
+            .merge(liveness_and_metrics())
+            .route("/{*path}", any(async move || ApiFailure::new(ErrorKind::NoLeader, newest.borrow().clone())));
+        let done = shutdown.child_token();
+        let serving = joining::serve_without_raft(listeners, self.tls, routes.clone(), routes, &done);
+        let repairing = async {
+            done.run_until_cancelled(self.retry(&explanation)).await;
+            done.cancel();
+            Ok(())
+        };
+        tokio::try_join!(serving, repairing)?;
+        gauge.set(0.0);
+        Ok(())
+    }
+
+    /// Tries until the files are set aside, and publishes what prevents it.
+    async fn retry(&self, explanation: &watch::Sender<String>) {
+        let caller = self.tls.caller();
+        while let Err(obstacle) = self.try_once(&caller).await {
+            let text = format!("{}; {obstacle:#}", disk_errors::without_advice(self.reason));
+            if explanation.send_replace(text.clone()) != text {
+                tracing::warn!("{obstacle:#}");
+            }
+            tokio::time::sleep(ASK_EVERY).await;
+        }
+    }
+
+    async fn try_once(&self, caller: &Caller) -> Result<()> {
+        let (id, shown) = (self.id, self.data.display());
+        if self.reason.contains(DIVERGED) {
+            bail!(
+                "keep {shown}, because it may have orders that the others lack, and replace the replica with: bazaar \
+                 cluster replace {id} (or start it with an empty data directory and run: bazaar members replace {id})"
+            );
+        }
+        let Some(folder) = copy_folders(self.data).find(|folder| !is_complete(folder)) else {
+            bail!(
+                "it was repaired {REPAIRS_MAX} times already; check the disk, then remove the folders damaged-* from \
+                 {shown} to allow another repair"
+            );
+        };
+        let RejoinReply { cluster_id } = ask_leader(caller, self.config, RejoinRequest::Confirm(id)).await?;
+        set_aside(self.data, &folder, self.reason, id, cluster_id)
+            .with_context(|| format!("cannot move the damaged files to {}", folder.display()))?;
+        let event = EventDetails::SetAside {
+            folder: folder.display().to_string(),
+            reason: disk_errors::without_advice(self.reason),
+        };
+        Events::open(self.data).note(0, event);
+        Ok(())
+    }
+}
+
+/// Sends a request to all other replicas in the configuration, because the sender does not know which one leads.
+pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request: RejoinRequest) -> Result<RejoinReply> {
+    let others = config.replicas.iter().filter(|replica| replica.id != request.replica());
+    let urls: Vec<String> = others.map(|replica| caller.url(&replica.admin, "/admin/rejoin")).collect();
+    let mut replies = FuturesUnordered::new();
+    for url in &urls {
+        replies.push(caller.post(url, &request, ASK_TIMEOUT, None));
+    }
+    let mut obstacle =
+        "the repair waits until the other replicas have a leader and a quorum; start them, or use 'bazaar \
+                        recover' if most replicas are lost for good"
+            .to_owned();
+    while let Some(reply) = replies.next().await {
+        match reply {
+            Ok(reply) => return Ok(reply),
+            // Only a leader's answer explains more. A replica without data does not have this route.
+            Err(CallError::Answered(error))
+                if !matches!(
+                    error.kind,
+                    ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::NotFound
+                ) =>
+            {
+                obstacle = format!("the repair waits for the leader: {}", error.message);
+            }
+            Err(_) => {}
+        }
+    }
+    bail!(obstacle)
+}
+
+/// Where repairs put the files of a data directory.
+pub(crate) fn copy_folders(data: &Path) -> impl Iterator<Item = PathBuf> {
+    (1..=REPAIRS_MAX).map(move |number| data.join(format!("damaged-{number}")))
+}
+
+fn is_complete(copy: &Path) -> bool {
+    copy.join(REASON_FILE).exists()
+}
+
+/// The number of folders with the files of earlier repairs.
+pub(crate) fn copies(data: &Path) -> usize {
+    copy_folders(data).filter(|folder| is_complete(folder)).count()
+}
+
+/// Moves the replica's files into `folder`, and creates a new identity. The folder is inside the data directory,
+/// because that is often a mount point and cannot be renamed.
+///
+/// The file with the reason is written first and moved last. So after a crash in between, the replica still counts as
+/// damaged, and continues with the same folder.
+fn set_aside(data: &Path, folder: &Path, reason: &str, id: ReplicaId, cluster_id: String) -> Result<()> {
+    write_durably(&data.join(REASON_FILE), reason.as_bytes())?;
+    // The folder becomes a data directory, so that `bazaar log --data` and `bazaar recover` can read it.
+    drop(DataDir::open(folder, DATA_KIND, DATA_FORMAT)?);
+    let sync = || [folder, data].into_iter().try_for_each(|changed| File::open(changed)?.sync_all());
+    for name in MOVED {
+        let (from, to) = (data.join(name), folder.join(name));
+        // An interrupted repair may have created the new identity already. It must not replace the old one.
+        let is_new = name == IDENTITY_FILE && to.exists();
+        if from.symlink_metadata().is_ok() && !is_new {
+            fs::rename(from, to)?;
+        }
+    }
+    sync()?;
+    Identity::create_rejoining(data, id, cluster_id)?;
+    fs::rename(data.join(REASON_FILE), folder.join(REASON_FILE))?;
+    Ok(sync()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interrupted_repair_continues_in_the_same_folder_and_deletes_nothing() {
+        // The last round is interrupted after the new identity was written.
+        for steps in 0..=MOVED.len() + 1 {
+            let root = tempfile::tempdir().unwrap();
+            let (data, folder) = (root.path(), root.path().join("damaged-1"));
+            drop(DataDir::open(&folder, DATA_KIND, DATA_FORMAT).unwrap());
+            for (step, name) in MOVED.iter().enumerate() {
+                fs::write(if step < steps { &folder } else { data }.join(name), name).unwrap();
+            }
+            if steps > MOVED.len() {
+                Identity::create_rejoining(data, 2, "c".into()).unwrap();
+            }
+            assert_eq!(copies(data), 0);
+            set_aside(data, &folder, "why", 2, "c".into()).unwrap();
+            for name in MOVED {
+                assert_eq!(fs::read_to_string(folder.join(name)).unwrap(), name);
+            }
+            assert_eq!((copies(data), recorded_reason(data).unwrap()), (1, None));
+            assert!(Identity::establish(data, 2, Some("c")).unwrap().rejoins);
+        }
+    }
+}
