@@ -1,21 +1,15 @@
 //! The public HTTP server. It answers lookups from a cache and forwards trades and order reads to the leader.
 //!
-//! [`cache`] and [`gateway::machine`] are state machines without I/O; the other modules do the I/O around them.
+//! [`cache`] and [`leader_client::machine`] are state machines without I/O; the other modules do the I/O around them.
 
-pub mod cache;
-mod cache_log;
-mod catalog;
-mod command_line;
-mod fallback;
-pub mod gateway;
+mod cli;
+mod dashboard;
 mod http;
-mod lease;
-mod lookup;
+pub mod leader_client;
+pub mod lookup;
 mod memory;
 pub mod metrics;
-mod origin_policy;
-mod streams;
-mod ui;
+mod order_stream;
 
 use std::{
     net::SocketAddr,
@@ -36,19 +30,15 @@ use bazaar_service::{
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
+pub use crate::{cli::main, dashboard::control::Playground};
 use crate::{
-    cache_log::CacheLog,
-    catalog::Catalog,
-    gateway::Gateway,
-    http::{App, Timings, answers::AnswerCounters, fast_path::PublicFastPath},
-    lease::LeaseRenewer,
-    lookup::Lookups,
+    dashboard::{Collector, Ui},
+    http::{App, Timings, answers::AnswerCounters, fast_path::PublicFastPath, origin_policy::OriginPolicy},
+    leader_client::Gateway,
+    lookup::{Lookups, cache_log::CacheLog, catalog_client::Catalog, lease::LeaseRenewer},
     memory::BodyMemory,
-    origin_policy::OriginPolicy,
-    streams::Streams,
-    ui::{Collector, Ui},
+    order_stream::Streams,
 };
-pub use crate::{command_line::main, ui::control::Playground};
 
 /// The default of `frontend.connections_max`.
 const CONNECTIONS_MAX: usize = 20_000;
@@ -80,9 +70,9 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             playground: None,
-            streams_max: streams::STREAMS_MAX,
-            pages_max: ui::stream::WATCHERS_MAX,
-            keep_alive_every: streams::KEEP_ALIVE_EVERY,
+            streams_max: order_stream::STREAMS_MAX,
+            pages_max: dashboard::stream::WATCHERS_MAX,
+            keep_alive_every: order_stream::KEEP_ALIVE_EVERY,
             write_stall_max: HttpLimits::default().write_stall_max,
         }
     }

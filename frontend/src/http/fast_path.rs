@@ -21,7 +21,7 @@ use super::{
     stocks::answer_stock,
     trades::{TradeHead, trade_answered},
 };
-use crate::catalog::Consistency;
+use crate::lookup::catalog_client::Consistency;
 
 #[derive(Clone)]
 pub(crate) struct PublicFastPath(pub(crate) Arc<App>);

@@ -17,18 +17,19 @@ use bazaar_domain::{
 use bazaar_service::{ApiFailure, Postcard, Tls, openapi::Routes, security::tls::Identity};
 use serde::Serialize;
 
-use super::{App, describe, json, legacy, path_stock, probes};
+use super::{App, json, legacy, path_stock, probes};
+use crate::http::openapi;
 
 pub(crate) fn routes(app: Arc<App>, tls: &Tls) -> Router {
     let batch = Routes::default()
-        .post("/invalidation", describe::invalidate(), invalidate)
+        .post("/invalidation", openapi::invalidate(), invalidate)
         .wrapped(|routes| tls.only(|who| who == Identity::Catalog, routes));
     let single = Routes::default()
-        .post("/invalidation/{name}", describe::drop_stock(), drop_one)
+        .post("/invalidation/{name}", openapi::drop_stock(), drop_one)
         .legacy("/rm", get(legacy::remove))
         .wrapped(|routes| tls.only(|who| matches!(who, Identity::Catalog | Identity::Operator), routes));
-    let routes = batch.merge(single).get("/readyz", describe::readyz(), probes::readyz).with_state(app);
-    routes.with_liveness().into_router(describe::INTERNAL)
+    let routes = batch.merge(single).get("/readyz", openapi::readyz(), probes::readyz).with_state(app);
+    routes.with_liveness().into_router(openapi::INTERNAL)
 }
 
 async fn invalidate(

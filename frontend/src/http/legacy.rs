@@ -28,7 +28,7 @@ use super::{
     stocks::{ConsistencyQuery, answer_stock, look_up, stock_response},
     trades::{TradeHead, trade_once, trade_response},
 };
-use crate::catalog::Consistency;
+use crate::lookup::catalog_client::Consistency;
 
 #[derive(Serialize)]
 struct FlatStock<'a> {

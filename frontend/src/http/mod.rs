@@ -1,12 +1,13 @@
 //! The routes of all three listeners, and the code that their handlers share.
 
 pub(crate) mod answers;
-pub(crate) mod describe;
 mod docs;
 pub(crate) mod fast_path;
 pub(crate) mod internal;
 mod legacy;
+pub(crate) mod openapi;
 mod orders;
+pub(crate) mod origin_policy;
 mod probes;
 mod stocks;
 mod stream;
@@ -41,14 +42,14 @@ use serde::Serialize;
 
 pub(crate) use self::probes::ReplicaLinks;
 use crate::{
-    catalog::Catalog,
-    gateway::Gateway,
-    lookup::Lookups,
+    dashboard,
+    dashboard::Ui,
+    http::origin_policy::OriginPolicy,
+    leader_client::Gateway,
+    lookup::{Lookups, catalog_client::Catalog},
     memory::BodyMemory,
     metrics,
-    origin_policy::OriginPolicy,
-    streams::Streams,
-    ui::{self, Ui},
+    order_stream::Streams,
 };
 
 /// The assumed size of the list of stocks, until one was fetched.
@@ -126,21 +127,21 @@ impl Drop for Timer<'_> {
 pub(crate) fn public_routes(app: Arc<App>, ui: Option<Arc<Ui>>, origins: OriginPolicy) -> Router {
     let auth = app.auth.clone();
     let routes = Routes::default()
-        .get("/stocks", describe::stocks(), stocks::list)
-        .get("/stocks/{name}", describe::stock(), stocks::one)
-        .get("/orders", describe::orders(), orders::page)
-        .post("/orders", describe::trade(), trades::trade)
-        .post("/orders/batch", describe::trade_batch(), trades::batch)
-        .get("/orders/stream", describe::order_stream(), stream::stream)
-        .get("/orders/{number}", describe::one_order(), orders::one)
-        .get("/orders/by-key/{*key}", describe::order_by_key(), orders::by_key)
-        .get("/leader", describe::leader(), probes::leader)
-        .get("/readyz", describe::readyz(), probes::readyz)
+        .get("/stocks", openapi::stocks(), stocks::list)
+        .get("/stocks/{name}", openapi::stock(), stocks::one)
+        .get("/orders", openapi::orders(), orders::page)
+        .post("/orders", openapi::trade(), trades::trade)
+        .post("/orders/batch", openapi::trade_batch(), trades::batch)
+        .get("/orders/stream", openapi::order_stream(), stream::stream)
+        .get("/orders/{number}", openapi::one_order(), orders::one)
+        .get("/orders/by-key/{*key}", openapi::order_by_key(), orders::by_key)
+        .get("/leader", openapi::leader(), probes::leader)
+        .get("/readyz", openapi::readyz(), probes::readyz)
         .legacy("/lookup", get(legacy::lookup))
         .legacy("/order", get(legacy::order).post(legacy::trade_form))
         .with_state(Arc::clone(&app));
-    let routes = routes.with_liveness().into_router(describe::PUBLIC).merge(docs::routes());
-    let routes = auth.guard(permission, routes.merge(ui.map_or_else(ui::disabled_routes, ui::routes)));
+    let routes = routes.with_liveness().into_router(openapi::PUBLIC).merge(docs::routes());
+    let routes = auth.guard(permission, routes.merge(ui.map_or_else(dashboard::disabled_routes, dashboard::routes)));
     answers::count(middleware::public_edge(origins.guard(routes)), app)
 }
 
@@ -157,12 +158,12 @@ fn permission(request: &Request) -> Option<Permission> {
 }
 
 pub(crate) fn admin_routes(app: Arc<App>) -> Router {
-    let routes = Routes::default().get("/readyz", describe::readyz(), probes::readyz).with_state(Arc::clone(&app));
+    let routes = Routes::default().get("/readyz", openapi::readyz(), probes::readyz).with_state(Arc::clone(&app));
     let update_gauges = move || {
         app.lookups.update_gauges();
         app.gateway.update_gauges();
     };
-    middleware::edge(routes.with_liveness_and_metrics_of(update_gauges).into_router(describe::ADMIN))
+    middleware::edge(routes.with_liveness_and_metrics_of(update_gauges).into_router(openapi::ADMIN))
 }
 
 pub(crate) fn json<T: Serialize>(status: StatusCode, body: &T) -> Response {

@@ -13,7 +13,7 @@ use bazaar_service::{ApiFailure, Query, RequestId, server::extract::name_cluster
 use serde::Deserialize;
 
 use super::{App, Timer, json_bytes, legacy, mark_if_stale, path_stock, request_id};
-use crate::{catalog::Consistency, fallback, lookup::Found};
+use crate::lookup::{Found, catalog_client::Consistency, fallback};
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct ConsistencyQuery {

@@ -11,7 +11,7 @@ use bazaar_domain::{
 };
 use futures::future::try_join_all;
 
-use crate::gateway::Gateway;
+use crate::leader_client::Gateway;
 
 /// Versions start at 1, so the leader rejects a trade that requires this one.
 const NO_VERSION: u64 = 0;

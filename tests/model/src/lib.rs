@@ -2,14 +2,14 @@
 //! `docs/leases.md` describes the rules, `docs/reliability.md` the results.
 //!
 //! The model uses the real [`Release`](bazaar_order_raft::catalog_sync::lease::Release) of the leader,
-//! [`Ledger`](bazaar_catalog::ledger::Ledger) of the catalog, and [`Cache`](bazaar_frontend::cache::Cache) of the
+//! [`Ledger`](bazaar_catalog::ledger::Ledger) of the catalog, and [`Cache`](bazaar_frontend::lookup::cache::Cache) of the
 //! frontend. It reimplements the code around them that does I/O. If you change one side, change the other:
 //!
 //! | service | model |
 //! |---|---|
 //! | `Gate::released`, `Gate::grant` | `replica.rs` |
 //! | `Node::read`, answers of the intake | `properties.rs` |
-//! | `catalog/src/catalog.rs`, `frontend/src/lookup.rs`, both `lease.rs` | `step.rs` |
+//! | `catalog/src/catalog.rs`, `frontend/src/lookup/mod.rs`, both `lease.rs` | `step.rs` |
 //!
 //! After each event, the model gives every answer that is possible at that moment and compares it with all earlier
 //! ones. A model in which nothing happens would pass, so each scenario lists goals that the search must reach

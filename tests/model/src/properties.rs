@@ -7,7 +7,7 @@ use std::fmt;
 
 use bazaar_catalog::ledger::Serving;
 use bazaar_domain::{Cents, MonotonicTime};
-use bazaar_frontend::cache::Lookup;
+use bazaar_frontend::lookup::cache::Lookup;
 
 use crate::{
     goals::{Goal, Goals},

@@ -8,7 +8,7 @@ use std::{
 
 use bazaar_catalog::ledger::{InventoryCopy, Ledger};
 use bazaar_domain::MonotonicTime;
-use bazaar_frontend::cache::{Cache, Sharing, StockAnswer, Ticket};
+use bazaar_frontend::lookup::cache::{Cache, Sharing, StockAnswer, Ticket};
 
 use crate::{
     bounds::Bounds,

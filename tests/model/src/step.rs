@@ -10,7 +10,7 @@ use bazaar_domain::{
     api::StockView,
     internal::{InvalidationAck, SubscribeReply, SubscribeRequest},
 };
-use bazaar_frontend::cache::{Lookup, Sharing, StockAnswer};
+use bazaar_frontend::lookup::cache::{Lookup, Sharing, StockAnswer};
 
 use crate::{
     action::Action,

@@ -6,8 +6,11 @@ use bazaar_domain::{
     ApiError, ErrorKind, MonotonicTime, StockName, api::StockView, config::LeaseConfig, internal::SubscribeRequest,
 };
 use bazaar_frontend::{
-    cache::{Cache, Lookup, Sharing, StockAnswer, Ticket},
-    gateway::machine::{self, Answer, Effect as GatewayEffect, Event, Machine, Settings, Work, WorkId},
+    leader_client::{
+        state,
+        state::{Answer, Effect as GatewayEffect, Event, Machine, Settings, Work, WorkId},
+    },
+    lookup::cache::{Cache, Lookup, Sharing, StockAnswer, Ticket},
 };
 use bazaar_service::CallError;
 
@@ -31,8 +34,8 @@ const LOOKUP_PAUSE: Duration = Duration::from_millis(25);
 /// The purpose of a call in flight.
 #[derive(Debug)]
 enum Purpose {
-    Probe(machine::ProbeId),
-    Work(machine::CallId),
+    Probe(state::ProbeId),
+    Work(state::CallId),
     Fetch(OpId),
     Lease { session: u64 },
 }

@@ -3,7 +3,7 @@
 use std::{hint::black_box, sync::Arc};
 
 use bazaar_domain::{MonotonicTime, StockName, api::StockView, internal::SubscribeReply};
-use bazaar_frontend::cache::{Cache, Lookup, StockAnswer};
+use bazaar_frontend::lookup::cache::{Cache, Lookup, StockAnswer};
 use criterion::Criterion;
 
 use crate::samples::{STOCKS, name, stock};

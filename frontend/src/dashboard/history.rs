@@ -216,7 +216,7 @@ mod tests {
             EventDetails::TransferFailed { reason: reason() },
             EventDetails::SnapshotRefused { by: 3, reason: reason() },
         ];
-        let mut replica = crate::ui::fixtures::replica(1);
+        let mut replica = crate::dashboard::fixtures::replica(1);
         replica.raft.as_mut().unwrap().events = hidden.map(|details| Event::new(5, 7, details)).into();
         let shown = events(&[replica]);
         assert!(shown.len() == 4 && shown.iter().all(|(_, event)| !event.what.contains("127.0.0.1")), "{shown:?}");

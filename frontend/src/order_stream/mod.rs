@@ -4,7 +4,7 @@
 //! them. A subscription that is behind the buffer reads pages from the leader. All reads go through the gateway, so the
 //! streams contain only released orders. Without subscriptions, nothing is read.
 
-mod follower;
+mod poller;
 mod ring;
 mod subscription;
 #[cfg(test)]
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::ring::Ring;
 pub(crate) use self::subscription::{KEEP_ALIVE_EVERY, Subscription};
-use crate::{Options, gateway::Gateway, metrics};
+use crate::{Options, leader_client::Gateway, metrics};
 
 pub(crate) const STREAMS_MAX: usize = 1_024;
 /// Concurrent page reads for subscriptions that are behind the buffer.

@@ -26,11 +26,15 @@ use tokio::{
 
 use super::{
     SharedStatus, locked,
-    machine::{Answer, Effect, Event, Machine, Settings, Work, WorkId},
     outages::{Outages, Signal},
-    request_queue::cluster_changed,
 };
-use crate::metrics;
+use crate::{
+    leader_client::{
+        batcher::cluster_changed,
+        state::{Answer, Effect, Event, Machine, Settings, Work, WorkId},
+    },
+    metrics,
+};
 
 /// Maximum number of requests that one step of the state machine accepts.
 const ARRIVALS_PER_STEP_MAX: usize = 1_024;

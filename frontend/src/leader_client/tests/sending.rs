@@ -2,7 +2,8 @@
 
 use bazaar_domain::limits::BATCH_TRADES_MAX;
 
-use super::{super::request_queue::SMALL_CALL_REQUESTS_MAX, *};
+use super::*;
+use crate::leader_client::batcher::SMALL_CALL_REQUESTS_MAX;
 
 #[test]
 fn a_trade_is_sent_immediately_if_no_call_is_running() {

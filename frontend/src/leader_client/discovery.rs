@@ -9,7 +9,7 @@ use bazaar_domain::{
 };
 use bazaar_service::CallError;
 
-use super::machine::{Effect, ProbeId};
+use crate::leader_client::state::{Effect, ProbeId};
 
 /// If a replica takes longer to answer, the next one is asked as well.
 pub const HEDGE_AFTER: Duration = Duration::from_millis(30);

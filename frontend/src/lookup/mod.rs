@@ -1,5 +1,11 @@
 //! Answers lookups from the cache or the catalog. Concurrent lookups of the same uncached stock share one fetch.
 
+pub mod cache;
+pub(crate) mod cache_log;
+pub(crate) mod catalog_client;
+pub(crate) mod fallback;
+pub(crate) mod lease;
+
 use std::{
     collections::HashMap,
     sync::{
@@ -17,9 +23,11 @@ use bazaar_service::{Clock, RequestId};
 use tokio::sync::watch;
 
 use crate::{
-    cache::{Cache, CacheCounts, Lookup, Sharing, StockAnswer, Ticket},
-    cache_log::CacheLog,
-    catalog::{Catalog, Consistency, FetchedStock},
+    lookup::{
+        cache::{Cache, CacheCounts, Lookup, Sharing, StockAnswer, Ticket},
+        cache_log::CacheLog,
+        catalog_client::{Catalog, Consistency, FetchedStock},
+    },
     metrics,
 };
 

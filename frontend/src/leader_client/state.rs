@@ -12,10 +12,10 @@ use bazaar_domain::{
 };
 use bazaar_service::CallError;
 
-use super::{
-    leader_probe::LeaderProbe,
-    outages::TradeCounts,
-    request_queue::{PendingRequest, RequestQueue},
+use super::outages::TradeCounts;
+use crate::leader_client::{
+    batcher::{PendingRequest, RequestQueue},
+    discovery::LeaderProbe,
 };
 
 /// Maximum number of order reads in one call.

@@ -27,9 +27,8 @@ use super::{
     traffic::{Counters, Meter},
 };
 use crate::{
-    catalog::Catalog,
-    fallback,
-    gateway::{Gateway, outages::Outage},
+    leader_client::{Gateway, outages::Outage},
+    lookup::{catalog_client::Catalog, fallback},
 };
 
 /// Short, so that a paused process does not delay the update.
@@ -315,7 +314,7 @@ mod tests {
     use bazaar_domain::{api::Role, raft_view::LogPosition};
 
     use super::*;
-    use crate::ui::fixtures::{entries, replica};
+    use crate::dashboard::fixtures::{entries, replica};
 
     #[test]
     fn only_entries_that_can_have_changed_are_requested_again() {

@@ -130,7 +130,7 @@ fn playground() -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ui::fixtures;
+    use crate::dashboard::fixtures;
 
     fn rendered(view: &View) -> String {
         let mut all = Parts::default();

@@ -14,7 +14,7 @@ use bazaar_domain::{
 };
 use bazaar_service::CallError;
 
-use super::machine::{Answer, CallId, Effect, Event, Machine, ProbeId, Settings, Work, WorkId};
+use crate::leader_client::state::{Answer, CallId, Effect, Event, Machine, ProbeId, Settings, Work, WorkId};
 
 const TRADE_DEADLINE_MS: u64 = 10_000;
 const CHECK_EVERY_MS: u64 = 500;

@@ -44,7 +44,7 @@ mod tests {
     use bazaar_domain::raft_view::LogPosition;
 
     use super::*;
-    use crate::ui::fixtures::{entries, replica};
+    use crate::dashboard::fixtures::{entries, replica};
 
     #[test]
     fn lanes_are_aligned_by_index() {

@@ -3,11 +3,11 @@
 //! [`machine`] is the state machine that decides what to send. [`driver`] runs it in a task and does the I/O. HTTP
 //! handlers use the handle [`Gateway`]. A submitted trade is executed even if its client disconnects.
 
-mod driver;
-pub mod leader_probe;
-pub mod machine;
+pub mod batcher;
+pub mod discovery;
 pub mod outages;
-pub mod request_queue;
+pub mod state;
+mod task;
 #[cfg(test)]
 mod tests;
 
@@ -29,12 +29,14 @@ use tokio::{
     task::JoinHandle,
 };
 
-use self::{
-    driver::PendingAnswer,
-    machine::{Answer, Work},
-    outages::Outage,
+use self::outages::Outage;
+use crate::{
+    leader_client::{
+        state::{Answer, Work},
+        task::PendingAnswer,
+    },
+    metrics,
 };
-use crate::metrics;
 
 /// The driver's state for other tasks.
 #[derive(Debug, Clone, Default)]
@@ -70,7 +72,7 @@ impl Gateway {
         let places = Pool::new(config.frontend.queued_trades_max.max(1));
         let (inbox, submissions) = mpsc::unbounded_channel();
         let status = SharedStatus::default();
-        let task = tokio::spawn(driver::Driver::new(config, caller, clock, Arc::clone(&status)).run(submissions));
+        let task = tokio::spawn(task::Driver::new(config, caller, clock, Arc::clone(&status)).run(submissions));
         (Self { inbox, places, status }, task)
     }
 

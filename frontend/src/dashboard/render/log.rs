@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use serde_json::Value;
 
 use super::text::{clock, grouped};
-use crate::ui::{
+use crate::dashboard::{
     lanes::{Cell, Lane, align},
     model::View,
 };
@@ -68,7 +68,7 @@ pub(super) fn events(view: &View) -> Markup {
 }
 
 /// The page of a single entry. With scripts, the dashboard shows its `article` below the log.
-pub(in crate::ui) fn entry_page(replica: u64, index: u64, entry: Result<&EntryView, &String>) -> Markup {
+pub(in crate::dashboard) fn entry_page(replica: u64, index: u64, entry: Result<&EntryView, &String>) -> Markup {
     let title = format!("Entry {index} of replica {replica}");
     let body = html! {
         main #main {
@@ -118,7 +118,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::ui::fixtures;
+    use crate::dashboard::fixtures;
 
     #[test]
     fn every_lane_has_one_tab_stop_and_a_label_for_each_entry() {

@@ -4,9 +4,9 @@ use bazaar_domain::StockName;
 use maud::{Markup, html};
 
 use super::text::grouped;
-use crate::ui::model::View;
+use crate::dashboard::model::View;
 
-pub(in crate::ui) const STOCKS_SHOWN: usize = 50;
+pub(in crate::dashboard) const STOCKS_SHOWN: usize = 50;
 
 pub(super) fn table(view: &View) -> Markup {
     html! {
@@ -45,7 +45,7 @@ fn button(side: &str, title: &str, stock: &StockName) -> Markup {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ui::fixtures;
+    use crate::dashboard::fixtures;
 
     #[test]
     fn stocks_have_prices_and_quantities_and_can_be_traded() {

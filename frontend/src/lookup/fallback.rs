@@ -13,10 +13,8 @@ use futures::future::{Either, select};
 use tokio::time::timeout;
 
 use crate::{
-    cache::StockAnswer,
-    catalog::StockList,
-    gateway::Gateway,
-    lookup::{CacheStatus, Found},
+    leader_client::Gateway,
+    lookup::{CacheStatus, Found, cache::StockAnswer, catalog_client::StockList},
 };
 
 /// After this time without an answer from the catalog, the leader is asked for the stock, too. A healthy catalog needs a

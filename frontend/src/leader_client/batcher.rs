@@ -7,10 +7,8 @@ use std::{
 
 use bazaar_domain::{ApiError, ErrorKind, MonotonicTime, Outcome, ReplicaId, TradeFate, order::Decision};
 
-use super::{
-    machine::{Answer, CallId, Effect, Work, WorkId},
-    outages::TradeCounts,
-};
+use super::outages::TradeCounts;
+use crate::leader_client::state::{Answer, CallId, Effect, Work, WorkId};
 
 /// Concurrent calls to the leader, per queue.
 pub const CONCURRENT_CALLS_MAX: usize = 2;

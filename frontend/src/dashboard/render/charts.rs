@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::text::{grouped, ms, or_dash, rate};
-use crate::ui::{
+use crate::dashboard::{
     model::View,
     traffic::{CHART_SECONDS, RequestStats, Sample},
 };

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::text::{grouped, millis, or_dash};
-use crate::ui::model::{ReplicaState, View};
+use crate::dashboard::model::{ReplicaState, View};
 
 /// Number of characters shown per digest.
 const DIGEST_CHARS_SHOWN: usize = 8;
@@ -58,7 +58,7 @@ fn summary(view: &View) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ui::fixtures;
+    use crate::dashboard::fixtures;
 
     #[test]
     fn an_unreachable_replica_keeps_its_column() {

@@ -21,7 +21,7 @@ use serde_json::json;
 use tokio::{process::Command, sync::Mutex, time::timeout};
 
 use super::Ui;
-use crate::origin_policy::{header_text, is_loopback, origin};
+use crate::http::origin_policy::{header_text, is_loopback, origin};
 
 const CONTROL_BODY_BYTES_MAX: usize = 1_024;
 /// File with the token, in the cluster's data directory.

@@ -4,7 +4,7 @@ use bazaar_domain::health::State;
 use maud::{Markup, html};
 
 use super::text::clock;
-use crate::ui::model::{ReplicaState, View};
+use crate::dashboard::model::{ReplicaState, View};
 
 /// Horizontal centres of these processes in the diagram, in percent of its width. The replicas have equal columns.
 const FRONTEND_X: i32 = 20;
@@ -116,7 +116,7 @@ fn process(id: &str, name: &str, (class, state): (&str, &str), controls: Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ui::fixtures;
+    use crate::dashboard::fixtures;
 
     #[test]
     fn the_diagram_shows_roles_and_the_route_of_trades() {

@@ -21,7 +21,7 @@ use bazaar_service::{
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use crate::cache::StockAnswer;
+use crate::lookup::cache::StockAnswer;
 
 /// The catalog's path for all stocks.
 const STOCKS: &str = "/stocks";

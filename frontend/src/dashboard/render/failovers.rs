@@ -4,7 +4,7 @@ use bazaar_domain::health::counted;
 use maud::{Markup, html};
 
 use super::text::{clock, ms};
-use crate::ui::{
+use crate::dashboard::{
     history::{Failover, ObservedOutage},
     model::View,
 };
@@ -71,7 +71,7 @@ fn counts(outage: &ObservedOutage) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ui::fixtures;
+    use crate::dashboard::fixtures;
 
     fn failover() -> Failover {
         Failover {
