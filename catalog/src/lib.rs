@@ -5,7 +5,7 @@
 //! rules, without I/O. [`store`] stores the copy on disk.
 
 mod catalog;
-mod command_line;
+mod cli;
 pub mod decide;
 mod demand;
 #[cfg(any(test, feature = "fuzz"))]
@@ -30,7 +30,7 @@ use bazaar_service::{
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-pub use command_line::main;
+pub use crate::cli::main;
 
 use catalog::{Catalog, new_incarnation};
 use leader::Leader;

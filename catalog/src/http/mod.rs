@@ -1,7 +1,7 @@
 //! The catalog's HTTP listener: the routes, and the handlers for internal requests.
 
 mod admin;
-mod describe;
+mod openapi;
 mod reads;
 
 use std::{path::PathBuf, sync::Arc};
@@ -39,27 +39,27 @@ pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Router {
         scraped.catalog.update_gauges();
     };
     let published = Routes::default()
-        .post("/orders", describe::publish(), publish)
-        .post("/inventory", describe::replace(), replace)
+        .post("/orders", openapi::publish(), publish)
+        .post("/inventory", openapi::replace(), replace)
         .wrapped(|routes| tls.only(|who| matches!(who, Identity::Replica(_)), routes));
     let leased = Routes::default()
-        .post("/subscribe", describe::subscribe(), subscribe)
-        .post("/unsubscribe", describe::unsubscribe(), unsubscribe)
+        .post("/subscribe", openapi::subscribe(), subscribe)
+        .post("/unsubscribe", openapi::unsubscribe(), unsubscribe)
         .wrapped(|routes| tls.only(|who| who == Identity::Frontend, routes));
     let changed = Routes::default()
-        .post("/admin/stocks", describe::change_listing(), admin::change_listing)
+        .post("/admin/stocks", openapi::change_listing(), admin::change_listing)
         .wrapped(|routes| auth.guard(|_| Some(Permission::Admin), routes))
         .wrapped(|routes| tls.only(|who| who == Identity::Operator, routes));
     let routes = Routes::default()
-        .get("/stocks", describe::stocks(), reads::list)
-        .get("/stocks/{name}", describe::stock(), reads::lookup)
-        .get("/readyz", describe::readyz(), reads::ready)
+        .get("/stocks", openapi::stocks(), reads::list)
+        .get("/stocks/{name}", openapi::stock(), reads::lookup)
+        .get("/readyz", openapi::readyz(), reads::ready)
         .legacy("/query", get(reads::query))
         .merge(published)
         .merge(leased)
         .merge(changed)
         .with_state(app);
-    routes.with_liveness_and_metrics_of(update_gauges).into_router(describe::ABOUT)
+    routes.with_liveness_and_metrics_of(update_gauges).into_router(openapi::ABOUT)
 }
 
 async fn publish(
