@@ -18,7 +18,7 @@ use super::{
     names::Name,
     process::{Record, Running},
 };
-use crate::{
+use crate::output::{
     exit::{CliError, Exit},
     terminal::print_note,
 };

@@ -1,8 +1,10 @@
 //! Controls a cluster that `bazaar cluster` started on this machine.
 
+pub mod fault_guard;
 mod folder;
 mod names;
 mod process;
+pub(crate) mod programs;
 mod servers;
 
 use std::{
@@ -31,12 +33,16 @@ pub(crate) use self::{
 };
 use crate::{
     Context,
-    admin::{Replica, configured, ready},
-    api::untrusted,
+    api::{
+        admin::{Replica, configured, ready},
+        frontend::untrusted,
+    },
     context::{CONFIG_DEFAULT, reachable},
-    exit::{CliError, Exit, Failure},
-    output::counted,
-    terminal::print_note,
+    output::{
+        counted,
+        exit::{CliError, Exit, Failure},
+        terminal::print_note,
+    },
 };
 
 /// The default of `--data`.

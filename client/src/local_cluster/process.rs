@@ -18,7 +18,7 @@ use rustix::{
 use tokio::time::{sleep, timeout};
 
 use super::names::{Listener, Name};
-use crate::terminal::print_note;
+use crate::output::terminal::print_note;
 
 /// The environment variable with the data directory, set in every process of a cluster.
 pub(crate) const DATA_VARIABLE: &str = "BAZAAR_CLUSTER";

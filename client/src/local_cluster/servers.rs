@@ -20,7 +20,7 @@ use super::{
     names::{Listener, Name, conflict},
     process::{DATA_VARIABLE, Record, Running},
 };
-use crate::programs::{BOOTSTRAP_VARIABLE, first_error, other_version, path_of, run};
+use crate::local_cluster::programs::{BOOTSTRAP_VARIABLE, first_error, other_version, path_of, run};
 
 /// How much of the end of a log is searched for the last error.
 const LOG_END_BYTES: u64 = 8_192;

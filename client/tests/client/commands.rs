@@ -7,10 +7,12 @@ use std::{
 };
 
 use bazaar_client::{
-    api::Frontend,
+    api::frontend::Frontend,
+    commands::experiments::{
+        sweep::report::{Request, SweepReport},
+        workload::{WorkloadArgs, execute, report::WorkloadReport},
+    },
     output::Report,
-    sweep::report::{Request, SweepReport},
-    workload::{WorkloadArgs, execute, report::WorkloadReport},
 };
 use clap::Parser;
 use indicatif::ProgressBar;

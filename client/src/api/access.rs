@@ -1,0 +1,121 @@
+//! TLS and authentication for connections to the bazaar's processes.
+
+use std::path::Path;
+
+use anyhow::{Result, bail};
+use bazaar_domain::config::{ClusterConfig, TlsConfig};
+use bazaar_service::{
+    Caller, SecurityArgs,
+    security::tls::{Connector, Identity},
+};
+use clap::Args;
+use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+
+use crate::output::exit::{CliError, Exit};
+
+#[derive(Debug, Clone, Default, Args)]
+pub struct AccessArgs {
+    /// CA certificate to trust, in PEM format [default: the one in [tls] of the configuration].
+    #[arg(long, global = true, value_name = "FILE")]
+    pub ca: Option<String>,
+    /// Client certificate for internal listeners [default: the operator's certificate].
+    #[arg(long, global = true, value_name = "FILE")]
+    pub certificate: Option<String>,
+    /// Private key of the client certificate.
+    #[arg(long, global = true, value_name = "FILE")]
+    pub certificate_key: Option<String>,
+    /// Access token, created with 'bazaar tokens new'. Prefer the variable: other users can see the command line.
+    #[arg(long, global = true, value_name = "TOKEN")]
+    pub token: Option<String>,
+}
+
+/// What every connection needs. Cheap to clone.
+#[derive(Debug, Clone, Default)]
+pub struct Access {
+    connector: Connector,
+    caller: Caller,
+    authorization: Option<String>,
+    /// The flags that were given, as environment variables.
+    variables: Vec<(&'static str, String)>,
+}
+
+impl AccessArgs {
+    /// Reads the files.
+    pub fn resolve(self, config: &Path) -> Result<Access> {
+        let connector = self.connector(tls_of(config))?;
+        let variables = self.variables();
+        let mut headers = HeaderMap::new();
+        let authorization = self.token.map(|token| format!("Bearer {token}"));
+        if let Some(text) = &authorization {
+            let invalid = || CliError::new(Exit::Usage, "the token in --token has invalid characters");
+            let mut value = HeaderValue::from_str(text).map_err(|_| invalid())?;
+            value.set_sensitive(true);
+            headers.insert(AUTHORIZATION, value);
+        }
+        Ok(Access { caller: connector.caller_with(headers), connector, authorization, variables })
+    }
+
+    fn variables(&self) -> Vec<(&'static str, String)> {
+        let given = [
+            ("BAZAAR_CA", &self.ca),
+            ("BAZAAR_CERTIFICATE", &self.certificate),
+            ("BAZAAR_CERTIFICATE_KEY", &self.certificate_key),
+            ("BAZAAR_TOKEN", &self.token),
+        ];
+        given.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect()
+    }
+
+    fn connector(&self, in_config: Option<TlsConfig>) -> Result<Connector> {
+        let certified_key = match (&self.certificate, &self.certificate_key) {
+            (Some(certificate), Some(key)) => Some((certificate.clone(), key.clone())),
+            (None, None) => in_config.as_ref().and_then(operator_key),
+            _ => bail!(CliError::new(Exit::Usage, "--certificate and --certificate-key must be given together")),
+        };
+        match self.ca.clone().or(in_config.map(|tls| tls.authority)) {
+            Some(authority) => Connector::load(authority, certified_key),
+            None if certified_key.is_some() => {
+                bail!(CliError::new(Exit::Usage, "--certificate also needs --ca, the authority to trust"))
+            }
+            None => Ok(Connector::default()),
+        }
+    }
+}
+
+/// The `[tls]` section of the configuration, with the same environment variables applied as in the servers. `None` if the
+/// configuration cannot be read.
+fn tls_of(path: &Path) -> Option<TlsConfig> {
+    let text = std::fs::read_to_string(path).ok()?;
+    let mut config = ClusterConfig::parse(&text).ok()?;
+    let folder = path.parent().unwrap_or(Path::new("."));
+    SecurityArgs::from_environment().ok()?.apply(&mut config, |file| folder.join(file)).ok()?;
+    let mut tls = config.tls?;
+    for file in tls.files_mut() {
+        *file = file.replace("{process}", &Identity::Operator.to_string());
+    }
+    Some(tls)
+}
+
+/// The operator's certificate and key. `None` for users who cannot read the key: they can still trade.
+fn operator_key(tls: &TlsConfig) -> Option<(String, String)> {
+    std::fs::File::open(&tls.key).ok().map(|_| (tls.certificate.clone(), tls.key.clone()))
+}
+
+impl Access {
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    pub fn connector(&self) -> &Connector {
+        &self.connector
+    }
+
+    /// The value of the header `Authorization`, if there is a token.
+    pub fn authorization(&self) -> Option<&str> {
+        self.authorization.as_deref()
+    }
+
+    /// The same access as environment variables for a child process. Other users could see a token in its arguments.
+    pub fn variables(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        self.variables.iter().map(|(name, value)| (*name, value.as_str()))
+    }
+}

@@ -1,0 +1,277 @@
+//! Clients for the admin and health interfaces of replicas and of the catalog.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use bazaar_domain::{
+    Address, Cents, Listing, ListingChange, ReplicaId, StockName,
+    api::{
+        BootstrapStep, BootstrapView, Data, DigestView, Health, MemberChange, Members, Role, ServiceAddress, StockView,
+    },
+    config::{ClusterConfig, ReplicaConfig},
+    internal::headers,
+    raft_view::{EntryView, RaftView},
+};
+use bazaar_service::{Caller, client::dns};
+use reqwest::Response;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use crate::{
+    api::frontend::{get_json, post_json, successful},
+    output::exit::{CliError, Exit, Failure},
+};
+
+/// For health and membership: short, because a paused process must not delay the report on the others.
+const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
+/// For inventories, digests and the Raft state, which can take a replica some time.
+const CONTENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// For a backup: the replica reads its whole state before it answers.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
+/// For a change of the members or of a stock: longer than the server's own timeout.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long to wait until all replicas are running and up to date.
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
+const HEALTHY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A replica that is further behind the leader has not caught up.
+const LAG_ENTRIES_MAX: u64 = 100;
+
+/// A stock in a replica's `GET /admin/inventory`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeptStock {
+    pub name: StockName,
+    pub price: Cents,
+    pub quantity: u64,
+    pub trade_volume: u64,
+    pub version: u64,
+    /// The listed quantity, including later restocks, without what was left when the stock was removed.
+    pub listed: i64,
+    /// Whether the stock was removed. Earlier versions omit this.
+    #[serde(default)]
+    pub removed: bool,
+}
+
+impl KeptStock {
+    /// The stock as `GET /stocks` shows it.
+    pub fn view(&self) -> StockView {
+        StockView {
+            name: self.name,
+            price: self.price,
+            quantity: self.quantity,
+            trade_volume: self.trade_volume,
+            version: self.version,
+        }
+    }
+}
+
+/// A replica's `GET /admin/inventory`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inventory {
+    /// The stocks are as of this log index.
+    pub log_index: u64,
+    pub stocks: Vec<KeptStock>,
+}
+
+impl Inventory {
+    /// The stocks that clients find.
+    pub fn listed(&self) -> impl Iterator<Item = &KeptStock> {
+        self.stocks.iter().filter(|stock| !stock.removed)
+    }
+}
+
+/// The replica with this id in the configuration.
+pub fn configured(config: &ClusterConfig, id: ReplicaId) -> Result<&ReplicaConfig, CliError> {
+    config.replica(id).map_err(|error| CliError::new(Exit::Usage, error.to_string()))
+}
+
+/// A client for one replica.
+#[derive(Debug, Clone)]
+pub struct Replica {
+    pub id: ReplicaId,
+    caller: Caller,
+    service: Address,
+    admin: Address,
+}
+
+impl Replica {
+    pub fn new(config: &ReplicaConfig, caller: &Caller) -> Self {
+        Self { id: config.id, caller: caller.clone(), service: config.service.clone(), admin: config.admin.clone() }
+    }
+
+    /// Clients for all replicas in the configuration.
+    pub fn all(config: &ClusterConfig, caller: &Caller) -> Vec<Self> {
+        config.replicas.iter().map(|replica| Self::new(replica, caller)).collect()
+    }
+
+    /// A voter that is not in the configuration, if its address is valid. Its admin address is unknown, so admin requests
+    /// fail.
+    pub fn of_voter(voter: &ServiceAddress, caller: &Caller) -> Option<Self> {
+        let service: Address = voter.service.parse().ok()?;
+        Some(Self { id: voter.id, caller: caller.clone(), admin: service.clone(), service })
+    }
+
+    /// The address of the service listener.
+    pub fn service(&self) -> &Address {
+        &self.service
+    }
+
+    /// `GET /health`.
+    pub async fn health(&self) -> Result<Health, Failure> {
+        self.data(&self.service, "/health", LOOK_TIMEOUT).await
+    }
+
+    /// `GET /readyz`; an error says why the replica is not ready.
+    pub async fn ready(&self) -> Result<(), Failure> {
+        ready(&self.caller, &self.caller.url(&self.service, "")).await
+    }
+
+    /// `GET /admin/raft`.
+    pub async fn raft(&self) -> Result<RaftView, Failure> {
+        self.data(&self.admin, "/admin/raft", CONTENT_TIMEOUT).await
+    }
+
+    /// `POST /admin/transfer`: makes this leader hand its leadership to another replica.
+    pub async fn transfer(&self, to: ReplicaId) -> Result<(), Failure> {
+        self.post::<Value>("/admin/transfer", &json!({ "to": to }), LOOK_TIMEOUT).await.map(drop)
+    }
+
+    /// `GET /admin/backup`. The body of the response is the backup.
+    pub async fn backup(&self) -> Result<Response, Failure> {
+        let request = self.caller.http().get(self.caller.url(&self.admin, "/admin/backup"));
+        let answer = timeout(BACKUP_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
+        successful(answer).await
+    }
+
+    /// `GET /admin/founding`.
+    pub async fn bootstrap_state(&self) -> Result<BootstrapView, Failure> {
+        self.data(&self.admin, "/admin/founding", LOOK_TIMEOUT).await
+    }
+
+    /// `POST /admin/founding`.
+    pub async fn bootstrap_step(&self, step: &BootstrapStep) -> Result<BootstrapView, Failure> {
+        self.post("/admin/founding", step, CHANGE_TIMEOUT).await
+    }
+
+    /// `GET /admin/members`.
+    pub async fn members(&self) -> Result<Members, Failure> {
+        self.data(&self.admin, "/admin/members", LOOK_TIMEOUT).await
+    }
+
+    /// `POST /admin/members`.
+    pub async fn change_members(&self, change: &MemberChange) -> Result<Members, Failure> {
+        self.post("/admin/members", change, CHANGE_TIMEOUT).await
+    }
+
+    /// `GET /admin/digest?number=N`.
+    pub async fn digest(&self, number: u64) -> Result<DigestView, Failure> {
+        self.data(&self.admin, &format!("/admin/digest?number={number}"), CONTENT_TIMEOUT).await
+    }
+
+    /// `GET /admin/inventory`.
+    pub async fn inventory(&self) -> Result<Inventory, Failure> {
+        self.data(&self.admin, "/admin/inventory", CONTENT_TIMEOUT).await
+    }
+
+    /// `GET /admin/log?after=&limit=`.
+    pub async fn log(&self, after: u64, limit: u64) -> Result<Vec<EntryView>, Failure> {
+        self.data(&self.admin, &format!("/admin/log?after={after}&limit={limit}"), CONTENT_TIMEOUT).await
+    }
+
+    async fn post<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+        timeout: Duration,
+    ) -> Result<T, Failure> {
+        let body: Data<T> = post_json(&self.caller, &self.caller.url(&self.admin, path), body, timeout).await?;
+        Ok(body.data)
+    }
+
+    async fn data<T: DeserializeOwned>(&self, address: &Address, path: &str, timeout: Duration) -> Result<T, Failure> {
+        let body: Data<T> = get_json(&self.caller, &self.caller.url(address, path), timeout).await?;
+        Ok(body.data)
+    }
+}
+
+/// `GET /stocks` of the catalog, without the frontend and its cache.
+pub async fn catalog_stocks(caller: &Caller, catalog: &Address) -> Result<Vec<StockView>, Failure> {
+    let body: Data<Vec<StockView>> = get_json(caller, &caller.url(catalog, "/stocks"), CONTENT_TIMEOUT).await?;
+    Ok(body.data)
+}
+
+/// The answer to a change of a stock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct StockChanged {
+    pub stock_version: u64,
+    /// Whether an earlier request with the same key made this change.
+    pub replayed: bool,
+}
+
+/// `POST /admin/stocks` of the catalog.
+pub async fn change_stock(caller: &Caller, catalog: &Address, listing: &Listing) -> Result<StockChanged, Failure> {
+    #[derive(Deserialize)]
+    struct Receipt {
+        stock_version: u64,
+    }
+    let mut body = match listing.change {
+        ListingChange::List { price, quantity, max_quantity } => {
+            json!({ "action": "list", "price": price, "quantity": quantity, "max_quantity": max_quantity })
+        }
+        ListingChange::Reprice { price } => json!({ "action": "reprice", "price": price }),
+        ListingChange::Restock { quantity } => json!({ "action": "restock", "quantity": quantity }),
+        ListingChange::Remove => json!({ "action": "remove" }),
+    };
+    body["name"] = json!(listing.name);
+    let request = caller.http().post(caller.url(catalog, "/admin/stocks")).timeout(CHANGE_TIMEOUT);
+    let request = request.header(headers::IDEMPOTENCY_KEY, listing.key.as_str()).json(&body);
+    let answer = successful(dns::send(request).await?).await?;
+    let replayed = answer.headers().contains_key(headers::IDEMPOTENCY_REPLAYED);
+    let Data { data: Receipt { stock_version } } = answer.json().await?;
+    Ok(StockChanged { stock_version, replayed })
+}
+
+/// `GET /readyz` of the process at a base URL; an error says why the process is not ready.
+pub async fn ready(caller: &Caller, base: &str) -> Result<(), Failure> {
+    let response = dns::send(caller.http().get(format!("{base}/readyz")).timeout(LOOK_TIMEOUT)).await?;
+    successful(response).await.map(drop)
+}
+
+/// Whether the frontend at `base` says that it cannot reach a replica.
+pub async fn is_cut_off(caller: &Caller, base: &str, replica: ReplicaId) -> bool {
+    let request = caller.http().get(format!("{base}/readyz?replica={replica}")).timeout(LOOK_TIMEOUT);
+    let Ok(response) = dns::send(request).await else { return false };
+    successful(response).await.is_err_and(|failure| failure.kind() == Some(bazaar_domain::ErrorKind::NoQuorum))
+}
+
+/// Waits until one replica leads and all others follow it closely. Returns the leader.
+pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
+    let deadline = Instant::now() + HEALTHY_TIMEOUT;
+    loop {
+        match healthy_leader(replicas).await {
+            Ok(leader) => return Ok(leader),
+            Err(problem) if Instant::now() >= deadline => {
+                let seconds = HEALTHY_TIMEOUT.as_secs();
+                let message = format!("the cluster is not healthy after {seconds} s: {problem}; see 'bazaar status'");
+                bail!(CliError::new(Exit::Unavailable, message))
+            }
+            Err(_) => tokio::time::sleep(HEALTHY_POLL_INTERVAL).await,
+        }
+    }
+}
+
+async fn healthy_leader(replicas: &[Replica]) -> Result<ReplicaId, String> {
+    let mut healths = Vec::with_capacity(replicas.len());
+    for replica in replicas {
+        let health = replica.health().await;
+        healths.push(health.map_err(|failure| format!("no answer from replica {} ({failure})", replica.id))?);
+    }
+    let leader =
+        healths.iter().find(|health| health.role == Role::Leader && health.ready).ok_or("there is no leader")?;
+    let last = leader.last_log_index.unwrap_or(0);
+    let is_behind = |applied: Option<u64>| applied.unwrap_or(0) + LAG_ENTRIES_MAX < last;
+    match healths.iter().find(|health| health.leader != Some(leader.id) || is_behind(health.applied)) {
+        Some(health) => Err(format!("replica {} has not caught up", health.id)),
+        None => Ok(leader.id),
+    }
+}

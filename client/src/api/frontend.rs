@@ -1,0 +1,372 @@
+//! The frontend's HTTP interface, typed. Nothing is retried here; see [`crate::api::retry`].
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::{Result, bail};
+use bazaar_domain::{
+    ApiError, ErrorKind, IdempotencyKey, StockName,
+    api::{Data, ErrorBody, KeyAnswer, LeaderView, OrderPage, OrderView, StockView, TradeBody, TradeReceipt},
+    internal::headers,
+};
+use bazaar_service::{Caller, client::dns};
+use reqwest::{RequestBuilder, Response, Url, header};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::time::timeout;
+
+use crate::{
+    api::access::Access,
+    output::exit::{CliError, Exit, Failure},
+};
+
+/// The timeout of a read. It is longer than the frontend's own, so that the client gets the frontend's error.
+const READ_TIMEOUT: Duration = Duration::from_secs(12);
+/// The timeout of a trade, longer than the frontend's for the same reason.
+const TRADE_TIMEOUT: Duration = Duration::from_secs(12);
+const QUOTED_CHARS_MAX: usize = 120;
+
+/// `X-Cache`: how a lookup was answered.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CacheUse {
+    /// Answered from the frontend's cache.
+    Hit,
+    /// Fetched from the catalog, and cached.
+    Miss,
+    /// Fetched from the catalog, and not cached.
+    Bypass,
+}
+
+/// The number of lookups by [`CacheUse`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+pub struct CacheCounts {
+    pub hit: u64,
+    pub miss: u64,
+    pub bypass: u64,
+}
+
+impl CacheCounts {
+    pub fn count(&mut self, cache: Option<CacheUse>) {
+        match cache {
+            Some(CacheUse::Hit) => self.hit += 1,
+            Some(CacheUse::Miss) => self.miss += 1,
+            Some(CacheUse::Bypass) => self.bypass += 1,
+            None => {}
+        }
+    }
+}
+
+/// The answer to a lookup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lookup {
+    pub stock: StockView,
+    pub cache: Option<CacheUse>,
+    /// `X-Consistency`: whether the value may be outdated.
+    pub stale: bool,
+}
+
+/// The answer to an accepted trade.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Accepted {
+    pub order: OrderView,
+    /// Whether an earlier request with the same key made this trade.
+    pub replayed: bool,
+    /// The cluster of the order. Frontends of earlier versions do not name it.
+    pub cluster_id: Option<String>,
+}
+
+/// A client for one frontend. Clones share their connections.
+#[derive(Debug, Clone)]
+pub struct Frontend {
+    access: Access,
+    base: String,
+    /// See [`Self::of_cluster`].
+    cluster: Option<Arc<str>>,
+}
+
+impl Frontend {
+    /// A client without a certificate or a token.
+    pub fn new(url: &str) -> Result<Self> {
+        Self::reached_by(Access::default(), url)
+    }
+
+    pub fn reached_by(access: Access, url: &str) -> Result<Self> {
+        if !is_http(url) {
+            let form = "set --url in the form http://host:port or https://host:port";
+            bail!(CliError::new(Exit::Usage, format!("invalid frontend URL '{url}'; {form}")));
+        }
+        Ok(Self { access, base: url.trim_end_matches('/').to_owned(), cluster: None })
+    }
+
+    /// A client whose order reads fail if another cluster than this one answers.
+    #[must_use]
+    pub fn of_cluster(&self, cluster: Option<Arc<str>>) -> Self {
+        Self { cluster, ..self.clone() }
+    }
+
+    /// The URL without a trailing slash.
+    pub fn url(&self) -> &str {
+        &self.base
+    }
+
+    /// The HTTP client, for requests to other processes.
+    pub fn caller(&self) -> &Caller {
+        self.access.caller()
+    }
+
+    pub fn access(&self) -> &Access {
+        &self.access
+    }
+
+    /// `GET /stocks`.
+    pub async fn stocks(&self) -> Result<Vec<StockView>, Failure> {
+        self.get::<Data<Vec<StockView>>>("/stocks").await.map(|body| body.data)
+    }
+
+    /// `GET /stocks/{name}`.
+    pub async fn lookup(&self, name: StockName) -> Result<Lookup, Failure> {
+        self.lookup_at(format!("{}/stocks/{name}", self.base)).await
+    }
+
+    /// `GET /stocks/{name}?consistency=stale`.
+    pub async fn lookup_stale(&self, name: StockName) -> Result<Lookup, Failure> {
+        self.lookup_at(format!("{}/stocks/{name}?consistency=stale", self.base)).await
+    }
+
+    async fn lookup_at(&self, url: String) -> Result<Lookup, Failure> {
+        let reply = send(self.caller().http().get(url).timeout(READ_TIMEOUT)).await?;
+        let cache = match reply.header(headers::CACHE) {
+            Some("hit") => Some(CacheUse::Hit),
+            Some("miss") => Some(CacheUse::Miss),
+            Some("bypass") => Some(CacheUse::Bypass),
+            _ => None,
+        };
+        let stale = reply.header(headers::CONSISTENCY) == Some("stale");
+        Ok(Lookup { stock: reply.json::<Data<StockView>>()?.data, cache, stale })
+    }
+
+    /// `POST /orders`.
+    pub async fn trade(&self, key: &IdempotencyKey, trade: &TradeBody) -> Result<Accepted, Failure> {
+        let request = self
+            .caller()
+            .http()
+            .post(format!("{}/orders", self.base))
+            .timeout(TRADE_TIMEOUT)
+            .header(headers::IDEMPOTENCY_KEY, key.as_str())
+            .json(trade);
+        let reply = send(request).await?;
+        let replayed = reply.header(headers::IDEMPOTENCY_REPLAYED) == Some("true");
+        let order = match reply.json::<Data<OrderView>>() {
+            Ok(body) => body.data,
+            // A frontend of an earlier version answers only with the number.
+            Err(_) => {
+                let number = reply.json::<Data<TradeReceipt>>()?.data.transaction_number;
+                // A refusal of this read must not pass for a refusal of the trade.
+                self.order(number)
+                    .await
+                    .map_err(|failure| Failure::Broken(format!("cannot read order {number}: {failure}")))?
+            }
+        };
+        Ok(Accepted { order, replayed, cluster_id: reply.header(headers::CLUSTER_ID).map(str::to_owned) })
+    }
+
+    /// `GET /orders/{number}`.
+    pub async fn order(&self, number: u64) -> Result<OrderView, Failure> {
+        self.get::<Data<OrderView>>(&format!("/orders/{number}")).await.map(|body| body.data)
+    }
+
+    /// `GET /orders?after=&limit=`.
+    pub async fn orders(&self, after: u64, limit: usize) -> Result<OrderPage, Failure> {
+        self.get(&format!("/orders?after={after}&limit={limit}")).await
+    }
+
+    /// `GET /orders?after=&limit=&name=`. The page can be short although more orders follow.
+    pub async fn orders_of(&self, stock: StockName, after: u64, limit: usize) -> Result<OrderPage, Failure> {
+        self.get(&format!("/orders?after={after}&limit={limit}&name={stock}")).await
+    }
+
+    /// The number of the newest order, or 0 if there are no orders.
+    pub async fn newest_order(&self) -> Result<u64, Failure> {
+        // Binary search. Invariant: there are no orders after `above`, and some after `below`, unless that is 0.
+        let (mut below, mut above) = (0, 1);
+        while !self.orders(above, 1).await?.data.is_empty() {
+            (below, above) = (above, above.saturating_mul(2));
+        }
+        while above - below > 1 {
+            let middle = below + (above - below) / 2;
+            if self.orders(middle, 1).await?.data.is_empty() { above = middle } else { below = middle }
+        }
+        let last = self.orders(below, 1).await?.data.first().map(|order| order.number);
+        Ok(last.unwrap_or(below))
+    }
+
+    /// `GET /orders/by-key/{key}`.
+    pub async fn by_key(&self, key: &IdempotencyKey) -> Result<KeyAnswer, Failure> {
+        let mut url = Url::parse(&self.base).map_err(|error| Failure::Broken(error.to_string()))?;
+        // URLs drop these segments. In quotes, they are the same keys.
+        let key = if matches!(key.as_str(), "." | "..") { format!("\"{key}\"") } else { key.to_string() };
+        // Keys can contain characters that need escaping in a path.
+        url.path_segments_mut().map_err(|()| Failure::Broken("the URL cannot have a path".into()))?.extend([
+            "orders",
+            "by-key",
+            key.as_str(),
+        ]);
+        let body: Data<KeyAnswer> = get_json(self.caller(), url.as_str(), READ_TIMEOUT).await?;
+        Ok(body.data)
+    }
+
+    /// The id of the cluster, if it has a leader. Order numbers and versions are only comparable within one cluster.
+    pub async fn cluster_id(&self) -> Option<String> {
+        self.get::<Data<LeaderView>>("/leader").await.ok()?.data.cluster_id
+    }
+
+    /// `GET /orders/stream`: the orders after `position`, which is an order number or an event id. The body does not end.
+    pub async fn order_stream(&self, position: &str) -> Result<Response, Failure> {
+        let request = self.caller().http().get(format!("{}/orders/stream", self.base));
+        let request = request.header("Last-Event-ID", position).header(header::ACCEPT, "text/event-stream");
+        let answer = timeout(READ_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
+        successful(answer).await
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        let mut request = self.caller().http().get(format!("{}{path}", self.base)).timeout(READ_TIMEOUT);
+        if let Some(cluster) = &self.cluster {
+            request = request.header(headers::CLUSTER_ID, &**cluster);
+        }
+        send(request).await?.json()
+    }
+}
+
+/// A new random idempotency key.
+pub fn fresh_key() -> IdempotencyKey {
+    IdempotencyKey::new(&format!("bazaar-{:032x}", rand::random::<u128>())).expect("a short ASCII text")
+}
+
+/// Whether a text is a valid `http://` or `https://` URL.
+pub fn is_http(url: &str) -> bool {
+    Url::parse(url).is_ok_and(|parsed| matches!(parsed.scheme(), "http" | "https") && parsed.has_host())
+}
+
+/// Gets JSON from any bazaar process.
+pub async fn get_json<T: DeserializeOwned>(caller: &Caller, url: &str, timeout: Duration) -> Result<T, Failure> {
+    send(caller.http().get(url).timeout(timeout)).await?.json()
+}
+
+/// Posts JSON to any bazaar process, and returns its JSON answer.
+pub async fn post_json<Q: Serialize, T: DeserializeOwned>(
+    caller: &Caller,
+    url: &str,
+    body: &Q,
+    timeout: Duration,
+) -> Result<T, Failure> {
+    send(caller.http().post(url).json(body).timeout(timeout)).await?.json()
+}
+
+/// A successful answer with its whole body.
+struct Reply {
+    headers: header::HeaderMap,
+    body: Vec<u8>,
+}
+
+impl Reply {
+    fn header(&self, name: &str) -> Option<&str> {
+        self.headers.get(name).and_then(|value| value.to_str().ok())
+    }
+
+    fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+        serde_json::from_slice(&self.body).map_err(|error| Failure::Broken(format!("invalid answer: {error}")))
+    }
+}
+
+async fn send(request: RequestBuilder) -> Result<Reply, Failure> {
+    let response = successful(dns::send(request).await?).await?;
+    let headers = response.headers().clone();
+    Ok(Reply { headers, body: response.bytes().await?.to_vec() })
+}
+
+/// Returns a successful answer as it is, and any other one as an error.
+pub async fn successful(response: Response) -> Result<Response, Failure> {
+    let status = response.status();
+    if status.is_success() {
+        return Ok(response);
+    }
+    let body = response.bytes().await?;
+    match serde_json::from_slice::<ErrorBody>(&body) {
+        Ok(body) => Err(Failure::Answered(body.error)),
+        Err(_) => Err(Failure::Foreign { status: status.as_u16(), text: quoted(&body) }),
+    }
+}
+
+fn quoted(body: &[u8]) -> String {
+    String::from_utf8_lossy(body).trim().chars().take(QUOTED_CHARS_MAX).collect()
+}
+
+/// The error of a command whose request to the frontend failed: it says what to do next, and has the exit code.
+pub fn explained(frontend: &Frontend, failure: &Failure) -> anyhow::Error {
+    CliError::caused_by(failure, sentence(frontend.url(), failure)).into()
+}
+
+/// Says what failed and what to do next. `url` is the process that did not answer as expected.
+pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
+    match failure {
+        Failure::Refused => {
+            format!("cannot connect to {url}; start a cluster with 'bazaar cluster start', or check --url")
+        }
+        Failure::Timeout => format!("no answer from {url} in time; see 'bazaar status'"),
+        Failure::Untrusted(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            format!("{url} does not use TLS; use {}", url.replacen("https://", "http://", 1))
+        }
+        Failure::Untrusted(why) => untrusted(url, why),
+        Failure::Broken(why) => format!("the request to {url} failed: {why}; try again"),
+        // The message of this error is for HTTP clients.
+        Failure::Answered(error) if error.stale_available => {
+            "the catalog has no current values; see 'bazaar status'".into()
+        }
+        Failure::Answered(error) => match next_step(error) {
+            Some(step) => format!("{error}; {step}"),
+            None => error.to_string(),
+        },
+        Failure::Foreign { .. } => format!("{url} is not a bazaar frontend ({failure}); check --url"),
+    }
+}
+
+pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
+    format!("cannot establish a TLS connection to {url}: {why}; check --ca and --certificate")
+}
+
+/// The command that helps with an error. The message of the error says what clients in general can do.
+fn next_step(error: &ApiError) -> Option<&'static str> {
+    match error.kind {
+        ErrorKind::StockNotFound => Some("list all stocks with 'bazaar stocks'"),
+        ErrorKind::KeyNotFound => Some("no trade was decided under this key yet"),
+        ErrorKind::OrderNotFound => Some("list the newest orders with 'bazaar orders'"),
+        ErrorKind::Unauthenticated | ErrorKind::Forbidden => Some("check --token or BAZAAR_TOKEN"),
+        kind if kind.status() == 503 => Some("see 'bazaar status'"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(error: ApiError) -> String {
+        sentence("http://127.0.0.1:8080", &Failure::Answered(error))
+    }
+
+    #[test]
+    fn the_next_step_follows_from_the_kind_and_not_from_the_message() {
+        for message in ["no leader", "try again", "see 'bazaar init'"] {
+            let error = ApiError::new(ErrorKind::NoLeader, message);
+            assert_eq!(shown(error.clone()), format!("{message}; see 'bazaar status'"));
+            let has_older_value = ApiError { stale_available: true, ..error };
+            assert!(!shown(has_older_value).contains(message));
+        }
+        assert_eq!(shown(ApiError::new(ErrorKind::Internal, "disk failed")), "disk failed");
+    }
+
+    #[test]
+    fn a_server_without_tls_is_recognized() {
+        let failure = Failure::Untrusted(rustls::InvalidMessage::InvalidContentType.into());
+        assert_eq!(sentence("https://h:1", &failure), "https://h:1 does not use TLS; use http://h:1");
+    }
+}

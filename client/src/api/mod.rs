@@ -1,0 +1,7 @@
+//! Typed requests to the processes of a cluster.
+
+pub mod access;
+pub mod admin;
+pub mod frontend;
+pub mod retry;
+pub(crate) mod sse;

@@ -1,0 +1,124 @@
+//! Retries of failed requests.
+
+use std::{
+    future::Future,
+    time::{Duration, Instant},
+};
+
+use crate::output::exit::Failure;
+
+/// Longest wait before the next attempt: a failover takes less than this.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Wait before the second attempt, unless the server asks for another one. Doubles with every attempt.
+const WAIT_FIRST: Duration = Duration::from_millis(25);
+/// Attempts after which the wait no longer grows.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// How long to wait before the next attempt, or `None` to give up. `attempt` counts from 1, `elapsed` is the time since the
+/// first one was sent.
+fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Duration) -> Option<Duration> {
+    if !is_retryable(failure) {
+        return None;
+    }
+    // The value of `Retry-After`.
+    let asked = if let Failure::Answered(error) = failure { error.kind.retry_after_secs() } else { None };
+    let grown = WAIT_FIRST * 2u32.pow((attempt - 1).min(DOUBLINGS_MAX));
+    let wait = asked.map_or(grown, |seconds| Duration::from_secs(seconds.into())).min(WAIT_MAX);
+    (elapsed + wait < budget).then_some(wait)
+}
+
+/// Whether the same request may succeed later. Retrying a trade is safe because it has an idempotency key.
+pub fn is_retryable(failure: &Failure) -> bool {
+    match (failure, failure.status()) {
+        (Failure::Untrusted(_), _) => false,
+        (_, None) => true,
+        (_, Some(status)) => matches!(status, 429 | 502 | 503 | 504),
+    }
+}
+
+#[derive(Debug)]
+pub struct Attempted<T> {
+    /// The result of the last attempt.
+    pub result: Result<T, Failure>,
+    /// Attempts after the first.
+    pub retries: u64,
+    /// Time from the start of the first attempt to the end of the last.
+    pub elapsed: Duration,
+}
+
+/// Sends a request until it succeeds, fails for good, or has used up its time budget.
+pub async fn retrying<T, Fut>(budget: Duration, mut send: impl FnMut() -> Fut) -> Attempted<T>
+where
+    Fut: Future<Output = Result<T, Failure>>,
+{
+    let start = Instant::now();
+    let mut attempt = 1;
+    loop {
+        let result = send().await;
+        let elapsed = start.elapsed();
+        let wait = result.as_ref().err().and_then(|failure| wait_after(failure, attempt, elapsed, budget));
+        let Some(wait) = wait else { return Attempted { result, retries: u64::from(attempt - 1), elapsed } };
+        tokio::time::sleep(wait).await;
+        attempt += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_domain::{ApiError, ErrorKind};
+
+    use super::*;
+
+    const BUDGET: Duration = Duration::from_secs(60);
+
+    fn answered(kind: ErrorKind) -> Failure {
+        Failure::Answered(ApiError::new(kind, "for a test"))
+    }
+
+    #[test]
+    fn temporary_failures_are_retried() {
+        for failure in [
+            Failure::Refused,
+            Failure::Timeout,
+            Failure::Broken("reset".into()),
+            answered(ErrorKind::NoLeader),
+            answered(ErrorKind::OutcomeUnknown),
+            Failure::Foreign { status: 503, text: String::new() },
+            Failure::Foreign { status: 502, text: "Bad Gateway".into() },
+        ] {
+            assert!(wait_after(&failure, 1, Duration::ZERO, BUDGET).is_some(), "{failure:?}");
+        }
+    }
+
+    #[test]
+    fn final_failures_are_not_retried() {
+        for kind in [
+            ErrorKind::InvalidRequest,
+            ErrorKind::StockNotFound,
+            ErrorKind::InsufficientQuantity,
+            ErrorKind::KeyReused,
+            ErrorKind::Internal,
+        ] {
+            assert_eq!(wait_after(&answered(kind), 1, Duration::ZERO, BUDGET), None, "{kind:?}");
+        }
+        let untrusted = Failure::Untrusted(rustls::CertificateError::UnknownIssuer.into());
+        assert_eq!(wait_after(&untrusted, 1, Duration::ZERO, BUDGET), None);
+    }
+
+    #[test]
+    fn an_overloaded_server_chooses_the_wait() {
+        let wait = |kind| wait_after(&answered(kind), 1, Duration::ZERO, BUDGET);
+        assert_eq!(wait(ErrorKind::Overloaded), Some(Duration::from_secs(1)));
+        assert_eq!(wait(ErrorKind::OutcomeUnknown), Some(WAIT_FIRST));
+    }
+
+    #[test]
+    fn waits_grow_to_the_cap_and_end_with_the_budget() {
+        let wait = |attempt| wait_after(&Failure::Refused, attempt, Duration::ZERO, BUDGET);
+        assert_eq!(wait(1), Some(Duration::from_millis(25)));
+        assert_eq!(wait(2), Some(Duration::from_millis(50)));
+        assert_eq!(wait(1_000_000), Some(WAIT_MAX));
+        assert_eq!(wait_after(&Failure::Refused, 1, BUDGET, BUDGET), None);
+        assert_eq!(wait_after(&Failure::Refused, 1, Duration::ZERO, Duration::ZERO), None);
+    }
+}

@@ -1,0 +1,96 @@
+//! Parser for server-sent events.
+
+/// Longest accepted line. An order takes less than a kilobyte.
+const LINE_BYTES_MAX: usize = 64 * 1024;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Event {
+    /// Empty if the event has no type.
+    pub kind: String,
+    pub data: String,
+    pub id: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Parser {
+    line: Vec<u8>,
+    event: Event,
+    /// The last byte was a carriage return, so a following line feed belongs to the same line end.
+    after_return: bool,
+}
+
+impl Parser {
+    /// Takes the next bytes of the stream. Returns the events that they complete.
+    pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<Vec<Event>, String> {
+        let mut events = Vec::new();
+        for byte in bytes {
+            let is_second_of_crlf = *byte == b'\n' && self.after_return;
+            self.after_return = *byte == b'\r';
+            if is_second_of_crlf {
+                continue;
+            }
+            if matches!(byte, b'\r' | b'\n') {
+                events.extend(self.end_line());
+            } else {
+                self.line.push(*byte);
+            }
+            if self.line.len() > LINE_BYTES_MAX {
+                return Err(format!("the stream of orders has a line of more than {LINE_BYTES_MAX} bytes"));
+            }
+        }
+        Ok(events)
+    }
+
+    /// Handles a complete line. An empty one ends the event.
+    fn end_line(&mut self) -> Option<Event> {
+        let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
+        if line.is_empty() {
+            let event = std::mem::take(&mut self.event);
+            return (event.id.is_some() || !event.data.is_empty()).then_some(event);
+        }
+        let (field, value) = line.split_once(':').unwrap_or((&line, ""));
+        let value = value.strip_prefix(' ').unwrap_or(value);
+        match field {
+            "event" => value.clone_into(&mut self.event.kind),
+            "data" if self.event.data.is_empty() => value.clone_into(&mut self.event.data),
+            "data" => self.event.data = format!("{}\n{value}", self.event.data),
+            "id" => self.event.id = Some(value.to_owned()),
+            // Ignores comments and `retry`.
+            _ => {}
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Event, LINE_BYTES_MAX, Parser};
+
+    const STREAM: &str = ": keep-alive\n\nevent: order\nid: 7\ndata: {\"number\":7}\n\nevent: order\r\ndata:a\r\ndata: b\r\n\r\nid: 9\n\n";
+
+    fn expected() -> Vec<Event> {
+        let event = |kind: &str, data: &str, id: Option<&str>| Event {
+            kind: kind.into(),
+            data: data.into(),
+            id: id.map(Into::into),
+        };
+        vec![event("order", "{\"number\":7}", Some("7")), event("order", "a\nb", None), event("", "", Some("9"))]
+    }
+
+    #[test]
+    fn events_do_not_depend_on_how_the_stream_is_split() {
+        for size in 1..=STREAM.len() {
+            let mut parser = Parser::default();
+            let chunks = STREAM.as_bytes().chunks(size);
+            let events: Vec<Event> = chunks.flat_map(|chunk| parser.take(chunk).unwrap()).collect();
+            assert_eq!(events, expected(), "chunks of {size} bytes");
+        }
+    }
+
+    #[test]
+    fn an_incomplete_event_is_ignored_and_an_endless_line_is_an_error() {
+        let mut parser = Parser::default();
+        assert_eq!(parser.take(b"data: half").unwrap(), []);
+        assert!(parser.take(&[b'x'; LINE_BYTES_MAX + 1]).is_err());
+    }
+}

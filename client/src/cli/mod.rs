@@ -1,0 +1,282 @@
+//! The command tree, and the dispatch to each command.
+
+pub mod manual;
+
+use std::{io, process::ExitCode};
+
+use anyhow::{Context as _, Result};
+use bazaar_service::process::output;
+use clap::{CommandFactory, Parser, Subcommand};
+use tokio::runtime::{Builder, Runtime};
+
+use crate::{
+    commands::{
+        experiments::{bench, crash, failover, sweep, tour, workload},
+        operations::{
+            backup,
+            backup::{recover, restore},
+            certs, check, cluster, config, init, log, members, ready, status, tokens,
+        },
+        trading::{orders, query, stocks, trade},
+    },
+    context::{Context, GlobalArgs, arguments},
+    output::{exit::Exit, terminal},
+};
+
+/// Worker threads of every command except `bench`.
+const WORKER_THREADS: usize = 2;
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar cluster start                  start a cluster on this machine
+  bazaar tour                           take a guided tour of it
+  bazaar stocks                         list all stocks
+  bazaar trade buy GameStart 3          buy three, and print the order
+  bazaar orders --follow                show new orders as they are made
+  bazaar status                         show the state of the cluster
+
+Every flag can also be set with an environment variable: BAZAAR_<COMMAND>_<FLAG>, or BAZAAR_<FLAG> for global options.
+The command line takes precedence. Flags without a value are off if the variable is 0, false, no, off or empty.
+NO_COLOR and CLICOLOR_FORCE are supported.";
+
+/// Client for the stock bazaar: trade, run a cluster, test it and measure it.
+#[derive(Debug, Parser)]
+#[command(name = "bazaar", version)]
+pub struct Cli {
+    #[command(flatten)]
+    pub global: GlobalArgs,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    /// Take a guided tour of the running cluster, with a crash of the leader and a lost quorum.
+    Tour(tour::TourArgs),
+    /// Run clients that look up and trade random stocks, then verify every acknowledged order.
+    Workload(workload::WorkloadArgs),
+    /// List, add, change, remove or import stocks.
+    Stocks(stocks::StocksArgs),
+    /// Look up a stock.
+    Query(query::QueryArgs),
+    /// Buy or sell a stock.
+    Trade(trade::TradeArgs),
+    /// Show an order.
+    Order(orders::OrderArgs),
+    /// List orders, or follow new ones.
+    Orders(orders::OrdersArgs),
+    /// Verify that all copies of the data agree, and that no order is lost or duplicated.
+    Check(check::CheckArgs),
+    /// Show the state of every process, and how many replicas the cluster can lose.
+    Status(status::StatusArgs),
+    /// Start, stop, kill and replace the processes of a cluster on this machine.
+    Cluster(cluster::ClusterArgs),
+    /// Check the configuration.
+    Config(config::ConfigArgs),
+    /// Create a cluster from replicas with empty data directories.
+    Init(init::InitArgs),
+    /// Check whether a process is ready, or wait until it is.
+    Ready(ready::ReadyArgs),
+    /// List, add, remove or replace the members of the cluster.
+    Members(members::MembersArgs),
+    /// Stop the leader under load, and measure how long trades are interrupted.
+    Failover(failover::FailoverArgs),
+    /// Kill and restart random replicas under load, then compare all copies of the data.
+    Crash(crash::CrashArgs),
+    /// Show the log entries of a replica.
+    Log(log::LogArgs),
+    /// Back up all orders and stocks from a running replica, or verify a backup.
+    Backup(backup::BackupArgs),
+    /// Create the data directories of a new cluster from a backup.
+    Restore(restore::RestoreArgs),
+    /// Create the data directories of a new cluster from those of stopped replicas.
+    Recover(recover::RecoverArgs),
+    /// Create, renew or list TLS certificates.
+    Certs(certs::CertsArgs),
+    /// Create access tokens.
+    Tokens(tokens::TokensArgs),
+    /// Measure throughput and latency.
+    Bench(bench::BenchArgs),
+    /// Measure latency at different shares of trades, with and without the cache, and draw charts.
+    Sweep(sweep::SweepArgs),
+    /// Print a shell completion script.
+    Completions(manual::CompletionsArgs),
+    /// Print or write the manual pages.
+    Man(manual::ManArgs),
+}
+
+impl Command {
+    /// Whether the command connects to a running process. Only then the TLS files must exist.
+    fn needs_connection(&self) -> bool {
+        match self {
+            Self::Cluster(args) => args.needs_connection(),
+            Self::Certs(_) | Self::Tokens(_) | Self::Restore(_) | Self::Recover(_) | Self::Config(_) => false,
+            Self::Completions(_) | Self::Man(_) => false,
+            _ => true,
+        }
+    }
+}
+
+impl Cli {
+    pub fn runtime(&self) -> io::Result<Runtime> {
+        if matches!(self.command, Command::Bench(_)) {
+            // The load generator has its own threads and runtimes; this one only waits for them.
+            Builder::new_current_thread().enable_all().build()
+        } else {
+            Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()
+        }
+    }
+}
+
+/// The complete command tree: with an environment variable for every flag, and the exit codes in the help.
+pub fn tree() -> clap::Command {
+    let codes: Vec<String> = Exit::ALL.iter().map(|exit| format!("  {:>3}  {}", exit.code(), exit.meaning())).collect();
+    let after = format!("{EXAMPLES}\n\nExit codes:\n{}", codes.join("\n"));
+    arguments::with_variables(Cli::command(), &[]).after_help(after)
+}
+
+/// Parses the arguments of the process and runs the command.
+pub fn main() -> ExitCode {
+    let cli: Cli = arguments::parse(tree());
+    let format = cli.global.output;
+    let result = cli.runtime().context("cannot start the runtime").and_then(|runtime| runtime.block_on(run(cli)));
+    let errors: Vec<anyhow::Error> = result.err().into_iter().chain(output::failure()).collect();
+    errors.iter().for_each(|error| terminal::print_error(format, error));
+    errors.first().map_or(Exit::Success, Exit::of).into()
+}
+
+async fn run(cli: Cli) -> Result<()> {
+    let context = Context::new(cli.global, cli.command.needs_connection())?;
+    match cli.command {
+        Command::Tour(args) => tour::run(&context, args).await,
+        Command::Workload(args) => workload::run(&context, args).await,
+        Command::Stocks(args) => stocks::run(&context, args).await,
+        Command::Query(args) => query::run(&context, args).await,
+        Command::Trade(args) => trade::run(&context, args).await,
+        Command::Order(args) => orders::show(&context, args).await,
+        Command::Orders(args) => orders::run(&context, args).await,
+        Command::Check(args) => check::run(&context, args).await,
+        Command::Status(args) => status::run(&context, args).await,
+        Command::Cluster(args) => cluster::run(&context, args).await,
+        Command::Config(args) => config::run(&context, args).await,
+        Command::Init(args) => init::run(&context, args).await,
+        Command::Ready(args) => ready::run(&context, args).await,
+        Command::Members(args) => members::run(&context, args).await,
+        Command::Failover(args) => failover::run(&context, args).await,
+        Command::Crash(args) => crash::run(&context, args).await,
+        Command::Log(args) => log::run(&context, args).await,
+        Command::Backup(args) => backup::run(&context, args).await,
+        Command::Restore(args) => restore::run(&context, args).await,
+        Command::Recover(args) => recover::run(&context, args).await,
+        Command::Certs(args) => certs::run(&context, &args),
+        Command::Tokens(args) => tokens::run(&context, &args),
+        Command::Bench(args) => bench::run(&context, args).await,
+        Command::Sweep(args) => sweep::run(&context, args).await,
+        Command::Completions(args) => manual::completions(&context, &args, tree()),
+        Command::Man(args) => manual::man(&context, &args, tree()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use clap::{Arg, ArgMatches, Command, ValueEnum};
+    use clap_complete::Shell;
+
+    use super::{manual, tree};
+
+    /// Every command with its path, such as `bazaar members add`.
+    fn all() -> Vec<(String, Command)> {
+        fn collect(command: &Command, path: &str, into: &mut Vec<(String, Command)>) {
+            into.push((path.to_owned(), command.clone()));
+            for subcommand in command.get_subcommands() {
+                collect(subcommand, &format!("{path} {}", subcommand.get_name()), into);
+            }
+        }
+        let mut found = Vec::new();
+        collect(&tree(), "bazaar", &mut found);
+        found
+    }
+
+    /// The path of the command that a command line selects.
+    fn selected(matches: &ArgMatches) -> String {
+        let subcommand = matches.subcommand().map(|(name, rest)| selected(rest).replacen("bazaar", name, 1));
+        ["bazaar".to_owned()].into_iter().chain(subcommand).collect::<Vec<_>>().join(" ")
+    }
+
+    fn flags(command: &Command) -> impl Iterator<Item = &Arg> {
+        command.get_arguments().filter(|arg| !arg.is_positional())
+    }
+
+    #[test]
+    fn every_flag_has_its_own_environment_variable_that_no_server_reads() {
+        let mut seen = BTreeSet::new();
+        for (path, command) in all() {
+            for flag in flags(&command) {
+                let name = flag.get_env().and_then(|name| name.to_str());
+                let name = name.unwrap_or_else(|| panic!("'{path}' has a flag without a variable: {}", flag.get_id()));
+                assert!(seen.insert(name.to_owned()), "{name} is the variable of two flags");
+                let servers = ["BAZAAR_FRONTEND_", "BAZAAR_CATALOG_", "BAZAAR_ORDER_"];
+                assert!(!servers.iter().any(|prefix| name.starts_with(prefix)), "{name} configures a server");
+                assert!(!["BAZAAR_LOG", "BAZAAR_LOG_FORMAT", "BAZAAR_CLUSTER"].contains(&name), "{name} is in use");
+            }
+        }
+        for expected in ["BAZAAR_URL", "BAZAAR_CONFIG", "BAZAAR_OUTPUT", "BAZAAR_WORKLOAD_REQUESTS"] {
+            assert!(seen.contains(expected), "{expected}");
+        }
+    }
+
+    #[test]
+    fn every_command_and_every_argument_has_help() {
+        for (path, command) in all() {
+            assert!(command.get_about().is_some(), "'{path}' has no summary");
+            for arg in command.get_arguments() {
+                let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+                assert!(help.len() > 10, "'{path}': {} has too little help: '{help}'", arg.get_id());
+            }
+        }
+    }
+
+    #[test]
+    fn every_command_ends_its_help_with_examples_that_parse() {
+        for (path, command) in all() {
+            let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let lines = text.lines().filter_map(|line| line.strip_prefix("  bazaar "));
+            // Two spaces separate an example from its description.
+            let examples: Vec<&str> = lines.map(|line| line.split("  ").next().unwrap_or_default()).collect();
+            assert!(text.contains("Examples:\n") && !examples.is_empty(), "'{path}' has no examples");
+            for example in examples {
+                let shown = format!("bazaar {example}");
+                let words = shown.split_whitespace().map(|word| word.trim_matches('\''));
+                let matches = tree().try_get_matches_from(words);
+                let matches = matches.unwrap_or_else(|error| panic!("'{shown}': {error}"));
+                assert!(selected(&matches).starts_with(&path), "'{shown}' is not an example of '{path}'");
+            }
+        }
+    }
+
+    #[test]
+    fn every_command_has_a_page_with_a_synopsis_and_examples() {
+        let folder = tempfile::tempdir().unwrap();
+        let names = manual::write_pages(&manual::built(tree()), folder.path()).unwrap();
+        assert_eq!(names.len(), all().len());
+        assert!(names.iter().any(|name| name == "bazaar-members-add.1"), "{names:?}");
+        for name in names {
+            let text = std::fs::read_to_string(folder.path().join(&name)).unwrap();
+            assert!(text.contains(".SH SYNOPSIS") && text.contains("Examples:"), "{name}: {text}");
+        }
+    }
+
+    #[test]
+    fn every_shell_completes_every_command() {
+        for shell in Shell::value_variants() {
+            let mut script = Vec::new();
+            clap_complete::generate(*shell, &mut tree(), "bazaar", &mut script);
+            let script = String::from_utf8(script).unwrap();
+            for subcommand in tree().get_subcommands() {
+                assert!(script.contains(subcommand.get_name()), "{shell} lacks {}", subcommand.get_name());
+            }
+        }
+    }
+}

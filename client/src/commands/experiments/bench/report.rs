@@ -1,0 +1,225 @@
+//! The results of `bazaar bench`.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    load::latency::{LatencySummary, Percentile, ms},
+    output::{Report, table, table_text},
+};
+
+use super::{
+    BenchArgs, Errors, Kind,
+    series::{Point, Series},
+};
+
+/// The server kept up with a rate if at most 1 % of the requests, and one more, are unanswered.
+const UNANSWERED_FRACTION: u64 = 100;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Loop {
+    /// Each connection sent a request after the answer to the previous one.
+    Closed,
+    /// Requests were sent on a schedule.
+    Open,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BenchReport {
+    pub url: String,
+    pub kind: Kind,
+    #[serde(rename = "loop")]
+    pub load: Loop,
+    pub connections: u64,
+    pub threads: usize,
+    /// Trades per request, for batches.
+    pub batch_size: Option<usize>,
+    /// The requested duration.
+    pub duration_s: u64,
+    pub warm_up_s: u64,
+    /// The actual duration.
+    pub measured_s: f64,
+    /// Answered requests.
+    pub requests: u64,
+    pub requests_per_s: f64,
+    /// Accepted trades, or stocks or orders that were read.
+    pub operations: u64,
+    /// Operations per second.
+    pub rate_per_s: f64,
+    /// `--rate`.
+    pub wanted_requests_per_s: Option<u64>,
+    /// Whether the server kept up with `--rate`.
+    pub wanted_rate_reached: Option<bool>,
+    /// With `--rate`: requests that were due, but not answered. The latencies do not include them.
+    pub unanswered: Option<u64>,
+    #[serde(flatten)]
+    pub latency: LatencySummary,
+    /// CPU time of this client, in user mode and in the kernel.
+    pub client_cpu_us_per_request: f64,
+    pub errors: Errors,
+    pub percentiles: Vec<Percentile>,
+    /// One point per second.
+    pub series: Vec<Point>,
+}
+
+impl BenchReport {
+    /// `cpu` is the CPU time of this client during the measurement.
+    pub fn new(url: &str, args: &BenchArgs, series: Series, cpu: Duration) -> Self {
+        let Series { total, measured, points, .. } = series;
+        let measured_s = measured.as_secs_f64();
+        let per_second = |count: u64| count as f64 / measured_s.max(0.001);
+        let due = args.rate.map(|rate| rate * args.duration_s);
+        let unanswered = due.map(|due| due.saturating_sub(total.requests));
+        Self {
+            url: url.to_owned(),
+            kind: args.kind,
+            load: if args.rate.is_some() { Loop::Open } else { Loop::Closed },
+            connections: args.connections,
+            threads: args.threads,
+            batch_size: (args.kind == Kind::Batch).then_some(args.batch_size),
+            duration_s: args.duration_s,
+            warm_up_s: args.warm_up_s,
+            measured_s,
+            requests: total.requests,
+            requests_per_s: per_second(total.requests),
+            operations: total.operations,
+            rate_per_s: per_second(total.operations),
+            wanted_requests_per_s: args.rate,
+            wanted_rate_reached: due
+                .zip(unanswered)
+                .map(|(due, unanswered)| unanswered <= due / UNANSWERED_FRACTION + 1),
+            unanswered,
+            latency: total.latencies.summary(),
+            client_cpu_us_per_request: if total.requests == 0 {
+                0.0
+            } else {
+                cpu.as_secs_f64() * 1e6 / total.requests as f64
+            },
+            percentiles: total.latencies.curve(),
+            series: points,
+            errors: total.errors,
+        }
+    }
+
+    pub fn errors_total(&self) -> u64 {
+        self.errors.values().sum()
+    }
+
+    /// Such as `trade` or `batch of 64`.
+    pub fn kind_text(&self) -> String {
+        let kind = self.kind.name();
+        self.batch_size.map_or(kind.clone(), |size| format!("{kind} of {size}"))
+    }
+
+    /// Describes the load. A second line warns if the server did not keep up.
+    pub fn load_text(&self) -> Vec<String> {
+        let achieved = self.requests_per_s;
+        let (Some(wanted), Some(unanswered)) = (self.wanted_requests_per_s, self.unanswered) else {
+            return vec![format!("closed loop: {achieved:.0} requests/s")];
+        };
+        let mut lines =
+            vec![format!("open loop: {achieved:.0} of {wanted} requests/s; latencies count from the scheduled time")];
+        if self.wanted_rate_reached == Some(false) {
+            lines.push(format!(
+                "warning: the server did not keep up; {unanswered} of {} requests were not answered in time, and the \
+                 latencies do not include them",
+                wanted * self.duration_s
+            ));
+        }
+        lines
+    }
+}
+
+impl Report for BenchReport {
+    fn to_text(&self, colour: bool) -> String {
+        let header = [
+            "KIND",
+            "CONNECTIONS",
+            "RATE/S",
+            "P50 MS",
+            "P90 MS",
+            "P99 MS",
+            "P99.9 MS",
+            "MAX MS",
+            "OPERATIONS",
+            "ERRORS",
+        ];
+        let mut rows = table(&header, colour);
+        let LatencySummary { p50_ms, p90_ms, p99_ms, p999_ms, max_ms, .. } = self.latency;
+        let head = [self.kind_text(), self.connections.to_string(), format!("{:.0}", self.rate_per_s)];
+        let tail = [self.operations.to_string(), self.errors_total().to_string()];
+        rows.add_row(head.into_iter().chain([p50_ms, p90_ms, p99_ms, p999_ms, max_ms].map(ms)).chain(tail));
+        let mut text = table_text(&rows);
+        for line in self.load_text() {
+            text += &format!("\n{line}");
+        }
+        text += &format!("\nclient CPU time: {:.1} us per request", self.client_cpu_us_per_request);
+        for (kind, count) in &self.errors {
+            text += &format!("\n{count} x {kind}");
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::commands::experiments::bench::{generator::Outcome, series::ThreadSecond, tally::Tally};
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        args: BenchArgs,
+    }
+
+    /// A report of two seconds, each with this many answers. The n-th answer took n milliseconds.
+    pub(in crate::commands::experiments::bench) fn report(flags: &[&str], answers: u64) -> BenchReport {
+        let args = Line::parse_from([&["bench", "--duration-s", "2"], flags].concat()).args;
+        let mut series = Series::new(1);
+        for second in 1..=2 {
+            let mut tally = Tally::default();
+            for millis in 1..=answers {
+                tally.count(Outcome { operations: 1, error: None }, Duration::from_millis(millis));
+            }
+            series.add(ThreadSecond { second, elapsed: Duration::from_secs(1), tally });
+        }
+        BenchReport::new("http://127.0.0.1:8080", &args, series, Duration::from_millis(2))
+    }
+
+    #[test]
+    fn a_closed_loop_reports_its_rate_and_cpu_time() {
+        assert_eq!(report(&[], 0).client_cpu_us_per_request, 0.0, "without requests there is no mean");
+        let report = report(&[], 500);
+        assert_eq!((report.rate_per_s, report.client_cpu_us_per_request), (500.0, 2.0));
+        let text = report.to_text(false);
+        assert!(text.contains("\nclosed loop: ") && text.contains("500 requests/s"), "{text}");
+        assert!(text.ends_with("\nclient CPU time: 2.0 us per request"), "{text}");
+        let fields = serde_json::to_value(&report).unwrap();
+        assert_eq!((&fields["loop"], &fields["wanted_requests_per_s"]), (&"closed".into(), &().into()));
+        assert_eq!(fields["series"].as_array().unwrap().len(), 2);
+    }
+
+    #[test]
+    fn a_rate_that_was_not_reached_is_a_warning() {
+        let reached = report(&["--rate", "500"], 497);
+        assert_eq!((reached.wanted_rate_reached, reached.unanswered), (Some(true), Some(6)));
+        assert!(!reached.to_text(false).contains("warning"));
+        let missed = report(&["--rate", "1000"], 500);
+        assert_eq!((missed.wanted_rate_reached, missed.unanswered), (Some(false), Some(1_000)));
+        let text = missed.to_text(false);
+        assert!(text.contains("open loop: 500 of 1000 requests/s"), "{text}");
+        assert!(text.contains("\nwarning: ") && text.contains("1000 of 2000 requests"), "{text}");
+    }
+
+    #[test]
+    fn a_report_can_be_read_back() {
+        let report = report(&["--kind", "batch", "--batch-size", "7", "--rate", "9"], 3);
+        let text = serde_json::to_string(&report).unwrap();
+        assert_eq!(serde_json::from_str::<BenchReport>(&text).unwrap(), report);
+        assert_eq!(report.kind_text(), "batch of 7");
+    }
+}

@@ -1,0 +1,235 @@
+//! The chapters, except the one about the majority.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use bazaar_domain::{
+    IdempotencyKey, Quantity, ReplicaId, Side,
+    api::{KeyAnswer, OrderView, Role, TradeBody},
+    raft_view::EntryView,
+};
+use futures::future::join_all;
+use serde_json::Value;
+
+use super::Tour;
+use crate::{
+    api::{
+        admin::{Replica, wait_healthy},
+        frontend::explained,
+    },
+    load::{
+        load_clients::{LoadClients, WallClock, longest_pause},
+        record::{Record, RecordFile},
+    },
+};
+
+const QUANTITY: u64 = 3;
+const CLIENTS: u64 = 4;
+/// Clients make at least this many trades before the crash of the leader, and again after it.
+const TRADES_MIN: usize = 200;
+/// Pause between the trades of a client while the user kills the leader.
+const PAUSE_FOR_USER: Duration = Duration::from_millis(100);
+/// Log entries per request.
+const PAGE_ENTRIES: u64 = 1_000;
+
+impl Tour<'_> {
+    /// Returns the order number.
+    pub(super) async fn make_a_trade(&mut self) -> Result<u64> {
+        let stock = self.stock.to_string();
+        let introduction = format!(
+            "We buy {QUANTITY} shares of {stock}, and then send the same trade again.\n\
+             Both requests have the same idempotency key, so the second one buys nothing."
+        );
+        self.console.chapter("1 of 6: Make a trade", &introduction).await?;
+        let (key, quantity) = (self.key("first")?, QUANTITY.to_string());
+        let trade = ["trade", "buy", stock.as_str(), quantity.as_str(), "--key", key.as_str()];
+        self.bazaar(&["query", &stock]).await?;
+        self.successful_bazaar(&trade).await?;
+        self.successful_bazaar(&trade).await?;
+        self.bazaar(&["query", &stock]).await?;
+
+        let order = self.order_of(&key).await?;
+        let frontend = &self.context.frontend;
+        let quantity = Quantity::new(QUANTITY).expect("3 is a valid quantity");
+        let retry = frontend.trade(&key, &TradeBody::new(self.stock, Side::Buy, quantity)).await;
+        let retry = retry.map_err(|failure| explained(frontend, &failure))?;
+        let lookup = frontend.lookup(self.stock).await.map_err(|failure| explained(frontend, &failure))?;
+        let (number, retried) = (order.number, retry.order.number);
+        self.promise(
+            "a retry does not trade twice",
+            retry.replayed && retried == number,
+            format!("the trade is order {number}, its retry is order {retried}"),
+        );
+        let (traded, shown) = (order.stock_version, lookup.stock.version);
+        self.promise(
+            "lookups include all acknowledged trades",
+            shown >= traded,
+            format!("the trade created version {traded}, a lookup returned version {shown}"),
+        );
+        self.acknowledge(order);
+        self.console.text(&format!("Both requests returned order {number}. The second one made no new trade."));
+        Ok(number)
+    }
+
+    /// `log_end` is the end of the log before the trade.
+    pub(super) async fn find_it_in_the_log(&mut self, number: u64, log_end: u64) -> Result<()> {
+        let introduction = "The replicas store all trades in a replicated log.\n\
+                            The frontend acknowledges a trade when a majority of them has written it to disk.";
+        self.console.chapter("2 of 6: Find the trade in the log", introduction).await?;
+        self.bazaar(&["order", &number.to_string()]).await?;
+        let leader = wait_healthy(&self.replicas).await?;
+        let leader = self.replicas.iter().find(|replica| replica.id == leader).expect("the leader is a replica");
+        let entry = find_entry(leader, self.key("first")?.as_str(), log_end).await?;
+        let previous = entry.index - 1;
+        for Replica { id, .. } in &self.replicas {
+            self.bazaar(&["log", "--node", &id.to_string(), "--after", &previous.to_string(), "--limit", "1"]).await?;
+        }
+        let copies = join_all(self.replicas.iter().map(|replica| replica.log(previous, 1))).await;
+        let equal = copies.iter().flatten().filter(|copy| copy.first() == Some(&entry)).count();
+        let (index, count) = (entry.index, self.replicas.len());
+        let details = format!("{equal} of {count} replicas have log entry {index}");
+        self.console
+            .text(&format!("Log entry {index} contains order {number}, and {equal} of {count} replicas have it."));
+        self.promise("a majority stores every acknowledged trade", equal > count / 2, details);
+        Ok(())
+    }
+
+    /// Returns the killed replica.
+    pub(super) async fn kill_the_leader(&mut self) -> Result<ReplicaId> {
+        let introduction = "One of the replicas is the leader. All trades go through it.\n\
+                            Now it is killed while four clients are trading. The other replicas then elect a new\n\
+                            leader, and the frontend sends the open trades there.";
+        self.console.chapter("3 of 6: Kill the leader", introduction).await?;
+        let leader = wait_healthy(&self.replicas).await?;
+        // Orders are never deleted, and it can take a user minutes to kill the leader.
+        let pause = if self.guard.is_some() { Duration::ZERO } else { PAUSE_FOR_USER };
+        let clients = LoadClients::start(&self.context.frontend, self.stock, CLIENTS, pause, WallClock::start());
+        clients.wait_for_trades(TRADES_MIN).await?;
+        self.kill(leader).await?;
+        clients.wait_for_trades(TRADES_MIN).await?;
+        let mut load = clients.stop().await;
+        self.bazaar(&["status"]).await?;
+        let (succeeded, failed) = (load.orders.len(), load.failed);
+        let pause_ms = longest_pause(&mut load.answered).map_or(0.0, |(begin, end)| end - begin);
+        let reason = load.first_failure.map(|failure| format!(" ({failure})")).unwrap_or_default();
+        self.promise(
+            "trades do not fail when the leader crashes",
+            failed == 0,
+            format!("{succeeded} trades succeeded, {failed} failed{reason}"),
+        );
+        self.acknowledged.append(&mut load.orders);
+        self.console.text(&format!(
+            "{succeeded} trades succeeded, and {failed} failed. Trades were interrupted for {pause_ms:.0} ms."
+        ));
+        Ok(leader)
+    }
+
+    pub(super) async fn restart_the_replica(&mut self, killed: ReplicaId) -> Result<()> {
+        let introduction = format!(
+            "Replica {killed} has missed some trades. When it restarts, the new leader sends them to it.\n\
+             The last column of 'bazaar status --wide' is a digest of the orders, which is the same on all replicas."
+        );
+        self.console.chapter("4 of 6: Restart the killed replica", &introduction).await?;
+        self.restart(killed).await?;
+        wait_healthy(&self.replicas).await?;
+        self.bazaar(&["status", "--wide"]).await?;
+        let healths = join_all(self.replicas.iter().map(Replica::health)).await;
+        let number = healths.iter().flatten().map(|health| health.orders).min().unwrap_or(0);
+        let digests = join_all(self.replicas.iter().map(|replica| replica.digest(number))).await;
+        let digests: Option<Vec<String>> = digests.into_iter().map(|view| view.ok().map(|view| view.digest)).collect();
+        let is_equal = digests.is_some_and(|digests| digests.windows(2).all(|pair| pair[0] == pair[1]));
+        let details = format!("compared {number} orders on {} replicas", self.replicas.len());
+        self.promise("a restarted replica catches up", is_equal, details);
+        self.console.text(&if is_equal {
+            format!("Replica {killed} has caught up. All replicas have the same {number} orders.")
+        } else {
+            "The replicas do not have the same orders.".to_owned()
+        });
+        Ok(())
+    }
+
+    pub(super) async fn check_all_data(&mut self) -> Result<()> {
+        let introduction = "The last command compares the data of all replicas, the catalog and the frontend.\n\
+                            It also looks for every order that was acknowledged during this tour.";
+        self.console.chapter("6 of 6: Check all data", introduction).await?;
+        let path = std::env::temp_dir().join(format!("bazaar-tour-{}.records", self.token));
+        let records = RecordFile::open(&path)?;
+        self.acknowledged
+            .iter()
+            .try_for_each(|record| records.append(record, None))
+            .context("cannot save the orders")?;
+        let code = self.bazaar(&["check", "--records", &path.to_string_lossy()]).await;
+        let _ = std::fs::remove_file(&path);
+        let (passed, count) = (code? == 0, self.acknowledged.len());
+        self.promise("no order is lost or duplicated", passed, format!("checked {count} acknowledged orders"));
+        self.console.text(&if passed {
+            format!("All {count} acknowledged orders exist exactly once.")
+        } else {
+            "Some checks failed.".to_owned()
+        });
+        Ok(())
+    }
+
+    pub(super) fn key(&self, name: &str) -> Result<IdempotencyKey> {
+        IdempotencyKey::new(&format!("tour-{}-{name}", self.token)).map_err(|error| anyhow::anyhow!(error.0))
+    }
+
+    pub(super) async fn order_of(&self, key: &IdempotencyKey) -> Result<OrderView> {
+        let frontend = &self.context.frontend;
+        match frontend.by_key(key).await.map_err(|failure| explained(frontend, &failure))? {
+            KeyAnswer::Order(order) => Ok(order),
+            other => bail!("the trade with key {key} was rejected: {other:?}"),
+        }
+    }
+
+    /// Remembers an order for the final check.
+    pub(super) fn acknowledge(&mut self, order: OrderView) {
+        let OrderView { number, name, side, quantity, stock_version, key, .. } = order;
+        self.acknowledged.push(Record { number, name, side, quantity, stock_version, key });
+    }
+
+    /// The index of the leader's last log entry.
+    pub(super) async fn log_end(&self) -> Result<u64> {
+        let healths = join_all(self.replicas.iter().map(Replica::health)).await;
+        let leader = healths.into_iter().flatten().find(|health| health.role == Role::Leader);
+        leader.and_then(|health| health.last_log_index).context("there is no leader; see 'bazaar status'")
+    }
+}
+
+/// Finds the log entry after `after` that contains the trade with this key.
+async fn find_entry(replica: &Replica, key: &str, mut after: u64) -> Result<EntryView> {
+    loop {
+        let entries = replica.log(after, PAGE_ENTRIES).await?;
+        let last = entries.last().context("the log entry of the trade was already purged")?.index;
+        let found = entries.into_iter().find(|entry| entry.items.iter().any(|item| has_key(&item["key"], key)));
+        if let Some(entry) = found {
+            return Ok(entry);
+        }
+        after = last;
+    }
+}
+
+/// Whether a key in the log is this one. If the client has a token, the log prefixes its keys with the name of the
+/// token and a control character, which cannot occur in keys.
+fn has_key(logged: &Value, key: &str) -> bool {
+    let prefix = logged.as_str().and_then(|logged| logged.strip_suffix(key));
+    prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with(char::is_control))
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_domain::KeyScope;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_key_is_found_in_the_log_with_and_without_a_token() {
+        let (key, other) = (IdempotencyKey::new("tour-1-first").unwrap(), IdempotencyKey::new("1-first").unwrap());
+        let till = KeyScope::new("till-1").unwrap();
+        for scope in [None, Some(&till)] {
+            let logged = json!(key.scoped(scope));
+            assert!(has_key(&logged, key.as_str()) && !has_key(&logged, other.as_str()), "{logged}");
+        }
+    }
+}

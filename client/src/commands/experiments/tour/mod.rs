@@ -1,0 +1,244 @@
+//! `bazaar tour`: a tutorial on the running cluster. It runs other `bazaar` commands and shows their output. Replicas
+//! that it kills are restarted, also if the tour is interrupted. In a cluster that `bazaar cluster` did not start, it asks
+//! the user to kill and start them.
+
+mod chapters;
+mod console;
+mod quorum;
+mod report;
+
+use std::{
+    io::{IsTerminal, stdin},
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bazaar_domain::{ReplicaId, StockName};
+use clap::Args;
+use futures::future::join_all;
+use tokio::{process::Command, time::sleep};
+
+use crate::{
+    Context,
+    api::{
+        admin::{Replica, wait_healthy},
+        frontend::explained,
+    },
+    context::CONFIG_DEFAULT,
+    load::record::Record,
+    local_cluster::{LocalArgs, LocalCluster, Name, Verb, fault_guard::FaultGuard, quoted},
+    output::{
+        exit::{CliError, Exit},
+        verdicts::Row,
+    },
+};
+use console::Console;
+use report::TourReport;
+
+/// The smallest cluster that survives the loss of a replica.
+const REPLICAS_MIN: usize = 3;
+/// More than the tour buys.
+const QUANTITY_MIN: u64 = 100;
+/// How long to wait until the user has killed or started a replica.
+const USER_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar tour
+  bazaar tour --yes
+  bazaar tour --yes --data /tmp/my-cluster --config my-cluster.toml
+
+The tour makes trades, and kills replicas. It restarts them, also after Ctrl-C. If the cluster was not started with
+'bazaar cluster start', it tells you which replicas to kill and to start, and waits until you have done so; with --yes, it
+skips these chapters. With --output json, the text of the tour goes to standard error.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct TourArgs {
+    /// Do not wait for Enter before each chapter.
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    cluster: LocalArgs,
+}
+
+struct Tour<'a> {
+    context: &'a Context,
+    /// Kills and restarts replicas. `None` if the user has to do that.
+    guard: Option<Arc<FaultGuard>>,
+    replicas: Vec<Replica>,
+    console: Console,
+    /// The stock to trade.
+    stock: StockName,
+    /// Makes the idempotency keys of this tour unique.
+    token: String,
+    acknowledged: Vec<Record>,
+    promises: Vec<Row>,
+}
+
+pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
+    let start = Instant::now();
+    if !args.yes && !stdin().is_terminal() {
+        bail!(CliError::new(Exit::Usage, "standard input is not a terminal; add --yes to run the tour without pauses"));
+    }
+    let mut tour = Tour::prepare(context, args).await?;
+    match tour.guard.clone() {
+        Some(guard) => guard.protect(tour.chapters()).await?,
+        None => tour.chapters().await?,
+    }
+    tour.console.text("== Results");
+    let report = TourReport::new(tour.promises, start.elapsed());
+    context.printer.print(&report);
+    ensure!(report.ok, "some promises were broken; see the rows marked FAIL");
+    Ok(())
+}
+
+impl<'a> Tour<'a> {
+    async fn prepare(context: &'a Context, args: TourArgs) -> Result<Self> {
+        let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
+        let count = replicas.len();
+        ensure!(count >= REPLICAS_MIN, "the tour needs {REPLICAS_MIN} replicas, but the configuration has {count}");
+        let cluster = local_cluster(context, &args.cluster, &replicas).await?;
+        context.printer.wait_for("a healthy cluster", wait_healthy(&replicas)).await?;
+        let stocks = context.frontend.stocks().await.map_err(|failure| explained(&context.frontend, &failure))?;
+        let stock = stocks.iter().max_by_key(|stock| stock.quantity).context("there are no stocks to trade")?;
+        ensure!(stock.quantity >= QUANTITY_MIN, "the tour needs a stock with a quantity of at least {QUANTITY_MIN}");
+        Ok(Self {
+            context,
+            guard: cluster.map(|cluster| Arc::new(FaultGuard::new(cluster))),
+            replicas,
+            console: Console::new(context.printer, !args.yes),
+            stock: stock.name,
+            token: format!("{:08x}", rand::random::<u32>()),
+            acknowledged: Vec::new(),
+            promises: Vec::new(),
+        })
+    }
+
+    async fn chapters(&mut self) -> Result<()> {
+        self.console.text(
+            "This tour shows how your cluster makes trades and survives crashes.\n\
+             It runs the commands after each '$', and indents what they print.",
+        );
+        let log_end = self.log_end().await?;
+        let number = self.make_a_trade().await?;
+        self.find_it_in_the_log(number, log_end).await?;
+        if self.guard.is_some() || self.console.pauses() {
+            let killed = self.kill_the_leader().await?;
+            self.restart_the_replica(killed).await?;
+            self.lose_the_majority().await?;
+        } else {
+            self.console.text(
+                "== 3 to 5 of 6: skipped\n\
+                 In these chapters, replicas are killed. The tour can do that only if 'bazaar cluster' started them.\n\
+                 Without --yes, it asks you to do it.",
+            );
+        }
+        self.check_all_data().await
+    }
+
+    fn promise(&mut self, name: &str, passed: bool, details: String) {
+        self.promises.push(Row { name: name.to_owned(), passed, details });
+    }
+
+    /// The command line that a user would type for this cluster.
+    fn command_line(&self, arguments: &[&str]) -> String {
+        let config = self.context.config_path();
+        let mut words: Vec<String> = ["bazaar"].iter().chain(arguments).map(|word| quoted(word)).collect();
+        if config != Path::new(CONFIG_DEFAULT) {
+            words.extend(["--config".to_owned(), quoted(&config.to_string_lossy())]);
+        }
+        if !self.context.is_default_url {
+            words.extend(["--url".to_owned(), quoted(self.context.frontend.url())]);
+        }
+        words.join(" ")
+    }
+
+    /// Runs a `bazaar` command and prints its output. Returns the exit code.
+    async fn bazaar(&self, arguments: &[&str]) -> Result<i32> {
+        self.console.command(&self.command_line(arguments));
+        let program = std::env::current_exe().context("cannot find the path of this program")?;
+        let colour = if self.context.printer.colour { "always" } else { "never" };
+        let output = Command::new(program)
+            .args(arguments)
+            .args(["--url", self.context.frontend.url(), "--output", "table", "--color", colour, "--config"])
+            .arg(self.context.config_path())
+            .envs(self.context.frontend.access().variables())
+            // Ctrl-C must only reach the tour itself, which then restores the cluster.
+            .process_group(0)
+            .kill_on_drop(true)
+            .output()
+            .await
+            .context("cannot run this program again")?;
+        for text in [output.stdout, output.stderr] {
+            self.console.output(&String::from_utf8_lossy(&text));
+        }
+        let code = output.status.code().unwrap_or(-1);
+        if code != 0 {
+            self.console.output(&format!("(exit code {code})"));
+        }
+        Ok(code)
+    }
+
+    /// Runs a `bazaar` command that must succeed.
+    async fn successful_bazaar(&self, arguments: &[&str]) -> Result<()> {
+        let code = self.bazaar(arguments).await?;
+        ensure!(code == 0, "'{}' failed with exit code {code}", self.command_line(arguments));
+        Ok(())
+    }
+
+    async fn kill(&self, id: ReplicaId) -> Result<()> {
+        let Some(guard) = &self.guard else { return self.wait_for_user(id, false).await };
+        self.console.command(&guard.cluster().typed(Verb::Kill, Name::Replica(id)));
+        self.console.output(&guard.inject(id, Verb::Kill).await?);
+        Ok(())
+    }
+
+    async fn restart(&self, id: ReplicaId) -> Result<()> {
+        let Some(guard) = &self.guard else { return self.wait_for_user(id, true).await };
+        self.console.command(&guard.cluster().typed(Verb::Restart, Name::Replica(id)));
+        self.console.output(&guard.restore(id).await?);
+        Ok(())
+    }
+
+    /// Asks the user to start or kill a replica, and waits until it answers or no longer does.
+    async fn wait_for_user(&self, id: ReplicaId, is_start: bool) -> Result<()> {
+        // systemd would restart a killed process at once.
+        let (compose, systemd) = if is_start { ("start", "start") } else { ("kill", "stop") };
+        self.console.text(&format!(
+            "Now {compose} replica {id} in another terminal. With Docker Compose:\n\
+             $ docker compose {compose} order-{id}\n\
+             With systemd:\n\
+             $ sudo systemctl {systemd} bazaar-order-raft@{id}"
+        ));
+        let replica = self.replicas.iter().find(|replica| replica.id == id).context("unknown replica")?;
+        let deadline = Instant::now() + USER_TIMEOUT;
+        while replica.health().await.is_ok() != is_start {
+            if Instant::now() >= deadline {
+                let (state, minutes) =
+                    (if is_start { "does not answer" } else { "still answers" }, USER_TIMEOUT.as_secs() / 60);
+                let message =
+                    format!("replica {id} {state} after {minutes} minutes; start all replicas, and the tour again");
+                bail!(CliError::new(Exit::Unavailable, message));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.console.output(&format!("replica {id} {}", if is_start { "answers" } else { "is down" }));
+        Ok(())
+    }
+}
+
+/// The cluster in the data directory. Returns `None` if the replicas run elsewhere.
+async fn local_cluster(context: &Context, args: &LocalArgs, replicas: &[Replica]) -> Result<Option<LocalCluster>> {
+    let opened = args.open(context);
+    let runs = |replica: &Replica| opened.as_ref().is_ok_and(|it| it.runs(Name::Replica(replica.id)).unwrap_or(false));
+    if !replicas.iter().any(runs) && join_all(replicas.iter().map(Replica::health)).await.iter().any(Result::is_ok) {
+        return Ok(None);
+    }
+    let cluster = opened?;
+    cluster.must_run_all(replicas)?;
+    Ok(Some(cluster))
+}

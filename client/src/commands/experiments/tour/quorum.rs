@@ -1,0 +1,82 @@
+//! The chapter about the majority.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use bazaar_domain::ReplicaId;
+
+use super::Tour;
+use crate::{api::admin::wait_healthy, output::exit::Exit};
+
+const QUANTITY: &str = "2";
+/// How long to retry the trade after a majority is running again.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Tour<'_> {
+    pub(super) async fn lose_the_majority(&mut self) -> Result<()> {
+        let leader = wait_healthy(&self.replicas).await?;
+        let ids: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
+        let victims = victims(&ids, leader);
+        let introduction = format!(
+            "Trades need a majority of the replicas. Without {} of {}, the next trade fails after some seconds.\n\
+             When one of them is back, we retry the trade with the same key.",
+            victims.len(),
+            ids.len()
+        );
+        self.console.chapter("5 of 6: Lose the majority", &introduction).await?;
+        for id in &victims {
+            self.kill(*id).await?;
+        }
+        let (stock, key) = (self.stock.to_string(), self.key("quorum")?);
+        let trade = ["trade", "buy", stock.as_str(), QUANTITY, "--key", key.as_str()];
+        let code = self.bazaar(&trade).await?;
+        self.bazaar(&["status"]).await?;
+        self.promise(
+            "no trade is acknowledged without a majority",
+            [Exit::Unavailable, Exit::Unknown].iter().any(|exit| i32::from(exit.code()) == code),
+            format!("the trade ended with exit code {code}"),
+        );
+
+        let (first, rest) = victims.split_first().expect("at least one replica was killed");
+        self.restart(*first).await?;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        while self.bazaar(&trade).await? != 0 && Instant::now() < deadline {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        let order = self.order_of(&key).await?;
+        self.successful_bazaar(&trade).await?;
+        let (number, retried) = (order.number, self.order_of(&key).await?.number);
+        self.promise(
+            "a failed trade can be retried safely",
+            retried == number,
+            format!("the trade is order {number}, after another retry it is order {retried}"),
+        );
+        self.acknowledge(order);
+        for id in rest {
+            self.restart(*id).await?;
+        }
+        wait_healthy(&self.replicas).await?;
+        self.console.text(&format!("The retry returned order {number}, and another retry returned the same order."));
+        Ok(())
+    }
+}
+
+/// The fewest followers without which there is no majority, highest ids first.
+fn victims(replicas: &[ReplicaId], leader: ReplicaId) -> Vec<ReplicaId> {
+    let majority = replicas.len() / 2 + 1;
+    let followers = replicas.iter().rev().copied().filter(|id| *id != leader);
+    followers.take(replicas.len() + 1 - majority).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::victims;
+
+    #[test]
+    fn the_victims_leave_no_majority() {
+        assert_eq!(victims(&[1, 2, 3], 3), [2, 1]);
+        assert_eq!(victims(&[1, 2, 3], 2), [3, 1]);
+        assert_eq!(victims(&[1, 2, 3, 4, 5], 1), [5, 4, 3]);
+    }
+}

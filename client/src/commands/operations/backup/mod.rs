@@ -1,0 +1,191 @@
+//! `bazaar backup`.
+
+pub mod recover;
+pub mod restore;
+mod series;
+mod take;
+
+use std::{
+    io::{self, BufReader, IsTerminal as _},
+    num::NonZeroUsize,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, ensure};
+use bazaar_domain::ReplicaId;
+use bazaar_service::{
+    backup::{Nowhere, STANDARD_STREAM, Verified, open_backup, read_archive},
+    storage::data_dir::make_private,
+};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use time::OffsetDateTime;
+use tokio::task::spawn_blocking;
+
+use self::take::{Draft, take, to_standard_output};
+use crate::{
+    Context,
+    output::{
+        Report, counted,
+        exit::{CliError, Exit},
+        table, table_text,
+        terminal::{Format, print_note},
+    },
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar backup orders.backup
+  bazaar backup orders.backup --replica 2
+  bazaar backup backups --keep 7
+  bazaar backup -                       write it to standard output
+  bazaar backup inspect orders.backup
+
+A backup contains every order and stock change that was acknowledged before the command began. Otherwise the command
+fails. So it needs a leader with a quorum; if that is lost for good, see 'bazaar recover'.";
+
+#[derive(Debug, Args)]
+#[command(subcommand_negates_reqs = true)]
+#[command(after_help = EXAMPLES)]
+pub struct BackupArgs {
+    #[command(subcommand)]
+    command: Option<BackupCommand>,
+    /// File to create, which must not exist, or - for standard output.
+    #[arg(required = true)]
+    file: Option<PathBuf>,
+    /// Number of the replica that makes the backup [default: a follower that is up to date, or the leader].
+    #[arg(long, value_name = "ID")]
+    replica: Option<ReplicaId>,
+    /// Treat FILE as a directory: add a backup that is named after the time, then delete all but the newest N.
+    #[arg(long, value_name = "N")]
+    keep: Option<NonZeroUsize>,
+}
+
+#[derive(Debug, Subcommand)]
+enum BackupCommand {
+    /// Verify a backup and show its contents.
+    #[command(after_help = "Examples:\n  bazaar backup inspect orders.backup")]
+    Inspect {
+        /// The backup file, or - for standard input.
+        file: PathBuf,
+    },
+}
+
+#[derive(Debug, Serialize)]
+struct BackupReport {
+    file: PathBuf,
+    /// `taken_unix_s` of the manifest as readable text.
+    taken: String,
+    #[serde(flatten)]
+    backup: Verified,
+}
+
+impl BackupReport {
+    fn new(file: PathBuf, backup: Verified) -> Self {
+        Self { file, taken: utc(backup.manifest.taken_unix_s), backup }
+    }
+}
+
+impl Report for BackupReport {
+    fn to_text(&self, colour: bool) -> String {
+        let Verified { manifest, bytes, checksum } = &self.backup;
+        let mut main = table(&["BACKUP", &self.file.display().to_string()], colour);
+        for (what, value) in [
+            ("cluster", manifest.cluster_id.clone()),
+            ("replica", manifest.replica.to_string()),
+            ("log position", format!("index {}, term {}", manifest.index, manifest.term)),
+            ("orders", manifest.orders.to_string()),
+            ("digest", manifest.digest.clone()),
+            ("taken", self.taken.clone()),
+            ("size", format!("{bytes} bytes")),
+            ("checksum", checksum.clone()),
+            ("files", manifest.files.len().to_string()),
+        ] {
+            main.add_row([what, &value]);
+        }
+        let mut files = table(&["FILE", "BYTES", "CRC-32"], colour);
+        for file in &manifest.files {
+            files.add_row([file.name.clone(), file.bytes.to_string(), format!("{:08x}", file.crc32)]);
+        }
+        format!("{}\n\n{}", table_text(&main), table_text(&files))
+    }
+}
+
+pub async fn run(context: &Context, args: BackupArgs) -> Result<()> {
+    let (file, backup) = match (args.command, args.file) {
+        (Some(BackupCommand::Inspect { file }), other) => {
+            ensure!(other.is_none(), "unexpected file before 'inspect'; see 'bazaar backup inspect --help'");
+            let read = file.clone();
+            let verified = spawn_blocking(move || inspect(&read)).await??;
+            (file, verified)
+        }
+        (None, Some(file)) if file.as_os_str() == STANDARD_STREAM => {
+            ensure!(args.keep.is_none(), CliError::new(Exit::Usage, "--keep needs a directory, not standard output"));
+            return stream(context, args.replica).await;
+        }
+        (None, path) => save(context, &path.context("missing the file to create")?, args.replica, args.keep).await?,
+    };
+    context.printer.print(&BackupReport::new(file, backup));
+    Ok(())
+}
+
+/// Writes a backup to the file `path`, or with `keep` into that directory. Leaves no file behind if that fails.
+async fn save(
+    context: &Context,
+    path: &Path,
+    replica: Option<ReplicaId>,
+    keep: Option<NonZeroUsize>,
+) -> Result<(PathBuf, Verified)> {
+    let Some(keep) = keep else {
+        let draft = Draft::begin(path)?;
+        return Ok((path.to_owned(), take(context, replica, |input| draft.fill(input)).await?));
+    };
+    make_private(path).with_context(|| format!("cannot create the directory {}", path.display()))?;
+    let file = path.join(series::name_at(OffsetDateTime::now_utc()));
+    let draft = Draft::begin_as(&file, path.join(series::PARTIAL))?;
+    let verified = take(context, replica, |input| draft.fill(input)).await?;
+    // Only now, so that backups that fail never cost the good ones.
+    series::prune(path, &file, keep)?;
+    Ok((file, verified))
+}
+
+/// Writes a backup, and nothing else, to standard output.
+async fn stream(context: &Context, replica: Option<ReplicaId>) -> Result<()> {
+    let advice = "a backup is binary data; redirect standard output to a file or a program";
+    ensure!(!io::stdout().is_terminal(), CliError::new(Exit::Usage, advice));
+    let Verified { manifest, bytes, .. } = take(context, replica, to_standard_output).await?;
+    // With JSON output, programs read standard error.
+    if context.printer.format == Format::Table {
+        let orders = counted(manifest.orders, "order");
+        print_note(&format!("backed up {orders} from replica {} ({bytes} bytes)", manifest.replica));
+    }
+    Ok(())
+}
+
+fn inspect(path: &Path) -> Result<Verified> {
+    let file = open_backup(path).with_context(|| format!("cannot read backup {}", path.display()))?;
+    read_archive(BufReader::new(file), &mut Nowhere).with_context(|| format!("invalid backup {}", path.display()))
+}
+
+/// Seconds since 1970 as date and time in UTC.
+fn utc(unix_s: u64) -> String {
+    let taken = i64::try_from(unix_s).ok().and_then(|unix_s| OffsetDateTime::from_unix_timestamp(unix_s).ok());
+    let Some(taken) = taken else { return "after the year 9999".to_owned() };
+    let (hour, minute, second) = taken.to_hms();
+    format!("{} {hour:02}:{minute:02}:{second:02} UTC", taken.date())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::utc;
+
+    #[test]
+    fn seconds_become_dates_over_leap_days_and_centuries() {
+        assert_eq!(utc(0), "1970-01-01 00:00:00 UTC");
+        assert_eq!(utc(951_782_400 + 86_399), "2000-02-29 23:59:59 UTC");
+        assert_eq!(utc(1_709_164_800), "2024-02-29 00:00:00 UTC");
+        assert_eq!(utc(1_767_225_599), "2025-12-31 23:59:59 UTC");
+        assert_eq!(utc(4_107_542_400), "2100-03-01 00:00:00 UTC");
+        assert_eq!(utc(u64::MAX), "after the year 9999");
+    }
+}

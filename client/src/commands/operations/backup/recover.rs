@@ -1,0 +1,111 @@
+//! `bazaar recover`.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, ensure};
+use bazaar_service::backup::Recovered;
+use clap::Args;
+use serde::Serialize;
+
+use crate::{
+    Context,
+    commands::operations::backup::restore::{created, next_steps},
+    local_cluster::programs::run_job,
+    output::{Report, or_dash, table, table_text, verdict_cell},
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar recover data/replica-1 --data restored
+  bazaar recover data/replica-1 data/replica-2 data/replica-3 --data restored
+
+Use it if a majority of the replicas is lost or damaged, or if all addresses have changed. It applies the newest log to
+the newest intact state, and says what may be missing. The directories are not changed.
+
+If they show that there were entries which cannot be read, the cluster is created without those, and the exit code is 1.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct RecoverArgs {
+    /// Data directories of stopped replicas. Name all that you have, also damaged ones.
+    #[arg(required = true, value_name = "REPLICA_DIR")]
+    directories: Vec<PathBuf>,
+    /// Directory to create, with a data directory for each replica in the configuration. It must be empty or not exist.
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+}
+
+#[derive(Debug, Serialize)]
+struct RecoverReport {
+    data: PathBuf,
+    #[serde(flatten)]
+    recovered: Recovered,
+}
+
+impl Report for RecoverReport {
+    fn to_text(&self, colour: bool) -> String {
+        let Recovered { restored, sources, skipped, .. } = &self.recovered;
+        let mut rows = table(&["DIRECTORY", "REPLICA", "LAST TERM", "LAST INDEX", "LOG"], colour);
+        let mut notes = Vec::new();
+        for source in sources {
+            rows.add_row([
+                source.directory.as_str().into(),
+                or_dash(source.replica).into(),
+                or_dash(source.log_end.map(|end| end.term)).into(),
+                or_dash(source.log_end.map(|end| end.index)).into(),
+                verdict_cell(if source.damage.is_none() { "intact" } else { "damaged" }, source.damage.is_none()),
+            ]);
+            notes.extend(source.damage.iter().map(|damage| format!("{}: {damage}", source.directory)));
+        }
+        notes.extend(skipped.iter().map(|why| format!("skipped: {why}")));
+        let mut parts = vec![
+            table_text(&rows),
+            notes.join("\n"),
+            format!("recovered {}", created(restored, &self.data)),
+            missing(&self.recovered),
+            next_steps(&self.data),
+        ];
+        parts.retain(|part| !part.is_empty());
+        parts.join("\n\n")
+    }
+}
+
+/// What the new cluster may lack, and why.
+fn missing(recovered: &Recovered) -> String {
+    let Recovered { restored, complete, unread_voters, lost_through, committed_orders, last_order_time, .. } =
+        recovered;
+    if *complete {
+        return "nothing is missing: the logs of a majority of the voters were read intact".into();
+    }
+    let (orders, index) = (restored.orders, restored.index);
+    let time = last_order_time.map(|time| format!(" ({time})")).unwrap_or_default();
+    let mut lines =
+        vec![format!("may be missing: orders after number {orders}{time}, and stock changes after log index {index}")];
+    if let Some(last) = lost_through {
+        lines.push(format!("the log continued to index {} in term {}, but has a gap", last.index, last.term));
+    }
+    if !unread_voters.is_empty() {
+        let voters: Vec<String> = unread_voters.iter().map(|id| format!("replica {id}")).collect();
+        lines.push(format!("no intact log was read of: {}", voters.join(", ")));
+    }
+    if *committed_orders < orders {
+        let first = committed_orders + 1;
+        lines.push(format!("orders from number {first} on are included, but a later leader may have replaced them"));
+    }
+    lines.join("\n  ")
+}
+
+pub async fn run(context: &Context, args: RecoverArgs) -> Result<()> {
+    let RecoverArgs { directories, data } = args;
+    let mut job = vec!["recover".into(), "--".into(), context.config_path().into(), data.clone().into()];
+    job.extend(directories.into_iter().map(PathBuf::into_os_string));
+    let recovered = context.printer.wait_for("the recovery", run_job(&job)).await?;
+    let report = RecoverReport { data, recovered };
+    context.printer.print(&report);
+    ensure!(
+        report.recovered.lost_through.is_none(),
+        "the new cluster lacks the log entries after index {}; start it only if no other directory or backup has more",
+        report.recovered.restored.index
+    );
+    Ok(())
+}

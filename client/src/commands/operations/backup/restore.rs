@@ -1,0 +1,70 @@
+//! `bazaar restore`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use bazaar_service::backup::Restored;
+use clap::Args;
+use serde::Serialize;
+
+use crate::{
+    Context,
+    local_cluster::programs::run_job,
+    output::{Report, counted},
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar restore orders.backup --data restored";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct RestoreArgs {
+    /// The backup file, or - for standard input.
+    file: PathBuf,
+    /// Directory to create, with a data directory for each replica in the configuration. It must be empty or not exist.
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+}
+
+#[derive(Debug, Serialize)]
+struct RestoreReport {
+    data: PathBuf,
+    #[serde(flatten)]
+    restored: Restored,
+}
+
+impl Report for RestoreReport {
+    fn to_text(&self, _colour: bool) -> String {
+        format!("restored {}\n\n{}", created(&self.restored, &self.data), next_steps(&self.data))
+    }
+}
+
+/// What the new cluster holds, and where it is.
+pub(crate) fn created(restored: &Restored, data: &Path) -> String {
+    let Restored { cluster_id, replicas, from_cluster_id, index, orders, digest, .. } = restored;
+    let replicas: Vec<String> = replicas.iter().map(ToString::to_string).collect();
+    format!(
+        "{} from cluster {from_cluster_id} (log index {index}, digest {digest})\n\
+         created cluster {cluster_id} in {}, with replicas {}",
+        counted(*orders, "order"),
+        data.display(),
+        replicas.join(", "),
+    )
+}
+
+pub(crate) fn next_steps(data: &Path) -> String {
+    format!(
+        "stop the old cluster:   bazaar cluster stop\n\
+         start the new cluster:  bazaar cluster start --data {}",
+        data.display()
+    )
+}
+
+pub async fn run(context: &Context, args: RestoreArgs) -> Result<()> {
+    let RestoreArgs { file, data } = args;
+    let job = ["restore".into(), "--".into(), context.config_path().into(), file.into(), data.clone().into()];
+    let restored = context.printer.wait_for("the backup to be restored", run_job(&job)).await?;
+    context.printer.print(&RestoreReport { data, restored });
+    Ok(())
+}

@@ -1,0 +1,401 @@
+//! Downloads a backup from a replica, and verifies it while writing it.
+
+use std::{
+    cmp::Reverse,
+    fs::{self, File, Permissions, TryLockError},
+    io::{self, Read, Write},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{OpenOptionsExt as _, PermissionsExt as _},
+    },
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context as _, Result, bail};
+use bazaar_domain::{
+    ReplicaId,
+    api::{Health, Role},
+    config::ClusterConfig,
+};
+use bazaar_service::{
+    Caller,
+    backup::{ArchiveError, Nowhere, Verified, read_archive},
+};
+use bytes::{Buf, Bytes};
+use futures::future::join_all;
+use reqwest::Response;
+use tokio::{
+    sync::mpsc,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+use crate::{
+    Context,
+    api::admin::{Replica, configured},
+    output::exit::{CliError, Exit, Failure},
+};
+
+/// After this time, the replicas are not asked again. Long enough for an election.
+const CHOICE_TIMEOUT: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(100);
+/// Gives up on a replica that sends nothing for this long. The whole transfer may take longer.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// Chunks that were received and are not verified yet.
+const CHUNKS_WAITING_MAX: usize = 16;
+/// File mode of a backup. It holds every order, so only its owner may read it.
+const PRIVATE: u32 = 0o600;
+
+type Chunk = io::Result<Bytes>;
+
+/// Requests a backup and passes it to `write`, which may block.
+pub(super) async fn take(
+    context: &Context,
+    replica: Option<ReplicaId>,
+    write: impl FnOnce(Chunks) -> Result<Verified> + Send + 'static,
+) -> Result<Verified> {
+    let config = context.cluster()?;
+    let caller = context.frontend.caller();
+    let (id, response) = match replica {
+        Some(id) => (id, request(&config, caller, id).await?),
+        None => request_any(&config, caller).await?,
+    };
+    receive(response, write).await.with_context(|| format!("the backup from replica {id} failed"))
+}
+
+async fn request(config: &ClusterConfig, caller: &Caller, id: ReplicaId) -> Result<Response> {
+    let response = Replica::new(configured(config, id)?, caller).backup().await;
+    response.with_context(|| format!("cannot get a backup from replica {id}"))
+}
+
+/// Asks one replica after the other. Each refuses unless it has everything that was acknowledged.
+async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(ReplicaId, Response)> {
+    let replicas = Replica::all(config, caller);
+    let started = Instant::now();
+    loop {
+        let answers = join_all(replicas.iter().map(Replica::health)).await;
+        let why = match answers.first() {
+            Some(Err(failure)) if answers.iter().all(Result::is_err) => {
+                format!("no replica answers ({failure}); see 'bazaar status'")
+            }
+            _ => {
+                "a backup needs a leader with a quorum; see 'bazaar status', or 'bazaar recover' if replicas are lost \
+                  for good"
+                    .to_owned()
+            }
+        };
+        let mut error = anyhow::Error::new(CliError::new(Exit::Unavailable, why));
+        for id in candidates(answers.into_iter().flatten().collect()) {
+            match request(config, caller, id).await {
+                Ok(response) => return Ok((id, response)),
+                Err(refused) => error = refused,
+            }
+        }
+        if Exit::of(&error) != Exit::Unavailable || started.elapsed() >= CHOICE_TIMEOUT {
+            return Err(error);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// The replicas that are ready: first those that have applied most, but the leader last, because it is busier.
+fn candidates(mut healths: Vec<Health>) -> Vec<ReplicaId> {
+    healths.sort_by_key(|health| (health.role == Role::Leader, Reverse(health.applied)));
+    healths.iter().filter(|health| health.ready).map(|health| health.id).collect()
+}
+
+/// Passes the chunks of the response to the thread that verifies and writes them.
+async fn receive(
+    mut response: Response,
+    write: impl FnOnce(Chunks) -> Result<Verified> + Send + 'static,
+) -> Result<Verified> {
+    let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
+    let writing = spawn_blocking(move || write(Chunks { receiver, current: Bytes::new() }));
+    loop {
+        let chunk = match timeout(SILENCE_MAX, response.chunk()).await {
+            Ok(Ok(Some(chunk))) => Ok(chunk),
+            Ok(Ok(None)) => break,
+            Ok(Err(error)) => Err(io::Error::other(format!("connection lost: {}", Failure::from(error)))),
+            Err(_) => Err(io::Error::other(format!("received nothing for {} s", SILENCE_MAX.as_secs()))),
+        };
+        let is_last = chunk.is_err();
+        // The writer stops at the first error, which it returns below.
+        if sender.send(chunk).await.is_err() || is_last {
+            break;
+        }
+    }
+    drop(sender);
+    writing.await?
+}
+
+/// Reads received chunks.
+pub(super) struct Chunks {
+    receiver: mpsc::Receiver<Chunk>,
+    current: Bytes,
+}
+
+impl Read for Chunks {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.current.is_empty() {
+            let Some(chunk) = self.receiver.blocking_recv() else { return Ok(0) };
+            self.current = chunk?;
+        }
+        let read = buffer.len().min(self.current.len());
+        self.current.copy_to_slice(&mut buffer[..read]);
+        Ok(read)
+    }
+}
+
+/// Copies everything that is read to a file.
+struct Tee<'a, R> {
+    input: R,
+    output: &'a File,
+}
+
+impl<R: Read> Read for Tee<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.input.read(buffer)?;
+        self.output
+            .write_all(&buffer[..read])
+            .map_err(|error| io::Error::new(error.kind(), format!("cannot write the backup: {error}")))?;
+        Ok(read)
+    }
+}
+
+fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
+    read_archive(Tee { input, output }, &mut Nowhere).map_err(|error| match error {
+        // No file is read here. The error says whether receiving or writing failed.
+        ArchiveError::Unreadable(error) => error.into(),
+        error => error.into(),
+    })
+}
+
+/// Verifies the backup and writes it to standard output. Unlike with other output, a closed pipe is an error. Blocks.
+pub(super) fn to_standard_output(input: Chunks) -> Result<Verified> {
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned().context("cannot use standard output")?);
+    let verified = copy_verified(input, &output)?;
+    if output.metadata().is_ok_and(|found| found.is_file()) {
+        output.sync_all().context("cannot sync standard output")?;
+    }
+    Ok(verified)
+}
+
+/// The unfinished backup. Removed when dropped, unless it was renamed to its final name.
+#[derive(Debug)]
+pub(super) struct Draft {
+    partial: PathBuf,
+    file: PathBuf,
+    output: File,
+    is_kept: bool,
+}
+
+impl Draft {
+    pub(super) fn begin(file: &Path) -> Result<Self> {
+        must_not_exist(file)?;
+        let Some(name) = file.file_name() else { bail!("{} is not a file name", file.display()) };
+        let mut name = name.to_owned();
+        name.push(".partial");
+        Self::begin_as(file, file.with_file_name(name))
+    }
+
+    /// `partial` is the name of the backup until it is complete.
+    pub(super) fn begin_as(file: &Path, partial: PathBuf) -> Result<Self> {
+        let shown = partial.display();
+        // Overwrites the rest of an interrupted backup, but not one that is being written.
+        let output = File::options().create(true).write(true).truncate(false).mode(PRIVATE).open(&partial);
+        let output = output.with_context(|| format!("cannot write {shown}"))?;
+        match output.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => bail!("another backup is being written to {shown}"),
+            Err(TryLockError::Error(error)) => return Err(error).with_context(|| format!("cannot lock {shown}")),
+        }
+        // An existing file may have another mode.
+        output
+            .set_permissions(Permissions::from_mode(PRIVATE))
+            .with_context(|| format!("cannot set the permissions of {shown}"))?;
+        output.set_len(0).with_context(|| format!("cannot write {shown}"))?;
+        Ok(Self { partial, file: file.to_owned(), output, is_kept: false })
+    }
+
+    /// Verifies, writes, syncs and renames the backup. Blocks.
+    pub(super) fn fill(mut self, input: impl Read) -> Result<Verified> {
+        let verified = copy_verified(input, &self.output)?;
+        let shown = self.file.display();
+        self.output.sync_all().with_context(|| format!("cannot sync {shown}"))?;
+        must_not_exist(&self.file)?;
+        fs::rename(&self.partial, &self.file)
+            .with_context(|| format!("cannot rename {} to {shown}", self.partial.display()))?;
+        self.is_kept = true;
+        let folder = self.file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        File::open(folder).and_then(|folder| folder.sync_all()).with_context(|| format!("cannot sync {shown}"))?;
+        Ok(verified)
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            // The error that was returned matters more than this one.
+            let _ = fs::remove_file(&self.partial);
+        }
+    }
+}
+
+fn must_not_exist(file: &Path) -> Result<()> {
+    if file.symlink_metadata().is_ok() {
+        bail!("{} already exists; choose another file", file.display());
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use axum::{Router, body::Body, http::StatusCode, routing::get};
+    use bazaar_domain::{Address, api::Data, config::ReplicaConfig};
+    use bazaar_service::{
+        backup::{Archive, Manifest},
+        storage::snapshot_dir::SnapshotDir,
+    };
+    use futures::{StreamExt, stream};
+    use tokio::{net::TcpListener, sync::oneshot};
+
+    use super::*;
+
+    async fn serve(routes: Router) -> Address {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move { axum::serve(listener, routes).await });
+        Address::from(address)
+    }
+
+    /// The response of a replica that sends these chunks, then ends the body or aborts the connection.
+    async fn response(chunks: Vec<Bytes>, aborts: bool) -> Response {
+        let (answered, seen) = oneshot::channel();
+        let end = async move {
+            let _ = seen.await;
+            if aborts { Err(io::Error::other("the replica died")) } else { Ok(Bytes::new()) }
+        };
+        let chunks = stream::iter(chunks.into_iter().map(Chunk::Ok)).chain(stream::once(end));
+        let body = Arc::new(Mutex::new(Some(Body::from_stream(chunks))));
+        let answer = move || std::future::ready(body.lock().unwrap().take().expect("one request"));
+        let admin = serve(Router::new().route("/admin/backup", get(answer))).await;
+        let config = ReplicaConfig { id: 1, service: admin.clone(), peers: admin.clone(), admin };
+        let response = Replica::new(&config, &Caller::new()).backup().await.unwrap();
+        answered.send(()).unwrap();
+        response
+    }
+
+    fn archive() -> Vec<u8> {
+        let content = vec![7; 300_000];
+        let manifest = Manifest {
+            cluster_id: "c".into(),
+            replica: 1,
+            term: 2,
+            index: 3,
+            orders: 4,
+            digest: "ab".into(),
+            taken_unix_s: 5,
+            data_format: 6,
+            files: Vec::new(),
+        };
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("000007.sst"), content).unwrap();
+        let dir = SnapshotDir { path: folder.path().to_owned() };
+        let manifest = Manifest { files: dir.files().unwrap(), ..manifest };
+        let mut bytes = Vec::new();
+        Archive::new(&manifest, dir).unwrap().read_to_end(&mut bytes).unwrap();
+        bytes
+    }
+
+    #[tokio::test]
+    async fn a_backup_is_kept_only_if_it_is_complete_and_intact() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("backup");
+        let archive = archive();
+        let write = || {
+            let draft = Draft::begin(&file).unwrap();
+            move |input: Chunks| draft.fill(input)
+        };
+        let half = Bytes::copy_from_slice(&archive[..archive.len() / 2]);
+        let mut flipped = archive.clone();
+        flipped[archive.len() / 2] ^= 1;
+        for (chunks, aborts) in [(vec![half.clone()], true), (vec![half], false), (vec![flipped.into()], false)] {
+            receive(response(chunks, aborts).await, write()).await.unwrap_err();
+            assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        }
+        // The file of an interrupted backup may have another mode.
+        let left = folder.path().join("backup.partial");
+        fs::write(&left, "half").unwrap();
+        fs::set_permissions(&left, Permissions::from_mode(0o644)).unwrap();
+        let chunks = archive.chunks(70_000).map(Bytes::copy_from_slice).collect();
+        receive(response(chunks, false).await, write()).await.unwrap();
+        assert_eq!(fs::read(&file).unwrap(), archive);
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, PRIVATE);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    fn health(id: ReplicaId, role: Role, ready: bool, applied: u64) -> Health {
+        Health {
+            id,
+            role,
+            leader: Some(3),
+            term: 1,
+            ready,
+            quorum_ack_age_ms: None,
+            last_log_index: Some(12),
+            committed: Some(10),
+            applied: Some(applied),
+            orders: 5,
+            accepts_terms: Some(true),
+            problems: Vec::new(),
+            damaged_copies: 0,
+            entry_version: None,
+            cluster_id: None,
+            voters: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn ready_followers_are_asked_before_the_leader_and_the_most_advanced_first() {
+        let follower = |id, ready, applied| health(id, Role::Follower, ready, applied);
+        let leader = health(3, Role::Leader, true, 11);
+        assert_eq!(
+            candidates(vec![leader, follower(1, true, 9), follower(2, true, 10), follower(4, false, 10)]),
+            [2, 1, 3]
+        );
+    }
+
+    #[tokio::test]
+    async fn the_leader_is_asked_if_the_followers_refuse() {
+        let routes = |id, role, status: StatusCode| {
+            let health = move || std::future::ready(axum::Json(Data { data: health(id, role, true, 10) }));
+            Router::new().route("/health", get(health)).route("/admin/backup", get(status))
+        };
+        let follower = serve(routes(1, Role::Follower, StatusCode::SERVICE_UNAVAILABLE)).await;
+        let leader = serve(routes(3, Role::Leader, StatusCode::OK)).await;
+        let unused = "127.0.0.1:0";
+        let replica = |id, service| {
+            format!("[[replica]]\nid = {id}\nservice = \"{service}\"\npeers = \"{unused}\"\nadmin = \"{unused}\"\n")
+        };
+        let text = format!("[catalog]\nservice = \"{unused}\"\n{}{}", replica(1, follower), replica(3, leader));
+        let mut config = ClusterConfig::parse(&text).unwrap();
+        config.replicas.iter_mut().for_each(|replica| replica.admin = replica.service.clone());
+        assert_eq!(request_any(&config, &Caller::new()).await.unwrap().0, 3);
+    }
+
+    #[test]
+    fn an_incomplete_backup_leaves_no_file_and_existing_files_are_kept() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("backup");
+        let draft = Draft::begin(&file).unwrap();
+        assert!(Draft::begin(&file).unwrap_err().to_string().contains("another backup is being written"));
+        draft.fill(&b"BAZAARBK\0\0\0\x01"[..]).unwrap_err();
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        fs::write(&file, "letters").unwrap();
+        assert!(Draft::begin(&file).unwrap_err().to_string().contains("already exists"));
+        assert_eq!(fs::read(&file).unwrap(), b"letters");
+    }
+}

@@ -1,0 +1,209 @@
+//! Checks all orders in one pass: numbers without gaps, unique keys, increasing versions, no acknowledged order lost.
+//! Keeps only hashes and sums of them, so memory does not limit their number.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    hash::{BuildHasher, RandomState},
+};
+
+use bazaar_domain::{Side, StockName, api::OrderView};
+
+use crate::{load::record::Records, output::verdicts::Row};
+
+/// Most problems that are kept for each check.
+const PROBLEMS_MAX: usize = 100;
+
+/// Totals of the orders of one stock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Sums {
+    pub orders: u64,
+    /// Quantity bought by clients.
+    pub bought: i128,
+    /// Quantity sold by clients.
+    pub sold: i128,
+    /// The stock's version after its newest order.
+    pub version: u64,
+}
+
+#[derive(Debug, Default)]
+pub struct OrderAudit {
+    last_number: u64,
+    count: u64,
+    sums: BTreeMap<StockName, Sums>,
+    keys: KeySet,
+    records: Records,
+    records_count: usize,
+    gaps: Vec<String>,
+    doubles: Vec<String>,
+    versions: Vec<String>,
+    differences: Vec<String>,
+}
+
+impl OrderAudit {
+    /// `records` are acknowledged orders that must exist.
+    pub fn new(records: Records) -> Self {
+        Self { records_count: records.len(), records, ..Self::default() }
+    }
+
+    /// The number of the last order that was checked.
+    pub fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
+    pub fn sums(&self) -> &BTreeMap<StockName, Sums> {
+        &self.sums
+    }
+
+    /// Checks the next order.
+    pub fn take(&mut self, order: &OrderView) {
+        self.count += 1;
+        if order.number != self.last_number + 1 {
+            keep(&mut self.gaps, || format!("order {} follows order {}", order.number, self.last_number));
+        }
+        self.last_number = order.number.max(self.last_number);
+        if !self.keys.insert(order.key.as_str()) {
+            keep(&mut self.doubles, || format!("order {} has the key {} of an earlier order", order.number, order.key));
+        }
+        self.add_up(order);
+        if let Some(record) = self.records.remove(&order.number)
+            && let Some(difference) = record.difference(order)
+        {
+            keep(&mut self.differences, || difference);
+        }
+    }
+
+    fn add_up(&mut self, order: &OrderView) {
+        let sums = self.sums.entry(order.name).or_default();
+        sums.orders += 1;
+        match order.side {
+            Side::Buy => sums.bought += i128::from(order.quantity.get()),
+            Side::Sell => sums.sold += i128::from(order.quantity.get()),
+        }
+        // A trade gets its number and its version in the same step, so both grow together. The listing has version 1.
+        if order.stock_version <= sums.version.max(1) {
+            let (number, name, version) = (order.number, order.name, order.stock_version);
+            keep(&mut self.versions, || {
+                format!("order {number} set {name} to version {version}, but it already had {}", sums.version)
+            });
+        }
+        sums.version = order.stock_version.max(sums.version);
+    }
+
+    /// The results after the last order. `wanted` is the number of orders that the replicas have.
+    pub fn rows(&self, wanted: u64) -> Vec<Row> {
+        let mut gaps = self.gaps.clone();
+        if self.last_number < wanted {
+            gaps.push(format!("the replicas have {wanted} orders, but the frontend only {}", self.last_number));
+        }
+        let mut rows = vec![
+            Row::of("order numbers have no gaps", &gaps, format!("1..{}", self.last_number)),
+            Row::of("keys are unique", &self.doubles, format!("{} keys", self.count)),
+            Row::of("versions grow with every order", &self.versions, format!("{} stocks", self.sums.len())),
+        ];
+        if self.records_count > 0 {
+            let missing = self.records.values().map(|record| format!("missing: {record}"));
+            let problems: Vec<String> = self.differences.iter().cloned().chain(missing).collect();
+            let passed = format!("all {} exist unchanged", self.records_count);
+            rows.push(Row::of("acknowledged orders are kept", &problems, passed));
+        }
+        rows
+    }
+}
+
+fn keep(problems: &mut Vec<String>, problem: impl FnOnce() -> String) {
+    if problems.len() < PROBLEMS_MAX {
+        problems.push(problem());
+    }
+}
+
+/// A set of idempotency keys as 128-bit hashes, because there can be many millions of up to 255 bytes.
+#[derive(Debug, Default)]
+struct KeySet {
+    hashes: HashSet<(u64, u64)>,
+    first: RandomState,
+    second: RandomState,
+}
+
+impl KeySet {
+    /// Returns false if the key was already in the set.
+    fn insert(&mut self, key: &str) -> bool {
+        self.hashes.insert((self.first.hash_one(key), self.second.hash_one(key)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_domain::{Cents, IdempotencyKey, Quantity};
+
+    use crate::load::record::Record;
+
+    use super::*;
+
+    fn order(number: u64, side: Side, stock_version: u64) -> OrderView {
+        OrderView {
+            number,
+            name: StockName::new("BoarCo").unwrap(),
+            side,
+            quantity: Quantity::new(3).unwrap(),
+            price: Cents::new(100).unwrap(),
+            stock_version,
+            transaction_number: None,
+            time: None,
+            reference: None,
+            key: IdempotencyKey::new(&format!("k{number}")).unwrap(),
+        }
+    }
+
+    fn record(order: &OrderView) -> Record {
+        let OrderView { number, name, side, quantity, stock_version, key, .. } = order.clone();
+        Record { number, name, side, quantity, stock_version, key }
+    }
+
+    fn failed(audit: &OrderAudit, wanted: u64) -> Vec<String> {
+        audit.rows(wanted).into_iter().filter(|row| !row.passed).map(|row| row.name).collect()
+    }
+
+    fn audit_of(orders: &[OrderView]) -> OrderAudit {
+        let mut audit = OrderAudit::default();
+        orders.iter().for_each(|order| audit.take(order));
+        audit
+    }
+
+    #[test]
+    fn orders_without_gaps_pass_and_are_summed_up() {
+        let audit = audit_of(&[order(1, Side::Buy, 2), order(2, Side::Sell, 3), order(3, Side::Sell, 5)]);
+        assert_eq!(failed(&audit, 3), Vec::<String>::new());
+        let sums = audit.sums()[&StockName::new("BoarCo").unwrap()];
+        assert_eq!(sums, Sums { orders: 3, bought: 3, sold: 6, version: 5 });
+    }
+
+    #[test]
+    fn a_gap_at_the_start_in_the_middle_or_at_the_end_is_found() {
+        assert_eq!(failed(&audit_of(&[order(2, Side::Buy, 2)]), 2), ["order numbers have no gaps"]);
+        let middle = audit_of(&[order(1, Side::Buy, 2), order(3, Side::Buy, 3)]);
+        assert_eq!(failed(&middle, 3), ["order numbers have no gaps"]);
+        assert_eq!(failed(&audit_of(&[order(1, Side::Buy, 2)]), 2), ["order numbers have no gaps"]);
+    }
+
+    #[test]
+    fn a_key_used_twice_and_a_version_given_twice_are_found() {
+        let double = OrderView { key: IdempotencyKey::new("k1").unwrap(), ..order(2, Side::Buy, 3) };
+        assert_eq!(failed(&audit_of(&[order(1, Side::Buy, 2), double]), 2), ["keys are unique"]);
+        let same = audit_of(&[order(1, Side::Buy, 2), order(2, Side::Buy, 2)]);
+        assert_eq!(failed(&same, 2), ["versions grow with every order"]);
+    }
+
+    #[test]
+    fn an_acknowledged_order_that_is_missing_or_differs_is_found() {
+        let orders = [order(1, Side::Buy, 2), order(2, Side::Buy, 3)];
+        let audit = |records: &[Record]| {
+            let records = records.iter().map(|record| (record.number, record.clone())).collect();
+            let mut audit = OrderAudit::new(records);
+            orders.iter().for_each(|order| audit.take(order));
+            failed(&audit, 2)
+        };
+        assert!(audit(&[record(&orders[0]), record(&orders[1])]).is_empty());
+        assert_eq!(audit(&[record(&order(3, Side::Buy, 4))]), ["acknowledged orders are kept"]);
+        assert_eq!(audit(&[record(&order(2, Side::Sell, 3))]), ["acknowledged orders are kept"]);
+    }
+}

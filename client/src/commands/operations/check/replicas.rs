@@ -1,0 +1,117 @@
+//! Compares the replicas' number of orders and digests.
+
+use std::time::Duration;
+
+use bazaar_domain::{ReplicaId, api::DigestView};
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use crate::{
+    api::admin::Replica,
+    output::{exit::Failure, verdicts::Row},
+};
+
+const POLL_PERIOD: Duration = Duration::from_millis(200);
+
+/// The number of orders of each replica, or why it is unknown.
+pub type OrderCounts = Vec<(ReplicaId, Result<u64, String>)>;
+
+pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
+    let counts = replicas.iter().map(async |replica| {
+        let count = match replica.health().await {
+            Ok(health) if health.is_damaged() => Err("damaged; see 'bazaar status'".to_owned()),
+            Ok(health) => Ok(health.orders),
+            Err(failure) => Err(failure.to_string()),
+        };
+        (replica.id, count)
+    });
+    join_all(counts).await
+}
+
+pub fn reachable_row(counts: &OrderCounts, allow_unreachable: bool) -> Row {
+    const NAME: &str = "replicas answer";
+    let unreachable = |(id, count): &(ReplicaId, Result<u64, String>)| {
+        count.as_ref().err().map(|reason| format!("replica {id} is down ({reason})"))
+    };
+    let missing: Vec<String> = counts.iter().filter_map(unreachable).collect();
+    let text = format!("{} of {}", counts.len() - missing.len(), counts.len());
+    let text = if missing.is_empty() { text } else { format!("{text}; {}", missing.join(", ")) };
+    let enough = missing.is_empty() || (allow_unreachable && missing.len() < counts.len());
+    if enough { Row::pass(NAME, text) } else { Row::fail(NAME, text) }
+}
+
+/// Compares the digests over the orders up to `number`.
+pub async fn digest_row(replicas: &[Replica], number: u64) -> Row {
+    let digests = join_all(replicas.iter().map(async |replica| (replica.id, replica.digest(number).await)));
+    compare_digests(number, &digests.await)
+}
+
+fn compare_digests(number: u64, digests: &[(ReplicaId, Result<DigestView, Failure>)]) -> Row {
+    const NAME: &str = "digests are equal";
+    let mut problems = Vec::new();
+    let mut found = Vec::new();
+    for (id, digest) in digests {
+        match digest {
+            Ok(view) if view.number != number => {
+                problems.push(format!("replica {id} returned a digest up to order {}, not {number}", view.number));
+            }
+            Ok(view) => found.push((id, &view.digest)),
+            Err(failure) => problems.push(format!("cannot read the digest of replica {id}: {failure}")),
+        }
+    }
+    if found.windows(2).any(|pair| pair[0].1 != pair[1].1) {
+        let all: Vec<String> = found.iter().map(|(id, digest)| format!("replica {id}: {digest}")).collect();
+        problems.push(format!("the digests up to order {number} differ ({})", all.join(", ")));
+    }
+    let shown = found.first().map_or("no replica", |(_, digest)| digest.as_str());
+    Row::of(NAME, &problems, format!("up to order {number}: {shown}"))
+}
+
+/// Waits until all replicas have the same number of orders. Returns the highest number.
+pub async fn same_count_row(replicas: &[Replica], timeout: Duration) -> (Row, u64) {
+    const NAME: &str = "replicas have the same number of orders";
+    let deadline = Instant::now() + timeout;
+    loop {
+        let counts = order_counts(replicas).await;
+        let known: Vec<u64> = counts.iter().filter_map(|(_, count)| count.as_ref().ok().copied()).collect();
+        let most = known.iter().copied().max().unwrap_or(0);
+        if known.len() == replicas.len() && known.iter().all(|count| *count == most) {
+            return (Row::pass(NAME, most.to_string()), most);
+        }
+        if Instant::now() >= deadline {
+            let text = |count: &Result<u64, String>| count.as_ref().map_or_else(String::clone, u64::to_string);
+            let all: Vec<String> = counts.iter().map(|(id, count)| format!("replica {id}: {}", text(count))).collect();
+            let details = format!("{}; stop all clients and check again", all.join(", "));
+            return (Row::fail(NAME, details), most);
+        }
+        tokio::time::sleep(POLL_PERIOD).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn view(number: u64, digest: &str) -> Result<DigestView, Failure> {
+        Ok(DigestView { number, digest: digest.into(), orders: 9 })
+    }
+
+    #[test]
+    fn a_different_or_missing_digest_fails() {
+        let row = |digests: &[(ReplicaId, Result<DigestView, Failure>)]| compare_digests(7, digests).passed;
+        assert!(row(&[(1, view(7, "ab")), (2, view(7, "ab")), (3, view(7, "ab"))]));
+        assert!(!row(&[(1, view(7, "ab")), (2, view(7, "ab")), (3, view(7, "cd"))]));
+        assert!(!row(&[(1, view(7, "ab")), (2, view(6, "ab"))]));
+        assert!(!row(&[(1, view(7, "ab")), (2, Err(Failure::Timeout))]));
+    }
+
+    #[test]
+    fn an_unreachable_replica_fails_unless_it_is_allowed_and_another_answers() {
+        let counts = vec![(1, Ok(3)), (2, Err("refused".into()))];
+        assert!(!reachable_row(&counts, false).passed);
+        let allowed = reachable_row(&counts, true);
+        assert!(allowed.passed);
+        assert_eq!(allowed.details, "1 of 2; replica 2 is down (refused)");
+        assert!(!reachable_row(&vec![(1, Err("refused".into()))], true).passed);
+    }
+}

@@ -1,0 +1,132 @@
+//! `bazaar cluster replace`. Checks as much as possible before it stops the replica.
+
+use std::{
+    fs::{self, DirBuilder},
+    io::ErrorKind,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bazaar_domain::{ReplicaId, config::ClusterConfig};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    api::admin::configured,
+    commands::operations::members,
+    local_cluster::{LocalCluster, Name, PAUSE, READY_TIMEOUT, did_not_start, is_joining},
+    output::terminal::print_note,
+};
+
+/// Replaces a replica and prints the new members. If that fails, a running replica keeps running.
+pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()> {
+    let LocalCluster { context, folder, .. } = cluster;
+    let config = context.cluster()?;
+    configured(&config, id)?;
+    let name = Name::Replica(id);
+    ensure!(folder.is_bootstrapped(), "the cluster in {} was never ready; start it first", folder.path.display());
+    // A replica that already waits with an empty directory was left by an interrupted replacement.
+    if !is_joining(context, &config, id).await {
+        members::must_be_expendable(context, id).await?;
+        restart_empty(cluster, name, &config).await?;
+        wait_joining(cluster, id, &config).await?;
+    }
+    members::replace(context, id).await?;
+    cluster.wait_ready(&[name], &config).await
+}
+
+/// Restarts the replica with an empty directory. Keeps the old one, in case it was the wrong replica.
+async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfig) -> Result<()> {
+    let folder = &cluster.folder;
+    let _lock = folder.lock().await?;
+    let server = cluster.check(&[name], config).await?.remove(0);
+    server.must_have_ports(folder, &cluster.context.config_path())?;
+    let backup = FolderMove::prepare(&folder.data_of(name))?;
+    if let Some(process) = folder.running(name)? {
+        folder.stop(name, &process).await?;
+    }
+    let moved = backup.map(FolderMove::run).transpose();
+    // Also if the directory could not be moved: then the replica continues with its old data.
+    server.launch(folder)?;
+    if let Some(old) = moved? {
+        print_note(&format!("moved the old data of {name} to {}; delete it when you no longer need it", old.display()));
+    }
+    Ok(())
+}
+
+async fn wait_joining(cluster: &LocalCluster, id: ReplicaId, config: &ClusterConfig) -> Result<()> {
+    let (name, folder) = (Name::Replica(id), &cluster.folder);
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while !is_joining(&cluster.context, config, id).await {
+        ensure!(folder.running(name)?.is_some(), did_not_start(name, folder));
+        ensure!(Instant::now() < deadline, "{name} does not respond; see {}", folder.log_file(name).display());
+        sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+/// A data directory that will be moved to an empty directory beside it.
+#[derive(Debug)]
+struct FolderMove {
+    from: PathBuf,
+    to: PathBuf,
+}
+
+impl FolderMove {
+    /// Creates the target directory. Returns `None` if there is no data directory to move.
+    fn prepare(folder: &Path) -> Result<Option<Self>> {
+        let shown = folder.display();
+        // Follows links, so that the data stays on its disk.
+        let from = match folder.canonicalize() {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            from => from.with_context(|| format!("cannot read {shown}"))?,
+        };
+        let status = statx(CWD, &from, AtFlags::empty(), StatxFlags::BASIC_STATS)?;
+        if status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
+            bail!(
+                "cannot rename {shown} because it is a mount point; stop the replica, empty the directory, start the replica \
+                 and run 'bazaar members replace'"
+            );
+        }
+        let mut names = (1..u32::MAX).map(|number| PathBuf::from(format!("{}.replaced-{number}", from.display())));
+        let to = names.find(|to| !to.exists()).context("too many replaced directories")?;
+        // Also proves that the parent directory is writable.
+        fs::create_dir(&to).with_context(|| format!("cannot create {}", to.display()))?;
+        Ok(Some(Self { from, to }))
+    }
+
+    /// Moves the directory, creates an empty one in its place, and returns the new path of the old one.
+    fn run(self) -> Result<PathBuf> {
+        let Self { from, to } = self;
+        let moved = fs::rename(&from, &to).and_then(|()| DirBuilder::new().mode(0o700).create(&from));
+        moved.with_context(|| format!("cannot move {} to {}", from.display(), to.display()))?;
+        Ok(to)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_is_moved_within_its_disk_also_through_a_link() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        let moved = |folder: &str| FolderMove::prepare(&path(folder)).unwrap().map(|prepared| prepared.run().unwrap());
+        fs::create_dir_all(path("disk/3")).unwrap();
+        fs::write(path("disk/3/old"), "").unwrap();
+        std::os::unix::fs::symlink(path("disk/3"), path("replica-3")).unwrap();
+        let first = moved("replica-3").unwrap();
+        assert!(first.ends_with("disk/3.replaced-1") && first.join("old").exists());
+        assert_eq!(fs::read_dir(path("replica-3")).unwrap().count(), 0);
+        assert!(moved("replica-3").unwrap().ends_with("disk/3.replaced-2"));
+        assert_eq!(moved("lost"), None);
+    }
+
+    #[test]
+    fn a_mount_point_is_rejected_before_anything_changes() {
+        let error = FolderMove::prepare(Path::new("/proc")).unwrap_err().to_string();
+        assert!(error.contains("mount point"), "{error}");
+    }
+}

@@ -1,0 +1,200 @@
+//! Decides what `bazaar init` does, from the answers of the replicas.
+
+use bazaar_domain::{
+    ReplicaId,
+    api::{BootstrapPlan, BootstrapView, InitialMember},
+    config::ReplicaConfig,
+};
+
+use crate::output::exit::Failure;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Action {
+    /// All replicas wait: send them this plan.
+    Create(BootstrapPlan),
+    /// A cluster exists.
+    Finish {
+        cluster_id: String,
+        /// Initial members that have not begun yet.
+        unfinished: Option<Unfinished>,
+        /// Replicas that wait and are not in the cluster's plan, because their data directories are newer.
+        outsiders: Vec<ReplicaId>,
+    },
+    /// No replica that answers is a member, but one that is silent may be.
+    Wait(String),
+    /// The operator has to decide.
+    Fail(String),
+}
+
+/// Replicas that stored a plan and did not begin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Unfinished {
+    pub(super) plan: BootstrapPlan,
+    pub(super) ids: Vec<ReplicaId>,
+}
+
+/// `views` has the answer of each replica, in the same order.
+pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, Failure>]) -> Action {
+    let answered: Vec<&BootstrapView> = views.iter().flatten().collect();
+    for (replica, view) in replicas.iter().zip(views) {
+        if let Ok(view) = view
+            && view.id != replica.id
+        {
+            return Action::Fail(format!(
+                "address {} belongs to replica {}, not replica {}; correct the configuration",
+                replica.admin, view.id, replica.id
+            ));
+        }
+    }
+    if let Some(cluster_id) = answered.iter().find_map(|view| view.cluster_id.as_ref()) {
+        return finish(cluster_id, &answered);
+    }
+    for (replica, view) in replicas.iter().zip(views) {
+        if let Err(failure) = view {
+            return Action::Wait(format!("replica {} does not answer at {} ({failure})", replica.id, replica.admin));
+        }
+    }
+    match answered.iter().find_map(|view| view.prepared.as_ref()) {
+        Some(plan) => resume(plan, &answered),
+        None => Action::Create(new_plan(replicas, &answered)),
+    }
+}
+
+fn finish(cluster_id: &str, answered: &[&BootstrapView]) -> Action {
+    let other = answered.iter().find_map(|view| view.cluster_id.as_ref().filter(|other| *other != cluster_id));
+    if let Some(other) = other {
+        return Action::Fail(format!(
+            "the replicas belong to different clusters, {cluster_id} and {other}; start all of them with the data \
+             directories of one cluster"
+        ));
+    }
+    let prepared = |view: &BootstrapView| view.prepared.clone().filter(|plan| plan.cluster_id == cluster_id);
+    let waiting = || answered.iter().filter(|view| view.cluster_id.is_none());
+    let unfinished = waiting().find_map(|view| prepared(view)).map(|plan| Unfinished {
+        ids: waiting().filter(|view| view.prepared.as_ref() == Some(&plan)).map(|view| view.id).collect(),
+        plan,
+    });
+    let outsiders = waiting().filter(|view| prepared(view).is_none()).map(|view| view.id).collect();
+    Action::Finish { cluster_id: cluster_id.to_owned(), unfinished, outsiders }
+}
+
+/// Continues with a plan that no replica has begun, if all data directories are still the ones that it names.
+fn resume(plan: &BootstrapPlan, answered: &[&BootstrapView]) -> Action {
+    let fits = |view: &&&BootstrapView| {
+        plan.names(view.id, view.incarnation) && view.prepared.as_ref().is_none_or(|prepared| prepared == plan)
+    };
+    match answered.iter().find(|view| !fits(view)) {
+        None => Action::Create(plan.clone()),
+        Some(view) => Action::Fail(format!(
+            "replica {} got another data directory after 'bazaar init' was interrupted; empty the data directories of all \
+             replicas, which have no data yet, and run 'bazaar init' again",
+            view.id
+        )),
+    }
+}
+
+/// Derives the cluster's id from the random incarnations of its members, so that two simultaneous calls choose the same.
+fn new_plan(replicas: &[ReplicaConfig], answered: &[&BootstrapView]) -> BootstrapPlan {
+    let id = answered.iter().fold(0_u64, |id, view| id.rotate_left(16) ^ view.incarnation);
+    let member = |(replica, view): (&ReplicaConfig, &&BootstrapView)| InitialMember {
+        id: replica.id,
+        incarnation: view.incarnation,
+        service: replica.service.to_string(),
+        peers: replica.peers.to_string(),
+        admin: replica.admin.to_string(),
+    };
+    BootstrapPlan {
+        cluster_id: format!("bazaar-{id:016x}"),
+        members: replicas.iter().zip(answered).map(member).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bazaar_domain::config::ClusterConfig;
+
+    use super::*;
+
+    fn replicas() -> Vec<ReplicaConfig> {
+        let replica =
+            |id| format!("[[replica]]\nid = {id}\nservice = \"o{id}:1\"\npeers = \"o{id}:2\"\nadmin = \"o{id}:3\"\n");
+        ClusterConfig::parse(&[1, 2, 3].map(replica).concat()).unwrap().replicas
+    }
+
+    fn waiting(id: ReplicaId) -> BootstrapView {
+        BootstrapView { id, incarnation: 100 + id, cluster_id: None, prepared: None }
+    }
+
+    fn member(id: ReplicaId, cluster: &str) -> BootstrapView {
+        BootstrapView { cluster_id: Some(cluster.into()), ..waiting(id) }
+    }
+
+    fn action(views: [Result<BootstrapView, Failure>; 3]) -> Action {
+        choose(&replicas(), &views)
+    }
+
+    /// The plan for three new replicas.
+    fn plan() -> BootstrapPlan {
+        match action([1, 2, 3].map(|id| Ok(waiting(id)))) {
+            Action::Create(plan) => plan,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn prepared(id: ReplicaId) -> BootstrapView {
+        BootstrapView { prepared: Some(plan()), ..waiting(id) }
+    }
+
+    #[test]
+    fn three_new_replicas_create_a_cluster() {
+        let plan = plan();
+        assert_eq!(plan.cluster_id, self::plan().cluster_id, "two calls at once agree");
+        assert_eq!(
+            plan.members.iter().map(|member| (member.id, member.incarnation)).collect::<Vec<_>>(),
+            [(1, 101), (2, 102), (3, 103)]
+        );
+        assert_eq!(plan.members[1].peers, "o2:2");
+    }
+
+    #[test]
+    fn no_cluster_is_created_while_a_replica_is_silent() {
+        let action = action([Ok(waiting(1)), Ok(waiting(2)), Err(Failure::Refused)]);
+        assert!(
+            matches!(&action, Action::Wait(why) if why.contains("replica 3 does not answer at o3:3")),
+            "{action:?}"
+        );
+    }
+
+    #[test]
+    fn an_interrupted_call_is_resumed_only_with_the_same_directories() {
+        assert_eq!(action([Ok(prepared(1)), Ok(waiting(2)), Ok(waiting(3))]), Action::Create(plan()));
+        assert_eq!(action([1, 2, 3].map(|id| Ok(prepared(id)))), Action::Create(plan()));
+        let wiped = BootstrapView { incarnation: 7, ..waiting(2) };
+        assert!(matches!(action([Ok(prepared(1)), Ok(wiped), Ok(prepared(3))]), Action::Fail(_)));
+        let other = BootstrapPlan { cluster_id: "other".into(), ..plan() };
+        let of_another = BootstrapView { prepared: Some(other), ..waiting(3) };
+        assert!(matches!(action([Ok(prepared(1)), Ok(waiting(2)), Ok(of_another)]), Action::Fail(_)));
+    }
+
+    #[test]
+    fn initial_members_that_have_not_begun_are_finished() {
+        let cluster_id = plan().cluster_id;
+        let action = action([Ok(member(1, &cluster_id)), Ok(prepared(2)), Err(Failure::Timeout)]);
+        let unfinished = Some(Unfinished { plan: plan(), ids: vec![2] });
+        assert_eq!(action, Action::Finish { cluster_id, unfinished, outsiders: vec![] });
+    }
+
+    #[test]
+    fn a_member_that_lost_its_data_is_an_outsider() {
+        let outsider = |id| Action::Finish { cluster_id: "c".into(), unfinished: None, outsiders: vec![id] };
+        assert_eq!(action([Ok(member(1, "c")), Ok(waiting(2)), Ok(member(3, "c"))]), outsider(2));
+        // It had stored an earlier plan, which was abandoned.
+        assert_eq!(action([Ok(member(1, "c")), Ok(prepared(2)), Err(Failure::Refused)]), outsider(2));
+    }
+
+    #[test]
+    fn replicas_of_two_clusters_or_at_wrong_addresses_are_rejected() {
+        assert!(matches!(action([Ok(member(1, "c")), Ok(member(2, "d")), Ok(member(3, "c"))]), Action::Fail(_)));
+        assert!(matches!(action([Ok(waiting(1)), Ok(waiting(3)), Ok(waiting(2))]), Action::Fail(_)));
+    }
+}

@@ -1,0 +1,119 @@
+//! `bazaar init`: creates a cluster from replicas with empty data directories (ADR 0010). It can be repeated at any time,
+//! and never changes an existing cluster.
+
+mod action;
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use bazaar_domain::{ReplicaId, api::BootstrapStep};
+use clap::Args;
+use futures::future::join_all;
+use serde::Serialize;
+
+use crate::{
+    Context,
+    api::admin::Replica,
+    commands::operations::init::action::{Action, Unfinished, choose},
+    context::arguments::WAIT_S_MAX,
+    output::{
+        Report,
+        exit::{CliError, Exit},
+        terminal,
+    },
+};
+
+const PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:\n  bazaar init\n  bazaar --config /etc/bazaar/cluster.toml init --wait-s 120")]
+pub struct InitArgs {
+    /// Seconds to wait until all replicas answer.
+    #[arg(long, value_name = "SECONDS", default_value_t = 30,
+          value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
+    wait_s: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct InitReport {
+    cluster_id: String,
+    /// Whether this call created the cluster, or finished an interrupted one.
+    #[serde(rename = "founded")]
+    created: bool,
+    /// Replicas that wait with empty data directories and are not members.
+    outsiders: Vec<ReplicaId>,
+}
+
+impl Report for InitReport {
+    fn to_text(&self, _colour: bool) -> String {
+        let id = &self.cluster_id;
+        let mut text =
+            if self.created { format!("created cluster {id}") } else { format!("cluster {id} already exists") };
+        for id in &self.outsiders {
+            text += &format!(
+                "\nreplica {id} has a new data directory and does not vote; run 'bazaar members replace {id}', or 'bazaar \
+                 members add {id}' if it was never a member"
+            );
+        }
+        text
+    }
+}
+
+pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
+    let config = context.cluster()?;
+    let replicas = Replica::all(&config, context.frontend.caller());
+    let deadline = Instant::now() + Duration::from_secs(args.wait_s);
+    let mut last_note = String::new();
+    loop {
+        let views = join_all(replicas.iter().map(Replica::bootstrap_state)).await;
+        let why = match choose(&config.replicas, &views) {
+            Action::Fail(why) => bail!("{why}"),
+            action => match run_action(&replicas, action).await {
+                Ok(report) => {
+                    context.printer.print(&report);
+                    return Ok(());
+                }
+                Err(why) => why,
+            },
+        };
+        if Instant::now() >= deadline {
+            let message = format!("cannot create the cluster: {why}; start all replicas, then run 'bazaar init' again");
+            bail!(CliError::new(Exit::Unavailable, message));
+        }
+        if why != last_note {
+            terminal::print_note(&format!("waiting: {why}"));
+            last_note = why;
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Returns the reason if it cannot be done yet.
+async fn run_action(replicas: &[Replica], action: Action) -> Result<InitReport, String> {
+    match action {
+        Action::Create(plan) => {
+            // Every replica stores the plan before the first one begins. If this is interrupted, the next call finishes it.
+            send_to_all(replicas, &BootstrapStep::Prepare(plan.clone())).await?;
+            send_to_all(replicas, &BootstrapStep::Begin(plan.clone())).await?;
+            Ok(InitReport { cluster_id: plan.cluster_id, created: true, outsiders: vec![] })
+        }
+        Action::Finish { cluster_id, unfinished, outsiders } => {
+            let created = unfinished.is_some();
+            if let Some(Unfinished { plan, ids }) = unfinished {
+                let rest: Vec<Replica> = replicas.iter().filter(|replica| ids.contains(&replica.id)).cloned().collect();
+                send_to_all(&rest, &BootstrapStep::Begin(plan)).await?;
+            }
+            Ok(InitReport { cluster_id, created, outsiders })
+        }
+        Action::Wait(why) | Action::Fail(why) => Err(why),
+    }
+}
+
+async fn send_to_all(replicas: &[Replica], step: &BootstrapStep) -> Result<(), String> {
+    let answers = join_all(replicas.iter().map(|replica| replica.bootstrap_step(step))).await;
+    let failed = replicas.iter().zip(answers).find_map(|(replica, answer)| Some((replica.id, answer.err()?)));
+    match failed {
+        Some((id, failure)) => Err(format!("replica {id}: {failure}")),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,121 @@
+//! `bazaar log --follow`. Shows only committed entries, because a new leader may replace the others.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use bazaar_domain::{ReplicaId, api::Health, raft_view::EntryView};
+use serde::Serialize;
+
+use super::{ENTRIES_MAX, LogArgs, candidates, choose, text};
+use crate::{
+    Context,
+    api::admin::Replica,
+    output::{Printer, exit::Failure, terminal, terminal::print_line},
+};
+
+/// Pause when there are no new entries.
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+/// Pause after a failed request.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Serialize)]
+struct Line<'a> {
+    replica: ReplicaId,
+    #[serde(flatten)]
+    entry: &'a EntryView,
+}
+
+/// Runs until standard output is closed. Fails only if no replica answers at the start.
+pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
+    let candidates = candidates(context, args.node)?;
+    let (mut replica, mut health) = choose(&candidates).await?;
+    let newest = |health: &Health| health.committed.unwrap_or(0).saturating_sub(args.limit);
+    let mut after = args.after.unwrap_or_else(|| newest(&health));
+    let mut cluster = health.cluster_id.clone();
+    if let Some(last) = health.last_log_index.filter(|last| after > *last) {
+        terminal::print_note(&format!(
+            "the log ends at index {last}, before --after {after}; showing its newest entries"
+        ));
+        after = newest(&health);
+    }
+    loop {
+        match read_new(replica, &health, after).await {
+            Ok(entries) if entries.is_empty() => tokio::time::sleep(POLL_PAUSE).await,
+            Ok(entries) => {
+                note_gap(replica.id, after, &entries);
+                for entry in &entries {
+                    if !print(context.printer, replica.id, entry) {
+                        return Ok(());
+                    }
+                    after = entry.index;
+                }
+            }
+            Err(failure) => {
+                terminal::print_note(&format!("cannot read the log of replica {}: {failure}", replica.id));
+                // The replica may still be healthy, so this could repeat at once.
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        }
+        (replica, health) = next_replica(&candidates, replica).await;
+        // Indexes of another cluster belong to other entries.
+        if let Some(now) = health.cluster_id.as_ref().filter(|now| cluster.as_ref() != Some(*now))
+            && let Some(before) = cluster.replace(now.clone())
+        {
+            terminal::print_note(&format!("cluster {before} was replaced by cluster {now}; showing the new log"));
+            after = newest(&health);
+        }
+    }
+}
+
+/// Reads the next committed entries after `after`.
+async fn read_new(replica: &Replica, health: &Health, after: u64) -> Result<Vec<EntryView>, Failure> {
+    let committed = health.committed.unwrap_or(0);
+    if committed <= after {
+        return Ok(Vec::new());
+    }
+    let mut entries = replica.log(after, (committed - after).min(ENTRIES_MAX)).await?;
+    // If the requested entries are purged, the replica returns later ones, which may not be committed.
+    entries.retain(|entry| entry.index <= committed);
+    Ok(entries)
+}
+
+/// Stays with the current replica while it is ready, and otherwise chooses another.
+async fn next_replica<'a>(candidates: &'a [Replica], current: &'a Replica) -> (&'a Replica, Health) {
+    let health = current.health().await;
+    if let Ok(health) = &health
+        && (health.ready || candidates.len() == 1)
+    {
+        return (current, health.clone());
+    }
+    if let Err(failure) = &health {
+        terminal::print_note(&format!("replica {} does not answer ({failure})", current.id));
+    }
+    let mut has_noted = false;
+    loop {
+        match choose(candidates).await {
+            Ok((replica, new_health)) => {
+                if replica.id != current.id || health.is_err() {
+                    terminal::print_note(&format!("continuing with replica {}", replica.id));
+                }
+                return (replica, new_health);
+            }
+            Err(_) if !has_noted => {
+                terminal::print_note("no replica answers; waiting");
+                has_noted = true;
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+fn note_gap(replica: ReplicaId, after: u64, entries: &[EntryView]) {
+    if let Some(first) = entries.first().filter(|first| first.index > after + 1) {
+        let (from, to) = (after + 1, first.index - 1);
+        terminal::print_note(&format!("skipping entries {from} to {to}, which replica {replica} has purged"));
+    }
+}
+
+fn print(printer: Printer, replica: ReplicaId, entry: &EntryView) -> bool {
+    print_line(printer.line(&Line { replica, entry }, || text::line(entry)))
+}

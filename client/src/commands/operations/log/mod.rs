@@ -1,0 +1,194 @@
+//! `bazaar log`: shows the log of a running or stopped replica.
+
+mod follow;
+mod text;
+
+use std::{
+    ffi::OsString,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use bazaar_domain::{
+    ReplicaId,
+    api::{Health, Role},
+    raft_view::{EntryView, LogPosition, StoppedEntry, StoppedLog},
+};
+use clap::Args;
+use futures::future::join_all;
+use serde::Serialize;
+
+use crate::{
+    Context,
+    api::admin::{Replica, configured},
+    local_cluster::programs::run_job,
+    output::{
+        Report,
+        exit::{CliError, Exit},
+        or_dash, table, table_text,
+        terminal::until_interrupted,
+    },
+};
+
+/// Most entries in one request.
+const ENTRIES_MAX: u64 = 1_000;
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar log --limit 5
+  bazaar log --node 2 --after 100
+  bazaar log --follow                        keep showing new entries
+  bazaar log --follow --output json          one JSON object per line
+  bazaar log --data data/replica-1           read the log of a stopped replica
+
+--follow shows only committed entries. If a replica stops answering, it continues with another, unless --node is given.
+--data also shows the vote and the applied index. If entries are unreadable, it lists them and exits with code 1.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct LogArgs {
+    /// Number of the replica [default: the leader, or another replica that answers].
+    #[arg(long, value_name = "ID")]
+    pub node: Option<ReplicaId>,
+    /// Show entries after this log index [default: the newest entries].
+    #[arg(long, value_name = "INDEX")]
+    pub after: Option<u64>,
+    /// Maximum number of entries. With --follow, the number of earlier entries to show first.
+    #[arg(long, default_value_t = 20, value_name = "ENTRIES", value_parser = clap::value_parser!(u64).range(1..=ENTRIES_MAX))]
+    pub limit: u64,
+    /// Keep showing new entries until Ctrl-C.
+    #[arg(long, short)]
+    pub follow: bool,
+    /// Read the data directory of a stopped replica.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["node", "follow"])]
+    pub data: Option<PathBuf>,
+}
+
+#[derive(Debug, Serialize)]
+struct LogReport {
+    replica: ReplicaId,
+    entries: Vec<EntryView>,
+}
+
+impl Report for LogReport {
+    fn to_text(&self, colour: bool) -> String {
+        format!("replica {}\n{}", self.replica, text::entries_table(self.entries.iter().map(text::row), colour))
+    }
+}
+
+impl Report for StoppedLog {
+    fn to_text(&self, colour: bool) -> String {
+        let position = |id: Option<LogPosition>| or_dash(id.map(|id| format!("index {}, term {}", id.index, id.term)));
+        let vote = self.vote.map(|vote| {
+            let result = if vote.committed { ", which became leader" } else { "" };
+            format!("replica {} in term {}{result}", vote.voted_for, vote.term)
+        });
+        let mut head = table(&["REPLICA", &or_dash(self.replica)], colour);
+        for (what, value) in [
+            ("incarnation", or_dash(self.incarnation.map(|incarnation| format!("{incarnation:x}")))),
+            ("cluster", or_dash(self.cluster_id.as_ref())),
+            ("vote", or_dash(vote)),
+            ("first", or_dash(self.first)),
+            ("last", or_dash(self.last)),
+            ("committed", position(self.committed)),
+            ("applied", position(self.applied)),
+            ("purged", position(self.purged)),
+        ] {
+            head.add_row([what, &value]);
+        }
+        let rows = self.entries.iter().map(|entry| match entry {
+            StoppedEntry::Entry(entry) => text::row(entry),
+            StoppedEntry::Unreadable { index, error } => {
+                [index.to_string(), "-".into(), "UNREADABLE".into(), error.clone()]
+            }
+        });
+        format!("{}\n\n{}", table_text(&head), text::entries_table(rows, colour))
+    }
+}
+
+pub async fn run(context: &Context, args: LogArgs) -> Result<()> {
+    match (&args.data, args.follow) {
+        (Some(data), _) => show_stopped(context, data, &args).await,
+        (None, true) => until_interrupted(follow::run(context, &args)).await,
+        (None, false) => show(context, &args).await,
+    }
+}
+
+/// Shows the log of a stopped replica.
+async fn show_stopped(context: &Context, data: &Path, args: &LogArgs) -> Result<()> {
+    let mut job: Vec<OsString> = vec!["read-log".into(), "--limit".into(), args.limit.to_string().into()];
+    job.extend(args.after.map(|after| OsString::from(format!("--after={after}"))));
+    job.extend([OsString::from("--"), data.into()]);
+    let log: StoppedLog = run_job(&job)
+        .await
+        .map_err(|error| anyhow!("{error:#}; --data expects the data directory of a stopped replica"))?;
+    context.printer.print(&log);
+    let unreadable = log.unreadable();
+    ensure!(
+        unreadable == 0,
+        "cannot read {unreadable} of the entries; replace this replica, see 'bazaar members replace --help'"
+    );
+    Ok(())
+}
+
+fn candidates(context: &Context, node: Option<ReplicaId>) -> Result<Vec<Replica>> {
+    let config = context.cluster()?;
+    let caller = context.frontend.caller();
+    Ok(match node {
+        Some(id) => vec![Replica::new(configured(&config, id)?, caller)],
+        None => Replica::all(&config, caller),
+    })
+}
+
+async fn show(context: &Context, args: &LogArgs) -> Result<()> {
+    let candidates = candidates(context, args.node)?;
+    let (replica, health) = choose(&candidates).await?;
+    let last = health.last_log_index.unwrap_or(0);
+    let after = args.after.unwrap_or(last.saturating_sub(args.limit));
+    let entries = replica.log(after, args.limit).await;
+    let entries = entries.with_context(|| format!("cannot read the log of replica {}", replica.id))?;
+    context.printer.print(&LogReport { replica: replica.id, entries });
+    Ok(())
+}
+
+/// Chooses the replica whose log is shown, and returns it with its health.
+async fn choose(candidates: &[Replica]) -> Result<(&Replica, Health)> {
+    let healths = join_all(candidates.iter().map(Replica::health)).await;
+    let mut answered = Vec::new();
+    let mut down = Vec::new();
+    for (replica, health) in candidates.iter().zip(healths) {
+        match health {
+            Ok(health) => answered.push((replica, health)),
+            Err(failure) => down.push(format!("replica {}: {failure}", replica.id)),
+        }
+    }
+    answered.into_iter().max_by_key(|(_, health)| rank(health)).ok_or_else(|| {
+        let message = format!("no replica answers ({}); start the cluster, or check --config", down.join(", "));
+        CliError::new(Exit::Unavailable, message).into()
+    })
+}
+
+/// Prefers the leader, then a replica that is ready, then the one with the newest entries.
+fn rank(health: &Health) -> (bool, bool, Option<u64>) {
+    (health.role == Role::Leader, health.ready, health.committed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn health(role: &str, ready: bool, committed: u64) -> Health {
+        let text = serde_json::json!({
+            "id": 1, "role": role, "leader": 1, "term": 5, "ready": ready, "quorum_ack_age_ms": null,
+            "last_log_index": committed, "committed": committed, "applied": committed, "orders": 0,
+        });
+        serde_json::from_value(text).unwrap()
+    }
+
+    #[test]
+    fn the_leader_comes_first_then_its_followers() {
+        assert!(rank(&health("leader", true, 5)) > rank(&health("follower", true, 6)));
+        assert!(rank(&health("follower", true, 5)) > rank(&health("candidate", false, 6)));
+        assert!(rank(&health("follower", true, 6)) > rank(&health("follower", true, 5)));
+    }
+}

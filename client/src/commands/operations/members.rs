@@ -1,0 +1,355 @@
+//! `bazaar members`: lists and changes the members of the cluster.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use bazaar_domain::{
+    ErrorKind, ReplicaId,
+    api::{Health, MemberChange, MemberView, Members, Role},
+    config::{ClusterConfig, ReplicaConfig},
+};
+use clap::{Args, Subcommand};
+use futures::future::join_all;
+use serde::Serialize;
+
+use crate::{
+    Context,
+    api::admin::{Replica, configured, ready},
+    output::{
+        Report,
+        exit::{CliError, Exit, Failure},
+        or_dash, table, table_text, terminal, verdict_cell,
+    },
+};
+
+/// How long to retry a change during an election or another change.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// How long a new member may be unable to catch up, for example because it is down.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(100);
+/// Time between two notes about the progress.
+const NOTE_PERIOD: Duration = Duration::from_secs(2);
+/// A learner gets its vote when it lacks at most this many entries. The leader's own limit is higher.
+const LAG_ENTRIES_MAX: u64 = 500;
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar members list
+  bazaar members add 4
+  bazaar members replace 3";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct MembersArgs {
+    #[command(subcommand)]
+    command: MembersCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum MembersCommand {
+    /// List the members.
+    #[command(after_help = "Examples:\n  bazaar members list\n  bazaar members list --output json")]
+    List,
+    /// Add a new replica. It gets a vote once it has caught up.
+    #[command(
+        after_help = "Examples:\n  bazaar members add 4\n\nFirst add the replica to the configuration, and start \
+                            it with an empty data directory."
+    )]
+    Add {
+        /// Number of the replica.
+        id: ReplicaId,
+    },
+    /// Remove a replica. Stop it afterwards.
+    #[command(after_help = "Examples:\n  bazaar members remove 4")]
+    Remove {
+        /// Number of the replica.
+        id: ReplicaId,
+    },
+    /// Replace a member that lost its data.
+    #[command(after_help = "Examples:\n  bazaar members replace 3\n\nFirst start the replica with an empty data \
+                            directory. 'bazaar cluster replace' does both.")]
+    Replace {
+        /// Number of the replica.
+        id: ReplicaId,
+    },
+}
+
+impl Report for Members {
+    fn to_text(&self, colour: bool) -> String {
+        let mut members = table(&["ID", "INCARNATION", "ROLE", "LAG", "SERVICE", "PEERS", "ADMIN"], colour);
+        for member in &self.members {
+            let role = match (self.leader == Some(member.id), member.voter) {
+                (true, _) => "leader",
+                (false, true) => "voter",
+                (false, false) => "learner",
+            };
+            members.add_row([
+                member.id.to_string().into(),
+                format!("{:x}", member.incarnation).into(),
+                verdict_cell(role, member.voter),
+                or_dash(member.lag).into(),
+                member.service.clone().into(),
+                member.peers.clone().into(),
+                comfy_table::Cell::new(&member.admin),
+            ]);
+        }
+        let problems = self.members.iter().filter_map(|member| member.problem.as_ref());
+        problems.fold(table_text(&members), |text, problem| format!("{text}\n{problem}"))
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Changed {
+    done: String,
+    #[serde(flatten)]
+    members: Members,
+}
+
+impl Report for Changed {
+    fn to_text(&self, colour: bool) -> String {
+        format!("{}\n\n{}", self.done, self.members.to_text(colour))
+    }
+}
+
+pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
+    let cluster = Cluster::new(context)?;
+    let (done, members) = match args.command {
+        MembersCommand::List => {
+            context.printer.print(&cluster.list().await?);
+            return Ok(());
+        }
+        MembersCommand::Add { id } => {
+            let members = cluster.list().await?;
+            if members.members.iter().any(|member| member.id == id && member.voter) {
+                bail!("replica {id} is already a member; if it lost its data, run: bazaar members replace {id}");
+            }
+            (format!("added replica {id}"), cluster.add(id).await?)
+        }
+        MembersCommand::Replace { id } => {
+            cluster.must_be_joining(id).await?;
+            (format!("replaced replica {id}"), cluster.add(id).await?)
+        }
+        MembersCommand::Remove { id } => {
+            cluster.must_be_member(id).await?;
+            let members = cluster.change(&MemberChange::Remove { id }).await?;
+            (
+                format!("removed replica {id}; stop it now, and empty its data directory before you add it again"),
+                members,
+            )
+        }
+    };
+    context.printer.print(&Changed { done, members });
+    Ok(())
+}
+
+pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
+    run(context, MembersArgs { command: MembersCommand::Replace { id } }).await
+}
+
+/// Fails unless the replica is a member, the others have a majority without it, and the caller may change the members.
+pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> {
+    let cluster = Cluster::new(context)?;
+    cluster.must_be_member(id).await?;
+    let caller = context.frontend.caller();
+    let voters: Vec<MemberView> = cluster.list().await?.members.into_iter().filter(|member| member.voter).collect();
+    let others = voters.iter().filter(|member| member.id != id).map(|member| caller.url(&member.service, ""));
+    let ready = join_all(others.map(async |url| ready(caller, &url).await.is_ok())).await;
+    let (ready, all) = (ready.into_iter().filter(|is_ready| *is_ready).count(), voters.len());
+    if ready <= all / 2 {
+        let why = format!(
+            "cannot stop replica {id}: only {ready} of {all} replicas would remain, which is not a majority; start the \
+             others first"
+        );
+        bail!(CliError::new(Exit::Unavailable, why));
+    }
+    // Promoting a voter changes nothing, but needs the same certificate and token as the replacement.
+    let other = voters.iter().find(|member| member.id != id).context("a majority has another voter")?;
+    cluster.change(&MemberChange::Promote { id: other.id }).await.map(drop)
+}
+
+struct Cluster {
+    config: ClusterConfig,
+    replicas: Vec<Replica>,
+}
+
+impl Cluster {
+    fn new(context: &Context) -> Result<Self> {
+        let config = context.cluster()?;
+        let replicas = Replica::all(&config, context.frontend.caller());
+        Ok(Self { config, replicas })
+    }
+
+    /// Asks the leader for the members, or any replica if there is no leader.
+    async fn list(&self) -> Result<Members> {
+        if let Some(leader) = self.leader().await
+            && let Ok(members) = leader.members().await
+        {
+            return Ok(members);
+        }
+        for replica in &self.replicas {
+            if let Ok(members) = replica.members().await {
+                // The replica still names the last leader that it knew.
+                return Ok(Members { leader: None, ..members });
+            }
+        }
+        bail!(CliError::new(Exit::Unavailable, "no replica answers; see 'bazaar status'"))
+    }
+
+    async fn leader(&self) -> Option<&Replica> {
+        for replica in self.replicas.iter().rev() {
+            if replica.health().await.is_ok_and(|health| health.role == Role::Leader && health.ready) {
+                return Some(replica);
+            }
+        }
+        None
+    }
+
+    fn configured(&self, id: ReplicaId) -> Result<(&ReplicaConfig, &Replica)> {
+        let config = configured(&self.config, id)?;
+        let replica = self.replicas.iter().find(|replica| replica.id == id).context("every replica has a client")?;
+        Ok((config, replica))
+    }
+
+    async fn must_be_member(&self, id: ReplicaId) -> Result<()> {
+        if !self.list().await?.members.iter().any(|member| member.id == id) {
+            bail!(CliError::new(Exit::Refused, format!("replica {id} is not a member; see 'bazaar members list'")));
+        }
+        Ok(())
+    }
+
+    /// A replica that still has its data would run twice, as the old and as the new member.
+    async fn must_be_joining(&self, id: ReplicaId) -> Result<()> {
+        let (_, replica) = self.configured(id)?;
+        let members = self.list().await?;
+        if !members.members.iter().any(|member| member.id == id) {
+            bail!("replica {id} is not a member; add it with: bazaar members add {id}");
+        }
+        let health = replica.health().await.map_err(|failure| {
+            let why = format!("replica {id} does not answer ({failure}); start it with an empty data directory first");
+            CliError::caused_by(&failure, why)
+        })?;
+        // A learner was left by an interrupted replacement, which now continues.
+        if health.has_no_data() || health.role == Role::Learner {
+            return Ok(());
+        }
+        bail!("replica {id} still has its data; to replace it anyway, stop it and empty its data directory first")
+    }
+
+    /// Adds a replica as a learner, waits until it has caught up, and gives it a vote.
+    async fn add(&self, id: ReplicaId) -> Result<Members> {
+        let (config, _) = self.configured(id)?;
+        let learner = MemberChange::Add {
+            id,
+            service: config.service.to_string(),
+            peers: config.peers.to_string(),
+            admin: config.admin.to_string(),
+        };
+        self.change(&learner).await?;
+        self.wait_caught_up(id).await?;
+        self.change(&MemberChange::Promote { id }).await
+    }
+
+    async fn wait_caught_up(&self, id: ReplicaId) -> Result<()> {
+        let (_, replica) = self.configured(id)?;
+        let began = Instant::now();
+        let mut last_note = began;
+        let mut blocked_since = None;
+        loop {
+            let members = self.list().await?;
+            let newest = members.members.iter().rfind(|member| member.id == id && !member.voter);
+            let Some(learner) = newest.filter(|learner| learner.lag.is_none_or(|lag| lag > LAG_ENTRIES_MAX)) else {
+                return Ok(());
+            };
+            match (why_blocked(learner, &replica.health().await), blocked_since) {
+                (None, _) => blocked_since = None,
+                (Some(problem), None) => {
+                    terminal::print_note(&format!("waiting: {problem}"));
+                    blocked_since = Some(Instant::now());
+                }
+                (Some(problem), Some(since)) if since.elapsed() > BLOCKED_TIMEOUT => {
+                    let why = format!("{problem}; solve this, then run the command again to continue");
+                    bail!(CliError::new(Exit::Unavailable, why));
+                }
+                (Some(_), Some(_)) => {}
+            }
+            if began.elapsed() > CATCH_UP_TIMEOUT {
+                let why = "did not catch up within an hour and has no vote yet; run the command again to continue";
+                bail!(CliError::new(Exit::Unavailable, format!("replica {id} {why}")));
+            }
+            if let Some(lag) = learner.lag.filter(|_| last_note.elapsed() > NOTE_PERIOD) {
+                terminal::print_note(&format!("replica {id} is catching up, {lag} log entries left"));
+                last_note = Instant::now();
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    /// Sends a change to the leader. Retries during elections and other changes.
+    async fn change(&self, change: &MemberChange) -> Result<Members> {
+        let began = Instant::now();
+        let mut has_noted = false;
+        loop {
+            let why = match self.leader().await {
+                None => "there is no leader".to_owned(),
+                Some(leader) => match leader.change_members(change).await {
+                    Ok(members) => return Ok(members),
+                    Err(failure) if !is_retryable(&failure) => bail!(failure),
+                    Err(failure) => failure.to_string(),
+                },
+            };
+            if began.elapsed() > CHANGE_TIMEOUT {
+                let message = format!("cannot change the members: {why}; see 'bazaar status'");
+                bail!(CliError::new(Exit::Unavailable, message));
+            }
+            if !has_noted && began.elapsed() > NOTE_PERIOD {
+                terminal::print_note(&format!("retrying: {why}"));
+                has_noted = true;
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}
+
+/// Why a learner cannot catch up. The leader does not always notice that the replica is down.
+fn why_blocked(learner: &MemberView, health: &Result<Health, Failure>) -> Option<String> {
+    let is_down = matches!(health, Err(Failure::Refused));
+    let refusal = is_down.then(|| format!("replica {} at {} refuses connections", learner.id, learner.service));
+    learner.problem.clone().or(refusal)
+}
+
+fn is_retryable(failure: &Failure) -> bool {
+    match failure {
+        Failure::Answered(error) => matches!(
+            error.kind,
+            ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::MembershipBusy
+        ),
+        Failure::Refused | Failure::Timeout | Failure::Broken(_) => true,
+        Failure::Foreign { .. } | Failure::Untrusted(_) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_learner_that_is_down_is_blocked_even_if_the_leader_reports_no_problem() {
+        let mut learner = MemberView {
+            id: 3,
+            incarnation: 1,
+            voter: false,
+            service: "127.0.0.1:16008".into(),
+            peers: "127.0.0.1:16018".into(),
+            admin: "127.0.0.1:16028".into(),
+            lag: None,
+            lag_ms: None,
+            problem: None,
+        };
+        let refused = "replica 3 at 127.0.0.1:16008 refuses connections";
+        assert_eq!(why_blocked(&learner, &Err(Failure::Refused)).as_deref(), Some(refused));
+        assert_eq!(why_blocked(&learner, &Err(Failure::Timeout)), None, "it may be busy");
+        learner.problem = Some("the snapshot does not fit".into());
+        assert_eq!(why_blocked(&learner, &Err(Failure::Refused)), learner.problem);
+    }
+}

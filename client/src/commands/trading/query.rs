@@ -1,0 +1,92 @@
+//! `bazaar query`.
+
+use anyhow::Result;
+use bazaar_domain::{StockName, api::StockView};
+use clap::Args;
+use serde::Serialize;
+
+use crate::{
+    Context,
+    api::frontend::{CacheCounts, Lookup, explained},
+    load::latency::{Latencies, REPEATS_MAX, Repeated, timed, with_repeats},
+    output::{
+        Report,
+        exit::{CliError, Failure},
+        table, table_text,
+    },
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar query GameStart
+  bazaar query GameStart -n 1000        repeat the lookup and show latencies
+  bazaar query GameStart --stale        accept an old value while the cluster has no leader
+  bazaar query GameStart --output json";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct QueryArgs {
+    /// Name of the stock.
+    pub name: StockName,
+    /// Number of lookups, one after the other.
+    #[arg(short = 'n', long, value_name = "TIMES", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=REPEATS_MAX))]
+    pub repeat: u64,
+    /// Accept a possibly outdated value if no current one is available.
+    #[arg(long)]
+    pub stale: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct QueryReport {
+    stock: StockView,
+    cache: CacheCounts,
+    /// Whether the last answer may be old.
+    stale: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repeated: Option<Repeated>,
+}
+
+impl Report for QueryReport {
+    fn to_text(&self, colour: bool) -> String {
+        let mut main = table(&["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION"], colour);
+        let StockView { name, price, quantity, trade_volume, version } = &self.stock;
+        main.add_row([
+            name.to_string(),
+            price.to_string(),
+            quantity.to_string(),
+            trade_volume.to_string(),
+            version.to_string(),
+        ]);
+        let note = if self.stale { "\nthese values may be outdated" } else { "" };
+        let text = with_repeats(table_text(&main) + note, self.repeated.as_ref(), colour);
+        match &self.repeated {
+            Some(Repeated { count, .. }) => {
+                format!("{text}\n{} of {count} answers came from the cache", self.cache.hit)
+            }
+            None => text,
+        }
+    }
+}
+
+pub async fn run(context: &Context, args: QueryArgs) -> Result<()> {
+    let (mut latencies, mut cache, mut newest) = (Latencies::default(), CacheCounts::default(), None);
+    for _ in 0..args.repeat {
+        let answer = if args.stale {
+            timed(&mut latencies, context.answer(context.frontend.lookup_stale(args.name))).await
+        } else {
+            timed(&mut latencies, context.answer(context.frontend.lookup(args.name))).await
+        };
+        let lookup = answer.map_err(|failure| match &failure {
+            Failure::Answered(error) if error.stale_available => {
+                let message = "no current value is available; add --stale to accept an old one";
+                CliError::caused_by(&failure, message).into()
+            }
+            _ => explained(&context.frontend, &failure),
+        })?;
+        cache.count(lookup.cache);
+        newest = Some(lookup);
+    }
+    let Lookup { stock, stale, .. } = newest.expect("at least one lookup was made");
+    context.printer.print(&QueryReport { stock, cache, stale, repeated: Repeated::of(&latencies) });
+    Ok(())
+}

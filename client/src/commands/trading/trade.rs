@@ -1,0 +1,124 @@
+//! `bazaar trade`.
+
+use anyhow::Result;
+use bazaar_domain::{
+    Cents, IdempotencyKey, Quantity, Reference, Side, StockName,
+    api::{OrderView, TradeBody},
+};
+use clap::Args;
+use serde::Serialize;
+
+use crate::{
+    Context,
+    api::frontend::{Accepted, sentence},
+    commands::trading::change::Change,
+    load::latency::{Latencies, REPEATS_MAX, Repeated, timed, with_repeats},
+    output::{
+        Report,
+        terminal::{Format, Signals, print_line},
+    },
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar trade buy GameStart 3
+  bazaar trade buy GameStart 3 --limit-price 16      rejected if the price is higher
+  bazaar trade sell GameStart 3 --key my-sale-7      safe to run again: it sells only once
+  bazaar trade buy GameStart 1 -n 100 --output json
+
+If the command ends without the result of a trade, also after Ctrl-C, its error names the key. Run it again with that
+--key and without -n: the trade happens at most once.";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct TradeArgs {
+    /// Type of trade: buy or sell.
+    pub side: Side,
+    /// Name of the stock.
+    pub name: StockName,
+    /// Quantity, from 1 to 1000000000.
+    #[arg(value_parser = parse_quantity, allow_negative_numbers = true)]
+    pub quantity: Quantity,
+    /// Number of trades, one after the other.
+    #[arg(short = 'n', long, value_name = "TIMES", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=REPEATS_MAX))]
+    pub repeat: u64,
+    /// Idempotency key, 1 to 255 printable ASCII characters. Trades with the same key happen once [default: a new key for
+    /// each trade].
+    #[arg(long)]
+    pub key: Option<IdempotencyKey>,
+    /// Reject a buy at a higher price, or a sell at a lower one.
+    #[arg(long, alias = "price", value_name = "PRICE", allow_negative_numbers = true)]
+    pub limit_price: Option<Cents>,
+    /// Your own text for the order, 1 to 64 printable characters.
+    #[arg(long, value_name = "TEXT")]
+    pub reference: Option<Reference>,
+}
+
+fn parse_quantity(text: &str) -> Result<Quantity, String> {
+    // 0 is invalid too, so text that is not a number gets the same error.
+    Quantity::new(text.parse().unwrap_or(0)).map_err(|error| error.to_string())
+}
+
+#[derive(Debug, Serialize)]
+struct TradeReport {
+    /// The last order again: scripts read the key and the price here.
+    #[serde(flatten)]
+    order: OrderView,
+    /// The cluster that the number of the last order belongs to.
+    cluster_id: Option<String>,
+    first: OrderView,
+    last: OrderView,
+    accepted: u64,
+    replayed: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    repeated: Option<Repeated>,
+}
+
+impl Report for TradeReport {
+    fn to_text(&self, colour: bool) -> String {
+        with_repeats(line(&self.last, self.replayed > 0), self.repeated.as_ref(), colour)
+    }
+}
+
+/// The text form of each trade.
+fn line(order: &OrderView, is_replay: bool) -> String {
+    let OrderView { number, name, side, quantity, price, key, .. } = order;
+    let done = match side {
+        Side::Buy => "bought",
+        Side::Sell => "sold",
+    };
+    let note = if is_replay { " (used before; this is the order from then)" } else { "" };
+    format!("order {number}: {done} {quantity} {name} at {price}, key {key}{note}")
+}
+
+/// Stops at the first trade that fails.
+pub async fn run(context: &Context, args: TradeArgs) -> Result<()> {
+    let mut latencies = Latencies::default();
+    let (mut accepted, mut replayed) = (0, 0);
+    let (mut first, mut last) = (None, None);
+    let TradeArgs { side, name, quantity, repeat, key, limit_price, reference } = args;
+    let body = TradeBody { name, side, quantity, limit_price, reference };
+    let mut signals = Signals::handle()?;
+    for left in (0..repeat).rev() {
+        let change = Change::new(key.clone());
+        let request = context.frontend.trade(&change.key, &body);
+        let sent = change.send(context.printer, &mut signals, context.frontend.url(), request, sentence);
+        let Accepted { order, replayed: was_replay, cluster_id } = match timed(&mut latencies, sent).await {
+            Ok(answer) => answer,
+            Err(error) if accepted == 0 => return Err(error.into()),
+            Err(error) => return Err(anyhow::Error::new(error).context(format!("after {accepted} accepted trades"))),
+        };
+        replayed += u64::from(was_replay);
+        accepted += u64::from(!was_replay);
+        // The report contains the last one.
+        if left > 0 && context.printer.format == Format::Table {
+            print_line(line(&order, was_replay));
+        }
+        first.get_or_insert_with(|| order.clone());
+        last = Some((order, cluster_id, change));
+    }
+    let (first, (last, cluster_id, change)) = first.zip(last).expect("at least one trade was made");
+    let repeated = Repeated::of(&latencies);
+    context.printer.print(&TradeReport { order: last.clone(), cluster_id, first, last, accepted, replayed, repeated });
+    change.check_printed()
+}

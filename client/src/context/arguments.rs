@@ -1,0 +1,79 @@
+//! The command line: environment variables for all flags, common limits, and errors.
+
+use bazaar_service::process::output;
+use clap::{Arg, ArgAction, Command, Error, FromArgMatches, builder::FalseyValueParser, error::ErrorKind};
+
+use crate::output::{
+    exit::Exit,
+    terminal::{print_json_error, print_note},
+};
+
+/// Upper bound of flags that take a waiting time in seconds: one day.
+pub const WAIT_S_MAX: u64 = 86_400;
+
+/// Parses the command line. Exits if it is invalid or asks for help.
+pub(crate) fn parse<A: FromArgMatches>(tree: Command) -> A {
+    let matches = tree.try_get_matches().unwrap_or_else(|error| exit_with(&error));
+    A::from_arg_matches(&matches).unwrap_or_else(|error| output::refuse(&error))
+}
+
+fn exit_with(error: &Error) -> ! {
+    // The standard library's message for text that is not a number.
+    let message = error.to_string().replace("invalid digit found in string", "give a whole number");
+    let words: Vec<String> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    match message.strip_prefix("error: ") {
+        Some(reason) if wants_json(&words, std::env::var("BAZAAR_OUTPUT").ok().as_deref()) => {
+            print_json_error(Exit::Usage, None, reason.trim_end());
+        }
+        _ if error.kind() == ErrorKind::ValueValidation => print_note(message.trim_end()),
+        _ => output::refuse(error),
+    }
+    std::process::exit(Exit::Usage.code().into())
+}
+
+/// Whether `--output`, or else its environment variable, selects JSON. For invalid command lines, which clap does not parse.
+fn wants_json(words: &[String], variable: Option<&str>) -> bool {
+    let flag = words.iter().enumerate().rev().find_map(|(at, word)| match word.strip_prefix("--output")? {
+        "" => words.get(at + 1).map(String::as_str),
+        value => value.strip_prefix('='),
+    });
+    flag.or(variable) == Some("json")
+}
+
+/// Adds an environment variable to every flag of the command at this path, and of its subcommands.
+pub(crate) fn with_variables(command: Command, path: &[String]) -> Command {
+    let command = command.mut_args(|arg| if arg.is_positional() { arg } else { with_variable(arg, path) });
+    command.mut_subcommands(|subcommand| {
+        let path = [path, &[subcommand.get_name().to_owned()]].concat();
+        with_variables(subcommand, &path)
+    })
+}
+
+fn with_variable(arg: Arg, path: &[String]) -> Arg {
+    // clap needs names that live for ever. The tree is built once or twice per process, so this leaks little.
+    let name: &'static str = variable(path, &arg).leak();
+    let arg = if arg.get_env().is_some() { arg } else { arg.env(name) };
+    let arg = arg.hide_env_values(true);
+    if matches!(arg.get_action(), ArgAction::SetTrue) { arg.value_parser(FalseyValueParser::new()) } else { arg }
+}
+
+/// The environment variable of a flag of the command at this path.
+fn variable(path: &[String], arg: &Arg) -> String {
+    let flag = arg.get_long().unwrap_or(arg.get_id().as_str());
+    let words: Vec<&str> = std::iter::once("bazaar").chain(path.iter().map(String::as_str)).chain([flag]).collect();
+    words.join("_").replace('-', "_").to_uppercase()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_invalid_command_line_selects_the_format_of_its_error() {
+        let wants_json = |line: &str, variable| {
+            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            super::wants_json(&words, variable)
+        };
+        assert!(wants_json("bazaar --output json query", None) && wants_json("bazaar query --output=json", None));
+        assert!(wants_json("bazaar query", Some("json")) && !wants_json("bazaar query", None));
+        assert!(!wants_json("bazaar query --output table", Some("json")) && !wants_json("bazaar --output", None));
+    }
+}

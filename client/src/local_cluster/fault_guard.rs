@@ -1,0 +1,86 @@
+//! Stops and pauses replicas for a command, and restores them however the command ends.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use anyhow::{Result, bail, ensure};
+use bazaar_domain::ReplicaId;
+
+use crate::{
+    local_cluster::{LocalCluster, Name, Verb},
+    output::{
+        exit::{CliError, Exit},
+        terminal::{interrupted, print_note},
+    },
+};
+
+#[derive(Debug)]
+pub struct FaultGuard {
+    cluster: LocalCluster,
+    /// The replicas that are stopped or paused, each with the command that restores it.
+    faults: Mutex<BTreeMap<ReplicaId, Verb>>,
+}
+
+impl FaultGuard {
+    pub fn new(cluster: LocalCluster) -> Self {
+        Self { cluster, faults: Mutex::default() }
+    }
+
+    pub fn cluster(&self) -> &LocalCluster {
+        &self.cluster
+    }
+
+    /// Kills, stops or pauses a replica. Returns the output of the command.
+    pub async fn inject(&self, replica: ReplicaId, fault: Verb) -> Result<String> {
+        let remedy = if fault == Verb::Pause { Verb::Resume } else { Verb::Restart };
+        // Recorded first, in case the command is interrupted while this runs.
+        self.faults().insert(replica, remedy);
+        self.cluster.act(fault, Name::Replica(replica)).await
+    }
+
+    /// Restarts or resumes a replica, if it has a fault. Returns the output of the command.
+    pub async fn restore(&self, replica: ReplicaId) -> Result<String> {
+        let remedy = self.faults().get(&replica).copied();
+        let Some(remedy) = remedy else { return Ok(String::new()) };
+        let output = self.cluster.act(remedy, Name::Replica(replica)).await?;
+        self.faults().remove(&replica);
+        Ok(output)
+    }
+
+    /// Runs `work` until it ends, or until Ctrl-C, SIGTERM or SIGHUP. Then restores all replicas.
+    pub async fn protect<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        let result = tokio::select! {
+            result = work => result,
+            signal = interrupted() => signal.and_then(|()| Err(CliError::new(Exit::Interrupted, "interrupted").into())),
+        };
+        match (result, self.restore_all().await) {
+            (result, Ok(())) => result,
+            (Ok(_), Err(error)) => Err(error),
+            (Err(first), Err(error)) => {
+                let (first, error) = (format!("{first:#}"), format!("{error:#}"));
+                // Often, the work failed because it could not restore the same replica.
+                if error.contains(&first) { bail!(error) } else { bail!("{first}; {error}") }
+            }
+        }
+    }
+
+    async fn restore_all(&self) -> Result<()> {
+        let faults = self.faults().clone();
+        let mut failures = Vec::new();
+        for (replica, remedy) in faults {
+            print_note(&format!("restoring replica {replica}"));
+            if let Err(error) = self.restore(replica).await {
+                let command = self.cluster.typed(remedy, Name::Replica(replica));
+                failures.push(format!("cannot restore replica {replica}: {error:#}; try again with: {command}"));
+            }
+        }
+        ensure!(failures.is_empty(), "{}", failures.join("; "));
+        Ok(())
+    }
+
+    fn faults(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Verb>> {
+        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,144 @@
+//! Results as tables or as JSON.
+
+pub mod chart;
+pub mod exit;
+pub mod terminal;
+pub mod verdicts;
+
+use std::{fmt::Display, path::Path, pin::pin, time::Duration};
+
+use anyhow::{Context as _, Result, anyhow};
+pub use bazaar_domain::health::counted;
+use comfy_table::{Cell, Color, ContentArrangement, Table, presets};
+use serde::Serialize;
+use tokio::time::timeout;
+
+use crate::output::terminal::Format;
+
+/// How long a command waits before it says so.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// A result that can be printed in both formats. `Serialize` is the JSON form.
+pub trait Report: Serialize {
+    /// The text form, without a final newline.
+    fn to_text(&self, colour: bool) -> String;
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Printer {
+    pub format: Format,
+    pub colour: bool,
+}
+
+impl Printer {
+    pub fn new(format: Format, colour: bool) -> Self {
+        Self { format, colour }
+    }
+
+    /// Waits for the end of `work`. If that takes long, prints a note that names what the command waits for.
+    pub async fn wait_for<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        if let Ok(done) = timeout(SILENCE_MAX, &mut work).await {
+            return done;
+        }
+        // With JSON output, programs read standard error.
+        if self.format == Format::Table {
+            terminal::print_note(&format!("waiting for {what}"));
+        }
+        work.await
+    }
+
+    /// One line of a stream of results.
+    pub fn line(&self, json: &impl Serialize, text: impl FnOnce() -> String) -> String {
+        match self.format {
+            Format::Table => text(),
+            Format::Json => serde_json::to_string(json).expect("a line has text keys and finite numbers"),
+        }
+    }
+
+    /// Prints a report on standard output. If that fails, the error is reported when the program ends.
+    pub fn print(&self, report: &impl Report) {
+        match self.format {
+            Format::Table => terminal::print_line(report.to_text(self.colour)),
+            Format::Json => terminal::print_line(json(report)),
+        };
+    }
+}
+
+fn json(report: &impl Serialize) -> String {
+    serde_json::to_string_pretty(report).expect("a report has text keys and finite numbers")
+}
+
+/// An empty table without borders, which `cut` and `awk` can read.
+pub fn table(header: &[&str], colour: bool) -> Table {
+    let mut table = Table::new();
+    table
+        .load_style(presets::NOTHING)
+        .set_content_arrangement(ContentArrangement::Disabled)
+        .set_header(header.to_vec());
+    if colour {
+        table.enforce_styling();
+    } else {
+        table.force_no_tty();
+    }
+    table
+}
+
+/// A table as text, without trailing spaces.
+pub fn table_text(table: &Table) -> String {
+    let lines: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
+    lines.join("\n")
+}
+
+/// Breaks a text between words into lines of at most `width` characters.
+pub fn wrapped(text: &str, width: usize) -> String {
+    let (mut lines, mut used) = (String::new(), 0);
+    for word in text.split_whitespace() {
+        let length = word.chars().count();
+        if used > 0 {
+            let fits = used + 1 + length <= width;
+            lines.push(if fits { ' ' } else { '\n' });
+            used = if fits { used + 1 } else { 0 };
+        }
+        lines.push_str(word);
+        used += length;
+    }
+    lines
+}
+
+/// A green or red cell.
+pub fn verdict_cell(text: impl ToString, is_good: bool) -> Cell {
+    Cell::new(text).fg(if is_good { Color::Green } else { Color::Red })
+}
+
+pub fn or_dash<T: Display>(value: Option<T>) -> String {
+    value.map_or_else(|| "-".into(), |value| value.to_string())
+}
+
+/// Creates the directory of `--out`, if it does not exist.
+pub fn make_folder(folder: &Path) -> Result<()> {
+    std::fs::create_dir_all(folder)
+        .map_err(|error| anyhow!("cannot create {}: {error}; choose another --out", folder.display()))
+}
+
+/// Writes a report as JSON.
+pub fn write_json(folder: &Path, name: &str, report: &impl Serialize) -> Result<()> {
+    write_file(folder, name, json(report) + "\n")
+}
+
+pub fn write_file(folder: &Path, name: &str, bytes: impl AsRef<[u8]>) -> Result<()> {
+    let path = folder.join(name);
+    std::fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::wrapped;
+
+    #[test]
+    fn text_is_wrapped_between_words() {
+        assert_eq!(wrapped("one two three", 7), "one two\nthree");
+        assert_eq!(wrapped("one two three", 6), "one\ntwo\nthree");
+        assert_eq!(wrapped("unbreakable a b", 3), "unbreakable\na b");
+    }
+}

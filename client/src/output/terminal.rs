@@ -1,0 +1,179 @@
+//! The terminal: notes, progress, colours and Ctrl-C.
+
+use std::{
+    io::{self, IsTerminal, Write},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use bazaar_service::process::start;
+use clap::ValueEnum;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use serde_json::json;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::output::exit::{CliError, Exit};
+
+pub use bazaar_service::process::output::print_line;
+
+/// How often a live line is redrawn.
+const TICK: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// Readable text.
+    Table,
+    /// JSON.
+    Json,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Colour {
+    /// On a terminal, unless NO_COLOR is set. Elsewhere only if CLICOLOR_FORCE is set.
+    Auto,
+    /// Always.
+    Always,
+    /// Never.
+    Never,
+}
+
+impl Colour {
+    /// Whether standard output is coloured.
+    pub fn wanted(self) -> bool {
+        let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+        let forced = is_set("CLICOLOR_FORCE") && std::env::var_os("CLICOLOR_FORCE").is_none_or(|value| value != "0");
+        let wanted = self.resolve(is_set("NO_COLOR"), forced, io::stdout().is_terminal());
+        // The table library reads NO_COLOR too, but the flag takes precedence over it.
+        crossterm::style::force_color_output(wanted);
+        wanted
+    }
+
+    fn resolve(self, no_color: bool, forced: bool, is_terminal: bool) -> bool {
+        match self {
+            Self::Always => true,
+            Self::Never => false,
+            Self::Auto => !no_color && (forced || is_terminal),
+        }
+    }
+}
+
+/// Writes an error to standard error, in one line.
+pub fn print_error(format: Format, error: &anyhow::Error) {
+    match format {
+        Format::Table => start::print_error(error),
+        Format::Json => print_json_error(Exit::of(error), error.downcast_ref(), &format!("{error:#}")),
+    }
+}
+
+pub fn print_json_error(exit: Exit, cause: Option<&CliError>, message: &str) {
+    let mut error = json!({"exit_code": exit.code(), "kind": cause.and_then(|cause| cause.kind), "message": message});
+    if let Some(key) = cause.and_then(|cause| cause.key.as_ref()) {
+        error["key"] = json!(key);
+    }
+    print_note(&json!({ "error": error }).to_string());
+}
+
+/// Writes a note to standard error. Ignores write errors: the work that the note is about must go on.
+pub fn print_note(text: &str) {
+    let _ = writeln!(io::stderr(), "{text}");
+}
+
+/// Writes a note only if standard error is a terminal.
+pub fn print_hint(text: &str) {
+    if io::stderr().is_terminal() {
+        print_note(text);
+    }
+}
+
+/// A progress bar on standard error. Hidden if that is not a terminal, or if the output is JSON.
+pub fn progress_bar(format: Format, steps: u64) -> ProgressBar {
+    let bar = ProgressBar::with_draw_target(Some(steps), draw_target(format));
+    bar.set_style(
+        ProgressStyle::with_template("{bar:40} {pos}/{len} {msg} [{elapsed}]").expect("the template is a constant"),
+    );
+    bar
+}
+
+/// A status line on standard error, hidden like [`progress_bar`].
+pub fn live_line(format: Format) -> ProgressBar {
+    let line = ProgressBar::with_draw_target(None, draw_target(format));
+    line.set_style(ProgressStyle::with_template("{spinner} {msg}").expect("the template is a constant"));
+    line.enable_steady_tick(TICK);
+    line
+}
+
+fn draw_target(format: Format) -> ProgressDrawTarget {
+    if format == Format::Table && io::stderr().is_terminal() {
+        ProgressDrawTarget::stderr()
+    } else {
+        ProgressDrawTarget::hidden()
+    }
+}
+
+/// Receives Ctrl-C, SIGTERM and SIGHUP. Once one of these has been created, none of them ends the process any more.
+pub(crate) struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+    hangup: Option<Signal>,
+}
+
+impl Signals {
+    pub(crate) fn handle() -> Result<Self> {
+        let hangup = (!ignores_hangup()).then(|| signal(SignalKind::hangup()));
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt()).context("cannot handle SIGINT")?,
+            terminate: signal(SignalKind::terminate()).context("cannot handle SIGTERM")?,
+            hangup: hangup.transpose().context("cannot handle SIGHUP")?,
+        })
+    }
+
+    /// Waits for a signal. One that has arrived since the last call counts.
+    pub(crate) async fn next(&mut self) -> SignalKind {
+        let hung_up = async { self.hangup.as_mut()?.recv().await };
+        tokio::select! {
+            _ = self.interrupt.recv() => {
+                // Ends the line in which the terminal shows ^C.
+                print_hint("");
+                SignalKind::interrupt()
+            }
+            _ = self.terminate.recv() => SignalKind::terminate(),
+            Some(()) = hung_up => SignalKind::hangup(),
+        }
+    }
+}
+
+/// Waits for Ctrl-C, SIGTERM or SIGHUP. After the first call, none of them ends the process any more.
+pub async fn interrupted() -> Result<()> {
+    Signals::handle()?.next().await;
+    Ok(())
+}
+
+/// Whether SIGHUP is ignored, as under `nohup`. A handler would override that.
+fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    // Bit 0 stands for signal 1, SIGHUP.
+    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+}
+
+/// Runs an endless task. Ctrl-C, SIGTERM and SIGHUP end it successfully.
+pub async fn until_interrupted(endless: impl Future<Output = Result<()>>) -> Result<()> {
+    tokio::select! {
+        result = endless => result,
+        result = interrupted() => result,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Colour;
+
+    #[test]
+    fn the_flag_wins_over_the_environment_and_the_environment_over_the_terminal() {
+        assert!(Colour::Always.resolve(true, false, false));
+        assert!(!Colour::Never.resolve(false, true, true));
+        assert!(Colour::Auto.resolve(false, false, true) && !Colour::Auto.resolve(false, false, false));
+        assert!(Colour::Auto.resolve(false, true, false), "CLICOLOR_FORCE also colours output to a file");
+        assert!(!Colour::Auto.resolve(true, true, true), "NO_COLOR wins over CLICOLOR_FORCE");
+    }
+}
