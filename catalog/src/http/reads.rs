@@ -9,9 +9,8 @@ use axum::{
 };
 use bazaar_domain::{
     ApiError, Cents, ErrorKind, Position, Rejection, Stock, StockName,
-    api::{Data, StockView},
+    api::{Data, StockView, position::is_cluster_id},
     internal::headers,
-    position::is_cluster_id,
 };
 use bazaar_service::{ApiFailure, JsonAnswer, Query, offload, server::extract::name_cluster};
 use serde::{Deserialize, Serialize};

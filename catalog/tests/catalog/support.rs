@@ -19,13 +19,12 @@ use bazaar_catalog::{Options, run};
 use bazaar_domain::{
     ApiError, ErrorKind, Listing, Outcome,
     api::{Data, Health, Role},
-    config::ClusterConfig,
+    config::{ClusterConfig, stocks_file::parse_stocks},
     internal::{
         InvalidationAck, InvalidationBatch, LeaseGrant, LeaseRequest, PublishBatch, PublishReply, PublishedEntry,
         PublishedItem, Submitted,
     },
     order::Decision,
-    stocks_file::parse_stocks,
 };
 use bazaar_service::{ApiFailure, Caller, Postcard};
 use bazaar_tests::openapi;

@@ -10,7 +10,7 @@ use bazaar_domain::{
     },
     config::{ClusterConfig, ReplicaConfig},
     internal::headers,
-    raft_view::{EntryView, RaftView},
+    status::raft_view::{EntryView, RaftView},
 };
 use bazaar_service::{Caller, client::dns};
 use reqwest::Response;

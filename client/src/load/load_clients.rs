@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use bazaar_domain::{Quantity, Side, StockName, api::TradeBody, failover::UnixMs};
+use bazaar_domain::{Quantity, Side, StockName, api::TradeBody, status::failover::UnixMs};
 use tokio::task::JoinSet;
 
 use crate::{

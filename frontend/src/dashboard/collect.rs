@@ -11,8 +11,10 @@ use bazaar_domain::{
     Address, MonotonicTime, ReplicaId, Stock,
     api::{Data, DigestView, Health, MemberView},
     config::ClusterConfig,
-    health::{FrontendReport, ReplicaReport, assess},
-    raft_view::RaftView,
+    status::{
+        health::{FrontendReport, ReplicaReport, assess},
+        raft_view::RaftView,
+    },
 };
 use bazaar_service::{CallError, Caller, Clock, RequestId, server::middleware::metrics_handle};
 use futures::future::{join_all, join3, join4};
@@ -311,7 +313,7 @@ pub(crate) fn unix_ms() -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::{api::Role, raft_view::LogPosition};
+    use bazaar_domain::{api::Role, status::raft_view::LogPosition};
 
     use super::*;
     use crate::dashboard::fixtures::{entries, replica};

@@ -5,9 +5,11 @@ use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 use bazaar_domain::{
     Cents, ReplicaId, Stock, StockName,
     api::{DigestView, Health, Role},
-    events::{Event, EventDetails},
-    health::{ClusterHealth, State},
-    raft_view::{DiskView, LogPosition, LogView, MembershipView, RaftView, VoteView},
+    status::{
+        events::{Event, EventDetails},
+        health::{ClusterHealth, State},
+        raft_view::{DiskView, LogPosition, LogView, MembershipView, RaftView, VoteView},
+    },
 };
 
 use super::{

@@ -2,8 +2,10 @@
 
 use bazaar_domain::{
     ReplicaId,
-    events::{Event, EventDetails},
-    failover::UnixMs,
+    status::{
+        events::{Event, EventDetails},
+        failover::UnixMs,
+    },
 };
 
 use super::model::ReplicaState;
@@ -138,7 +140,7 @@ fn lost(newest: u64, orders: Orders) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::events::EventDetails;
+    use bazaar_domain::status::events::EventDetails;
 
     use super::*;
 

@@ -41,7 +41,7 @@ fn lane(replica: &ReplicaState, first: u64, last: u64) -> Lane {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::raft_view::LogPosition;
+    use bazaar_domain::status::raft_view::LogPosition;
 
     use super::*;
     use crate::dashboard::fixtures::{entries, replica};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bazaar_domain::{api::Data, raft_view::EntryView};
+use bazaar_domain::{api::Data, status::raft_view::EntryView};
 use bazaar_service::Caller;
 
 /// An entry can contain thousands of trades.

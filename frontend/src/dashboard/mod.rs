@@ -26,7 +26,7 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{ReplicaId, health::State};
+use bazaar_domain::{ReplicaId, status::health::State};
 use bazaar_service::{Auth, Caller, server::fair::Pool};
 use tokio::{
     sync::{Notify, watch},

@@ -5,9 +5,11 @@ use std::{collections::BTreeMap, time::Duration};
 use bazaar_domain::{
     ReplicaId, Stock,
     api::{Health, Role},
-    events::Event,
-    health::{ClusterHealth, ReplicaReport},
-    raft_view::RaftView,
+    status::{
+        events::Event,
+        health::{ClusterHealth, ReplicaReport},
+        raft_view::RaftView,
+    },
 };
 use serde::Deserialize;
 

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use bazaar_domain::{
     ApiError, ErrorKind, Trade,
-    api::{TradeReceipt, trade_answer},
+    api::{TradeReceipt, position::is_own, trade_answer},
     internal::{OrderRead, OrderReadAnswer},
     order::Decision,
-    position::is_own,
 };
 use futures::future::try_join_all;
 

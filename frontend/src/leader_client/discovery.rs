@@ -4,8 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bazaar_domain::{
     ApiError, ErrorKind, MonotonicTime, ReplicaId,
-    api::{Health, LeaderView, Role},
-    position::is_cluster_id,
+    api::{Health, LeaderView, Role, position::is_cluster_id},
 };
 use bazaar_service::CallError;
 

@@ -5,7 +5,7 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use bazaar_domain::{Position, position::is_own};
+use bazaar_domain::{Position, api::position::is_own};
 use bazaar_service::server::fair::Share;
 use bytes::Bytes;
 use futures::{Stream, stream};

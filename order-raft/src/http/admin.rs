@@ -12,7 +12,7 @@ use bazaar_domain::{
     ErrorKind,
     api::{BootstrapStep, BootstrapView, Data, DigestView, MemberChange, Members, StockView},
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
-    raft_view::{DiskView, FollowerView, LogView, MembershipView, RaftView, VoteView},
+    status::raft_view::{DiskView, FollowerView, LogView, MembershipView, RaftView, VoteView},
 };
 use bazaar_service::{
     ApiFailure, Auth, Json, JsonAnswer, Postcard, Query, Tls, offload,

@@ -7,7 +7,7 @@ use bazaar_domain::{
         TradeBatchBody, TradeBody, TradeReceipt,
     },
     limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
-    raft_view::RaftView,
+    status::raft_view::RaftView,
 };
 use bazaar_service::openapi::{
     About, Body, Operation,

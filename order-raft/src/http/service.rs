@@ -11,11 +11,14 @@ use axum::{
 };
 use bazaar_domain::{
     ApiError, Command, ErrorKind, Listing, Trade, TradeFate,
-    api::{BatchAnswer, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, trade_answer},
-    codec::{self, RECORD_MEDIA_TYPE},
+    api::{
+        BatchAnswer, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, position::is_own,
+        trade_answer,
+    },
+    codec,
+    codec::RECORD_MEDIA_TYPE,
     internal::{FROM_FRONTEND, LeaseRequest, OrderRead, OrderReadAnswer, Submitted, WITH_DETAILS, headers},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
-    position::is_own,
 };
 use bazaar_service::{
     ApiFailure, JsonAnswer, Payload, Postcard, Query, RequestId, Tls,

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::events::EventDetails;
+use bazaar_domain::status::events::EventDetails;
 use bazaar_service::client::dns;
 use futures::future::join_all;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::events::EventDetails;
+use bazaar_domain::status::events::EventDetails;
 use bazaar_service::security::tls::Connector;
 use futures::{Stream, StreamExt, future, stream};
 use openraft::{

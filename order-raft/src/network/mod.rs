@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use bazaar_domain::events::EventDetails;
+use bazaar_domain::status::events::EventDetails;
 
 mod client;
 mod connection;

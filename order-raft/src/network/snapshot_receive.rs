@@ -10,7 +10,7 @@ use std::{
     },
 };
 
-use bazaar_domain::events::EventDetails;
+use bazaar_domain::status::events::EventDetails;
 use bazaar_service::telemetry::process::require_room;
 use openraft::raft::SnapshotResponse;
 

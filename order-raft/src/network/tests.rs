@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{Command, events::EventDetails};
+use bazaar_domain::{Command, status::events::EventDetails};
 use bazaar_service::security::tls::{Connector, Stream};
 use futures::{SinkExt, StreamExt, stream};
 use openraft::{

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{ApiError, ErrorKind, ReplicaId, events::EventDetails};
+use bazaar_domain::{ApiError, ErrorKind, ReplicaId, status::events::EventDetails};
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
 
 use super::Node;

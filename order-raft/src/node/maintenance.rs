@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_domain::events::EventDetails;
+use bazaar_domain::status::events::EventDetails;
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;

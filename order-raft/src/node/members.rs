@@ -11,8 +11,8 @@ use std::{
 use bazaar_domain::{
     ApiError, ErrorKind, ReplicaId,
     api::{MemberChange, MemberView, Members},
-    events::EventDetails,
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
+    status::events::EventDetails,
 };
 use bazaar_service::CallError;
 use futures::future::join_all;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_domain::{ReplicaId, config::ClusterConfig, events::EventDetails};
+use bazaar_domain::{ReplicaId, config::ClusterConfig, status::events::EventDetails};
 use bazaar_service::{
     Auth, Clock, HttpLimits, Tls,
     security::tls::Identity as ProcessIdentity,

@@ -14,7 +14,7 @@ use std::{
 
 use bazaar_domain::{
     api::Role,
-    events::{Event, EventDetails},
+    status::events::{Event, EventDetails},
 };
 use bazaar_service::storage::data_dir::write_durably;
 

@@ -26,8 +26,8 @@ use bazaar_domain::{
     ErrorKind, ReplicaId,
     api::{Data, Health, ReplicaProblem},
     config::ClusterConfig,
-    events::EventDetails,
     internal::{RejoinReply, RejoinRequest},
+    status::events::EventDetails,
 };
 use bazaar_service::{
     ApiFailure, CallError, Caller, JsonAnswer, Tls,

@@ -10,10 +10,9 @@ use std::{
 
 use bazaar_domain::{
     Command, IdempotencyKey, Listing, Order, Outcome, Stock, StockName, Timestamp, Trade, codec,
-    digest::Digest,
     internal::{ItemStatus, PublishedEntry, PublishedItem},
     inventory::{decide, decide_listing, decide_with_volume_limit},
-    order::{Decision, StoredOutcome},
+    order::{Decision, StoredOutcome, digest::Digest},
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

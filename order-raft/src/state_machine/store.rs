@@ -11,7 +11,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow};
-use bazaar_domain::{IdempotencyKey, Order, codec, digest::Digest, order::StoredOutcome};
+use bazaar_domain::{
+    IdempotencyKey, Order, codec,
+    order::{StoredOutcome, digest::Digest},
+};
 use bazaar_service::{process::open_files, telemetry::process::require_room};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBRecoveryMode, Direction,

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use bazaar_domain::{
     Cents, Command, IdempotencyKey, Listing, ListingChange, Quantity, Reference, Rejection, Side, StockName, Timestamp,
     Trade,
-    digest::Digest,
     internal::{OrderRead, OrderReadAnswer},
     limits::STOCK_QUANTITY_MAX,
-    order::{Decision, Outcome},
+    order::{Decision, Outcome, digest::Digest},
 };
 use openraft::{EntryPayload, RaftSnapshotBuilder, storage::RaftStateMachine, vote::RaftLeaderId};
 use proptest::prelude::*;

@@ -4,9 +4,8 @@ use std::{collections::BTreeMap, ops::Bound, rc::Rc};
 
 use bazaar_domain::{
     Command, IdempotencyKey, Listing, Order, Outcome, Stock, codec,
-    digest::Digest,
     internal::{InventorySnapshot, OrderRead, OrderReadAnswer},
-    order::{Decision, StoredOutcome},
+    order::{Decision, StoredOutcome, digest::Digest},
 };
 use bazaar_order_raft::state_machine::{
     apply::{AppliedState, Applier, OutcomeLookup, StoreFault, Totals},

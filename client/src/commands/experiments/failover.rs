@@ -6,8 +6,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_domain::{
     ReplicaId, StockName,
     api::Role,
-    failover::{Gap, Milestones, UnixMs, split},
-    summary::Spread,
+    status::{
+        failover::{Gap, Milestones, UnixMs, split},
+        summary::Spread,
+    },
 };
 use clap::{Args, ValueEnum};
 use serde::Serialize;

@@ -10,7 +10,7 @@ use bazaar_domain::{
     ErrorKind, ReplicaId,
     api::{Health, MemberView, ReplicaProblem, Role},
     config::ClusterConfig,
-    health::{Blocker, ClusterHealth, FrontendReport, ReplicaReport, State, assess, is_removed, voters},
+    status::health::{Blocker, ClusterHealth, FrontendReport, ReplicaReport, State, assess, is_removed, voters},
 };
 use clap::Args;
 use comfy_table::Cell;

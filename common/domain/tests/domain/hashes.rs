@@ -2,7 +2,7 @@
 
 use bazaar_domain::{
     Cents, IdempotencyKey, Listing, Order, Quantity, Side, StockName, Trade, codec, command::ListingChange,
-    digest::Digest,
+    order::digest::Digest,
 };
 
 fn first_eight(message: &[u8]) -> u64 {

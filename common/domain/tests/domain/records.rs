@@ -5,10 +5,8 @@ use bazaar_domain::{
     StockName, Timestamp, Trade,
     api::{ErrorBody, trade_answer},
     codec::{DecodeError, RECORD_VERSION, decode, decode_stamped, encode, encode_stamped},
-    config::ClusterConfig,
-    digest::Digest,
-    order::Decision,
-    stocks_file::parse_stocks,
+    config::{ClusterConfig, stocks_file::parse_stocks},
+    order::{Decision, digest::Digest},
 };
 use proptest::prelude::*;
 

@@ -19,7 +19,7 @@ use std::{
     path::Path,
 };
 
-use bazaar_domain::{ReplicaId, Timestamp, raft_view::LogPosition};
+use bazaar_domain::{ReplicaId, Timestamp, status::raft_view::LogPosition};
 use serde::{Deserialize, Serialize};
 
 use crate::storage::snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest};

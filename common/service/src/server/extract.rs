@@ -9,8 +9,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ErrorKind, IdempotencyKey, Position, codec, error::explain_serde, internal::headers as names,
-    limits::BATCH_BODY_BYTES_MAX, position::is_cluster_id,
+    ErrorKind, IdempotencyKey, Position, api::position::is_cluster_id, codec, error::explain_serde,
+    internal::headers as names, limits::BATCH_BODY_BYTES_MAX,
 };
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};

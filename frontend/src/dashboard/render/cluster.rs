@@ -1,6 +1,6 @@
 //! The banner with the cluster's state, and the diagram of its processes.
 
-use bazaar_domain::health::State;
+use bazaar_domain::status::health::State;
 use maud::{Markup, html};
 
 use super::text::clock;

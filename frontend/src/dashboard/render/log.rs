@@ -1,6 +1,6 @@
 //! The newest log entries of all replicas, the page for a single entry, and the event log.
 
-use bazaar_domain::{health::counted, raft_view::EntryView};
+use bazaar_domain::status::{health::counted, raft_view::EntryView};
 use maud::{Markup, html};
 use serde_json::Value;
 

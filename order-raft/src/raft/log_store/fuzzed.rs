@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use bazaar_domain::{Order, Stock, codec, digest::Digest, order::StoredOutcome};
+use bazaar_domain::{
+    Order, Stock, codec,
+    order::{StoredOutcome, digest::Digest},
+};
 
 use super::{
     LogOwner,

@@ -3,7 +3,7 @@
 use std::{io, path::Path};
 
 use anyhow::Result;
-use bazaar_domain::raft_view::{LogPosition, StoppedEntry, StoppedLog, StoppedVote};
+use bazaar_domain::status::raft_view::{LogPosition, StoppedEntry, StoppedLog, StoppedVote};
 use bazaar_service::storage::data_dir::DataDir;
 
 use super::{

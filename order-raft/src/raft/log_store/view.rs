@@ -5,7 +5,7 @@ use std::io;
 use bazaar_domain::{
     Command, Trade,
     codec::DecodeError,
-    raft_view::{EntryView, LogPosition},
+    status::raft_view::{EntryView, LogPosition},
 };
 use openraft::EntryPayload;
 use serde::Serialize;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use bazaar_domain::{
     IdempotencyKey, Order, codec,
-    digest::Digest,
     internal::{ItemStatus, PublishedEntry},
-    order::{Decision, StoredOutcome},
+    order::{Decision, StoredOutcome, digest::Digest},
 };
 use serde::de::DeserializeOwned;
 

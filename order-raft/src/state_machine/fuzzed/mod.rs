@@ -11,9 +11,8 @@ use std::collections::BTreeMap;
 use arbitrary::Unstructured;
 use bazaar_domain::{
     IdempotencyKey, Order,
-    digest::Digest,
     internal::{ItemStatus, PublishedEntry},
-    order::{Decision, StoredOutcome},
+    order::{Decision, StoredOutcome, digest::Digest},
 };
 
 use super::store::Row;

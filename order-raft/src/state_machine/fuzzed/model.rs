@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use bazaar_domain::{
     Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Outcome, Rejection, Side, Stock, StockName, Trade,
-    digest::Digest,
     internal::{ItemStatus, PublishedItem},
     limits::STOCK_QUANTITY_MAX,
-    order::{Decision, StoredOutcome},
+    order::{Decision, StoredOutcome, digest::Digest},
 };
 use openraft::EntryPayload;
 

@@ -4,9 +4,8 @@ use std::{fs, path::Path, sync::Arc};
 
 use bazaar_domain::{
     IdempotencyKey, Order,
-    digest::Digest,
     internal::{ItemStatus, PublishedEntry},
-    order::{Decision, StoredOutcome},
+    order::{Decision, StoredOutcome, digest::Digest},
 };
 use tempfile::TempDir;
 

@@ -5,8 +5,7 @@ use std::{path::Path, time::Duration};
 use anyhow::{Context, Result, ensure};
 use bazaar_domain::{
     api::{Data, Health},
-    events::EventDetails,
-    raft_view::RaftView,
+    status::{events::EventDetails, raft_view::RaftView},
 };
 use reqwest::StatusCode;
 use serde_json::{Value, json};

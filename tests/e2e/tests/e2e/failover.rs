@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::events::EventDetails;
+use bazaar_domain::status::events::EventDetails;
 use bazaar_tests::{Cluster, Name, cluster::REPLICAS, wait::WAIT_MAX, wait_until};
 use tokio::{net::TcpListener, time::timeout};
 

@@ -1,7 +1,7 @@
 //! One of three replicas, and a leader that was suspended.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::events::EventDetails;
+use bazaar_domain::status::events::EventDetails;
 use bazaar_tests::{Cluster, Name, cluster::REPLICAS, wait_until};
 
 #[tokio::test]

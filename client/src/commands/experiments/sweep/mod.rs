@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::summary::Spread;
+use bazaar_domain::status::summary::Spread;
 use clap::Args;
 use indicatif::ProgressBar;
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use bazaar_domain::summary::Spread;
+use bazaar_domain::status::summary::Spread;
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail};
 use bazaar_domain::{
     IdempotencyKey, Quantity, ReplicaId, Side,
     api::{KeyAnswer, OrderView, Role, TradeBody},
-    raft_view::EntryView,
+    status::raft_view::EntryView,
 };
 use futures::future::join_all;
 use serde_json::Value;

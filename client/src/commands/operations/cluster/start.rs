@@ -7,7 +7,10 @@ use std::{
 };
 
 use anyhow::{Result, bail};
-use bazaar_domain::{Listing, ReplicaId, StockName, config::ClusterConfig, stocks_file::parse_stocks};
+use bazaar_domain::{
+    Listing, ReplicaId, StockName,
+    config::{ClusterConfig, stocks_file::parse_stocks},
+};
 use clap::Args;
 use serde::Serialize;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use bazaar_domain::{ReplicaId, api::Health, raft_view::EntryView};
+use bazaar_domain::{ReplicaId, api::Health, status::raft_view::EntryView};
 use serde::Serialize;
 
 use super::{ENTRIES_MAX, LogArgs, candidates, choose, text};

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use bazaar_domain::{
     ReplicaId,
     api::{Health, Role},
-    raft_view::{EntryView, LogPosition, StoppedEntry, StoppedLog},
+    status::raft_view::{EntryView, LogPosition, StoppedEntry, StoppedLog},
 };
 use clap::Args;
 use futures::future::join_all;

@@ -1,6 +1,6 @@
 //! Log entries as text.
 
-use bazaar_domain::{command::ListingChange, raft_view::EntryView};
+use bazaar_domain::{command::ListingChange, status::raft_view::EntryView};
 use serde_json::Value;
 
 use crate::output::{counted, table, table_text};

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, fs, io, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{Address, Cents, ErrorKind, Listing, ListingChange, StockName, stocks_file::parse_stocks};
+use bazaar_domain::{Address, Cents, ErrorKind, Listing, ListingChange, StockName, config::stocks_file::parse_stocks};
 use bazaar_service::Caller;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;

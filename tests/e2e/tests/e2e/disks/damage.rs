@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use bazaar_domain::{Cents, events::EventDetails};
+use bazaar_domain::{Cents, status::events::EventDetails};
 use bazaar_order_raft::state_machine::{
     apply::Changes,
     snapshot::current_generation,

@@ -1,5 +1,7 @@
 //! Orders, and the outcomes stored by idempotency key.
 
+pub mod digest;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{

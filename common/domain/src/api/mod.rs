@@ -1,5 +1,8 @@
 //! The JSON bodies of the HTTP interfaces. Comments on types with a schema appear in the API descriptions.
 
+pub mod position;
+pub(crate) mod schemas;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

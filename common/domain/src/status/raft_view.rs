@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use crate::{
     api::{DigestView, MemberView, Role},
-    events::Event,
+    status::events::Event,
     values::{ReplicaId, Timestamp},
 };
 

@@ -1,11 +1,14 @@
 //! The configuration file `cluster.toml`.
 
+pub mod address;
+pub mod stocks_file;
+
 use std::{collections::HashMap, net::SocketAddr, str::FromStr, time::Duration};
 
 use serde::{Deserialize, de::DeserializeOwned};
 
 use crate::{
-    address::Address,
+    config::address::Address,
     error::{SOCKET_ADDRESS, explain_serde},
     monotonic_time::with_margin,
     values::ReplicaId,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::events::Event;
+use crate::status::events::Event;
 
 /// Milliseconds since 1970, with fractions.
 pub type UnixMs = f64;
@@ -66,7 +66,7 @@ pub fn split((begin, end): (UnixMs, UnixMs), milestones: Milestones) -> Gap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::events::EventDetails;
+    use crate::status::events::EventDetails;
 
     #[test]
     fn the_milestones_of_an_earlier_failover_do_not_count() {
