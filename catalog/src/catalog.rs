@@ -4,7 +4,7 @@ use std::{
     collections::HashMap,
     future::Future,
     sync::{
-        Arc, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -17,6 +17,7 @@ use bazaar_domain::{
 };
 use bazaar_service::{Caller, Clock, RequestContext, RequestId, offload, telemetry::request_log};
 use futures::stream::{FuturesUnordered, StreamExt};
+use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use uuid::Uuid;
@@ -86,12 +87,12 @@ impl Catalog {
 
     /// Read the clock after this call, because waiting for the lock takes time.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Ledger> {
-        self.ledger.read().expect("an invariant of the ledger is broken; the process is stopping")
+        self.ledger.read()
     }
 
     /// Read the clock after this call, because waiting for the lock takes time.
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Ledger> {
-        self.ledger.write().expect("an invariant of the ledger is broken; the process is stopping")
+        self.ledger.write()
     }
 
     /// Checks again which acknowledgements are needed. Called after a frontend subscribed or unsubscribed.

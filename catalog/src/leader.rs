@@ -1,15 +1,12 @@
 //! Finds the order leader, requests leases from it and submits listing changes to it.
 
 use std::{
-    sync::{
-        PoisonError, RwLock,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
 use bazaar_domain::{
-    ApiError, ErrorKind, Listing, ReplicaId, TradeFate,
+    ApiError, CommitStatus, ErrorKind, Listing, ReplicaId,
     api::{Data, Health, ServiceAddress},
     config::ClusterConfig,
     internal::{LeaseGrant, LeaseRequest, Submitted},
@@ -19,6 +16,7 @@ use futures::{
     future::join_all,
     stream::{FuturesUnordered, StreamExt},
 };
+use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 
 use crate::demand::Demand;
@@ -55,13 +53,13 @@ impl Leader {
     }
 
     fn replicas(&self) -> Vec<ServiceAddress> {
-        self.replicas.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.replicas.read().clone()
     }
 
     fn set_replicas(&self, voters: &[ServiceAddress]) {
         let voters = highest_first(voters.to_vec());
         if !voters.is_empty() && voters != self.replicas() {
-            *self.replicas.write().unwrap_or_else(PoisonError::into_inner) = voters;
+            *self.replicas.write() = voters;
         }
     }
 
@@ -190,7 +188,7 @@ impl Leader {
                     let is_unknown = maybe_sent || error.kind == ErrorKind::Internal;
                     return Err(error.undecided(is_unknown));
                 }
-                Err(CallError::Answered(error)) => maybe_sent |= error.outcome == Some(TradeFate::Unknown),
+                Err(CallError::Answered(error)) => maybe_sent |= error.outcome == Some(CommitStatus::Unknown),
                 Err(CallError::Refused | CallError::Untrusted(_)) => {}
                 Err(CallError::Timeout | CallError::Broken(_)) => maybe_sent = true,
             }
@@ -218,7 +216,7 @@ fn highest_first(mut replicas: Vec<ServiceAddress>) -> Vec<ServiceAddress> {
 }
 
 fn is_temporary(error: &ApiError) -> bool {
-    error.outcome == Some(TradeFate::Unknown)
+    error.outcome == Some(CommitStatus::Unknown)
         || matches!(
             error.kind,
             ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::Overloaded
@@ -226,10 +224,10 @@ fn is_temporary(error: &ApiError) -> bool {
 }
 
 fn no_leader() -> ApiError {
-    ApiError::new(ErrorKind::NoLeader, "no order leader is available; try again").with_outcome(TradeFate::NotApplied)
+    ApiError::new(ErrorKind::NoLeader, "no order leader is available; try again").with_outcome(CommitStatus::NotApplied)
 }
 
 fn unknown() -> ApiError {
     ApiError::new(ErrorKind::OutcomeUnknown, "outcome unknown; retry with the same idempotency key")
-        .with_outcome(TradeFate::Unknown)
+        .with_outcome(CommitStatus::Unknown)
 }

@@ -1,13 +1,10 @@
 //! The metrics of an order replica.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-    time::Instant,
-};
+use std::{collections::BTreeSet, time::Instant};
 
 use bazaar_domain::{ReplicaId, api::Role};
 use bazaar_service::{metric_table, telemetry::process::note_disk};
+use parking_lot::Mutex;
 
 use crate::{http::admin::Admin, node::Node};
 
@@ -100,7 +97,7 @@ fn update_members(node: &Node) {
     static SEEN: Mutex<BTreeSet<ReplicaId>> = Mutex::new(BTreeSet::new());
     let leads = node.status().role == Role::Leader;
     let others: Vec<_> = node.members().members.into_iter().filter(|member| member.id != node.id()).collect();
-    let mut seen = SEEN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut seen = SEEN.lock();
     seen.extend(others.iter().map(|member| member.id));
     // Clear the values of removed members.
     for removed in seen.iter().filter(|id| others.iter().all(|member| member.id != **id)) {

@@ -4,7 +4,7 @@ use std::{
     future::Future,
     path::Path,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
@@ -28,6 +28,7 @@ use bazaar_domain::{
 };
 use bazaar_service::{ApiFailure, Caller, Postcard};
 use bazaar_tests::openapi;
+use parking_lot::Mutex;
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
@@ -80,13 +81,13 @@ impl FakeLeader {
     pub(crate) async fn publish(&self, items: Vec<PublishedItem>) -> PublishReply {
         let index = self.committed.fetch_add(1, Ordering::SeqCst) + 1;
         let entries = vec![PublishedEntry { index, items }];
-        let cluster_id = self.cluster_id.lock().unwrap().clone();
+        let cluster_id = self.cluster_id.lock().clone();
         self.send(&PublishBatch { cluster_id, previous: index - 1, through: index, entries }).await.unwrap()
     }
 
     /// From now on, acts as the leader of another cluster with an empty log.
     pub(crate) fn switch_cluster(&self, cluster_id: &str) {
-        cluster_id.clone_into(&mut self.cluster_id.lock().unwrap());
+        cluster_id.clone_into(&mut self.cluster_id.lock());
         self.committed.store(0, Ordering::SeqCst);
     }
 
@@ -106,7 +107,7 @@ async fn grant(
     leader.granted.fetch_add(1, Ordering::SeqCst);
     let floor = leader.committed.load(Ordering::SeqCst);
     Ok(Postcard(LeaseGrant {
-        cluster_id: leader.cluster_id.lock().unwrap().clone(),
+        cluster_id: leader.cluster_id.lock().clone(),
         leader: 3,
         term: 1,
         duration_micros: TTL_MS * 1_000,
@@ -117,7 +118,7 @@ async fn grant(
 
 /// Both replicas return this; only the cluster id matters.
 async fn health(State(leader): State<Arc<FakeLeader>>) -> Json<Data<Health>> {
-    let cluster_id = Some(leader.cluster_id.lock().unwrap().clone());
+    let cluster_id = Some(leader.cluster_id.lock().clone());
     Json(Data {
         data: Health {
             id: 3,

@@ -143,14 +143,14 @@ impl Replica {
         successful(answer).await
     }
 
-    /// `GET /admin/founding`.
+    /// `GET /admin/bootstrap`.
     pub async fn bootstrap_state(&self) -> Result<BootstrapView, Failure> {
-        self.data(&self.admin, "/admin/founding", LOOK_TIMEOUT).await
+        self.data(&self.admin, "/admin/bootstrap", LOOK_TIMEOUT).await
     }
 
-    /// `POST /admin/founding`.
+    /// `POST /admin/bootstrap`.
     pub async fn bootstrap_step(&self, step: &BootstrapStep) -> Result<BootstrapView, Failure> {
-        self.post("/admin/founding", step, CHANGE_TIMEOUT).await
+        self.post("/admin/bootstrap", step, CHANGE_TIMEOUT).await
     }
 
     /// `GET /admin/members`.

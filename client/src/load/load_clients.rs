@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
@@ -10,6 +10,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use bazaar_domain::{Quantity, Side, StockName, api::TradeBody, status::failover::UnixMs};
+use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use crate::{
@@ -61,7 +62,7 @@ impl LoadClients {
 
     /// Waits until this many more trades are acknowledged.
     pub(crate) async fn wait_for_trades(&self, count: usize) -> Result<()> {
-        let acknowledged = || self.result.lock().unwrap_or_else(PoisonError::into_inner).orders.len();
+        let acknowledged = || self.result.lock().orders.len();
         let (target, deadline) = (acknowledged() + count, Instant::now() + TRADES_TIMEOUT);
         while acknowledged() < target {
             let seconds = TRADES_TIMEOUT.as_secs();
@@ -78,7 +79,7 @@ impl LoadClients {
     pub(crate) async fn stop(mut self) -> LoadResult {
         self.stop.store(true, Ordering::Relaxed);
         while self.tasks.join_next().await.is_some() {}
-        std::mem::take(&mut *self.result.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.result.lock())
     }
 }
 
@@ -99,7 +100,7 @@ async fn trade(
         let answer = frontend.trade(&key, &TradeBody::new(name, side, quantity)).await;
         let has_failed = answer.is_err();
         {
-            let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut result = result.lock();
             match answer {
                 Ok(accepted) => {
                     let (number, stock_version) = (accepted.order.number, accepted.order.stock_version);

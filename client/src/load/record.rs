@@ -5,11 +5,11 @@ use std::{
     fs::{File, OpenOptions},
     io::Write,
     path::Path,
-    sync::Mutex,
 };
 
 use anyhow::{Context, Result, bail};
 use bazaar_domain::{IdempotencyKey, Quantity, Side, StockName, api::OrderView};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 /// An acknowledged order.
@@ -72,7 +72,7 @@ impl RecordFile {
     pub fn append(&self, record: &Record, cluster_id: Option<String>) -> std::io::Result<()> {
         let mut line = serde_json::to_vec(&Line { record, cluster_id })?;
         line.push(b'\n');
-        self.file.lock().expect("no thread panics while it holds the lock").write_all(&line)
+        self.file.lock().write_all(&line)
     }
 }
 

@@ -1,12 +1,10 @@
 //! Stops and pauses replicas for a command, and restores them however the command ends.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
 use bazaar_domain::ReplicaId;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     local_cluster::{LocalCluster, Name, Verb},
@@ -81,6 +79,6 @@ impl FaultGuard {
     }
 
     fn faults(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Verb>> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+        self.faults.lock()
     }
 }

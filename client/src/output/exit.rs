@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use bazaar_domain::{ApiError, ErrorKind, IdempotencyKey, TradeFate};
+use bazaar_domain::{ApiError, CommitStatus, ErrorKind, IdempotencyKey};
 use bazaar_service::CallError;
 
 /// Why a request failed.
@@ -60,7 +60,7 @@ impl Failure {
                 // The server has refused this attempt, and cannot know whether it was the first one.
                 ..500 => may_be_retry,
                 // Earlier versions say `not_applied` about the attempt alone.
-                _ => may_be_retry || error.outcome != Some(TradeFate::NotApplied),
+                _ => may_be_retry || error.outcome != Some(CommitStatus::NotApplied),
             },
         }
     }
@@ -219,9 +219,9 @@ mod tests {
             let error = ApiError { outcome, ..ApiError::new(kind, "for a test") };
             Failure::Answered(error).leaves_trade_unknown(false)
         };
-        assert!(answered(ErrorKind::OutcomeUnknown, Some(TradeFate::Unknown)));
+        assert!(answered(ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
         for kind in [ErrorKind::NoLeader, ErrorKind::Internal] {
-            assert!(answered(kind, None) && !answered(kind, Some(TradeFate::NotApplied)), "{kind:?}");
+            assert!(answered(kind, None) && !answered(kind, Some(CommitStatus::NotApplied)), "{kind:?}");
         }
         assert!(!answered(ErrorKind::InsufficientQuantity, None));
         for status in [404, 502] {

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use bazaar_domain::{
     Cents, ErrorKind, IdempotencyKey, Side, StockName,
     api::{OrderView, StockView, TradeBody},
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
@@ -87,7 +88,7 @@ impl Fake {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, FakeState> {
-        self.state.lock().unwrap()
+        self.state.lock()
     }
 }
 
@@ -116,7 +117,7 @@ async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
 type Shared = State<Arc<Mutex<FakeState>>>;
 
 async fn withhold(State(state): Shared, method: Method, response: Response) -> Response {
-    if method == Method::POST && state.lock().unwrap().is_silent {
+    if method == Method::POST && state.lock().is_silent {
         std::future::pending::<()>().await;
     }
     response
@@ -135,15 +136,15 @@ fn error(kind: ErrorKind) -> Response {
 }
 
 async fn stocks(State(state): Shared, headers: HeaderMap) -> Json<Value> {
-    let mut state = state.lock().unwrap();
+    let mut state = state.lock();
     state.authorizations.extend(headers.get("authorization").map(|value| value.to_str().unwrap().to_owned()));
     Json(json!({"data": state.stocks.values().collect::<Vec<_>>()}))
 }
 
 async fn stock(State(state): Shared, Path(name): Path<String>) -> Response {
-    let pause_ms = state.lock().unwrap().lookup_pause_ms;
+    let pause_ms = state.lock().lookup_pause_ms;
     tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-    let state = state.lock().unwrap();
+    let state = state.lock();
     let Some(stock) = StockName::new(&name).ok().and_then(|name| state.stocks.get(&name)) else {
         return error(ErrorKind::StockNotFound);
     };
@@ -152,7 +153,7 @@ async fn stock(State(state): Shared, Path(name): Path<String>) -> Response {
 }
 
 async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeBody>) -> Response {
-    let mut state = state.lock().unwrap();
+    let mut state = state.lock();
     let key = headers["idempotency-key"].to_str().unwrap().to_owned();
     state.keys.push(key.clone());
     if state.refused_trades > 0 {
@@ -204,7 +205,7 @@ async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeB
 
 /// Takes new stocks, with the same faults as trades.
 async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json<Value>) -> Response {
-    let mut state = state.lock().unwrap();
+    let mut state = state.lock();
     let key = headers["idempotency-key"].to_str().unwrap().to_owned();
     let is_replay = state.added.contains(&key);
     state.keys.push(key.clone());
@@ -230,7 +231,7 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
 }
 
 async fn order(State(state): Shared, Path(number): Path<u64>) -> Response {
-    let state = state.lock().unwrap();
+    let state = state.lock();
     match state.orders.iter().find(|order| order.number == number && state.lost != Some(number)) {
         Some(order) => Json(json!({"data": order})).into_response(),
         None => error(ErrorKind::OrderNotFound),
@@ -238,7 +239,7 @@ async fn order(State(state): Shared, Path(number): Path<u64>) -> Response {
 }
 
 async fn order_by_key(State(state): Shared, Path(key): Path<String>) -> Response {
-    let state = state.lock().unwrap();
+    let state = state.lock();
     match state.orders.iter().find(|order| order.key.as_str() == key) {
         Some(order) => Json(json!({"data": order})).into_response(),
         None => error(ErrorKind::KeyNotFound),
@@ -246,7 +247,7 @@ async fn order_by_key(State(state): Shared, Path(key): Path<String>) -> Response
 }
 
 async fn orders(State(state): Shared, Query(query): Query<HashMap<String, String>>) -> Json<Value> {
-    let state = state.lock().unwrap();
+    let state = state.lock();
     let (after, limit): (u64, usize) = (query["after"].parse().unwrap(), query["limit"].parse().unwrap());
     let is_wanted = |order: &&OrderView| {
         order.number > after && query.get("name").is_none_or(|name| order.name.as_str() == name.as_str())
@@ -258,7 +259,7 @@ async fn orders(State(state): Shared, Query(query): Query<HashMap<String, String
 }
 
 async fn health(State(state): Shared) -> Json<Value> {
-    let state = state.lock().unwrap();
+    let state = state.lock();
     let (orders, cluster_id) = (state.orders.len(), &state.cluster_id);
     Json(json!({"data": {
         "cluster_id": cluster_id, "id": 1, "role": "leader", "leader": 1, "term": 5, "ready": true, "quorum_ack_age_ms": 3,
@@ -267,12 +268,12 @@ async fn health(State(state): Shared) -> Json<Value> {
 }
 
 async fn digest(State(state): Shared, Query(query): Query<HashMap<String, u64>>) -> Json<Value> {
-    let orders = state.lock().unwrap().orders.len();
+    let orders = state.lock().orders.len();
     Json(json!({"data": {"number": query["number"], "digest": "ab".repeat(32), "orders": orders}}))
 }
 
 async fn inventory(State(state): Shared) -> Json<Value> {
-    let state = state.lock().unwrap();
+    let state = state.lock();
     let listed = |stock: &StockView| {
         let mut value = serde_json::to_value(stock).unwrap();
         value["listed"] = LISTED.into();
@@ -284,7 +285,7 @@ async fn inventory(State(state): Shared) -> Json<Value> {
 }
 
 async fn log(State(state): Shared, Query(query): Query<HashMap<String, u64>>) -> Json<Value> {
-    let state = state.lock().unwrap();
+    let state = state.lock();
     let (after, limit) = (query["after"], query["limit"] as usize);
     let entry = |order: &OrderView| {
         let item = json!({"name": order.name, "side": order.side, "quantity": order.quantity, "key": order.key});
@@ -296,7 +297,7 @@ async fn log(State(state): Shared, Query(query): Query<HashMap<String, u64>>) ->
 
 /// Sends the existing orders after `Last-Event-ID` and closes the connection, so that clients have to reconnect.
 async fn stream(State(state): Shared, headers: HeaderMap) -> Response {
-    let mut state = state.lock().unwrap();
+    let mut state = state.lock();
     let mut after: u64 = headers["last-event-id"].to_str().unwrap().parse().unwrap();
     state.streams.push(after);
     let mut beginning = ": keep-alive\n\n".to_owned();

@@ -139,7 +139,7 @@ impl ErrorKind {
 /// Whether a failed trade may have happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-pub enum TradeFate {
+pub enum CommitStatus {
     /// No attempt with this key and this trade has taken effect, or will.
     NotApplied,
     /// It may have happened, or may still happen. A retry with the same key is safe.
@@ -158,7 +158,7 @@ pub struct ApiError {
     pub kind: ErrorKind,
     /// For trades: whether the trade may have happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<TradeFate>,
+    pub outcome: Option<CommitStatus>,
     /// Between processes: the leader that the answering replica knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
@@ -180,11 +180,11 @@ impl ApiError {
     /// For requests that replicas of the first versions cannot store.
     pub fn upgrading() -> Self {
         let message = "the cluster is being upgraded; this request works when all replicas run the new version";
-        Self::new(ErrorKind::Upgrading, message).with_outcome(TradeFate::NotApplied)
+        Self::new(ErrorKind::Upgrading, message).with_outcome(CommitStatus::NotApplied)
     }
 
     #[must_use]
-    pub fn with_outcome(mut self, outcome: TradeFate) -> Self {
+    pub fn with_outcome(mut self, outcome: CommitStatus) -> Self {
         self.outcome = Some(outcome);
         self
     }
@@ -197,13 +197,13 @@ impl ApiError {
     #[must_use]
     pub fn undecided(mut self, may_be_retry: bool) -> Self {
         if may_be_retry {
-            self.outcome = Some(TradeFate::Unknown);
+            self.outcome = Some(CommitStatus::Unknown);
             // People read only the message, and the legacy form has nothing else.
             if self.message.ends_with("try again") {
                 self.message += " with the same idempotency key";
             }
         }
-        self.outcome.get_or_insert(TradeFate::NotApplied);
+        self.outcome.get_or_insert(CommitStatus::NotApplied);
         self
     }
 
@@ -215,7 +215,7 @@ impl ApiError {
 
     pub fn key_reused() -> Self {
         Self::new(ErrorKind::KeyReused, "another trade already used this idempotency key; use a new key for each trade")
-            .with_outcome(TradeFate::NotApplied)
+            .with_outcome(CommitStatus::NotApplied)
     }
 }
 
@@ -248,6 +248,6 @@ pub fn explain_serde(message: &str, table: &str) -> String {
 
 impl From<Rejection> for ApiError {
     fn from(rejection: Rejection) -> Self {
-        Self::new(rejection.kind(), rejection.to_string()).with_outcome(TradeFate::NotApplied)
+        Self::new(rejection.kind(), rejection.to_string()).with_outcome(CommitStatus::NotApplied)
     }
 }

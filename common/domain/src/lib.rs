@@ -19,7 +19,7 @@ pub mod values;
 
 pub use crate::{api::position::Position, config::address::Address};
 pub use command::{Command, Listing, ListingChange, Trade};
-pub use error::{ApiError, ErrorKind, TradeFate};
+pub use error::{ApiError, CommitStatus, ErrorKind};
 pub use inventory::{Rejection, Stock};
 pub use monotonic_time::MonotonicTime;
 pub use order::{Order, Outcome};

@@ -20,14 +20,11 @@ mod routes;
 pub(crate) mod stream;
 mod traffic;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bazaar_domain::{ReplicaId, status::health::State};
 use bazaar_service::{Auth, Caller, server::fair::Pool};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, watch},
     task::JoinHandle,
@@ -123,12 +120,12 @@ impl Ui {
     }
 
     fn is_watched(&self) -> bool {
-        let visit = *self.last_visit.lock().unwrap_or_else(PoisonError::into_inner);
+        let visit = *self.last_visit.lock();
         self.watchers.used() > 0 || visit.is_some_and(|visit| visit.elapsed() < STOP_AFTER)
     }
 
     fn register_visit(&self) {
-        *self.last_visit.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.last_visit.lock() = Some(Instant::now());
         self.wakeup.notify_one();
     }
 
@@ -140,6 +137,6 @@ impl Ui {
     }
 
     fn admins(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, String>> {
-        self.admins.lock().unwrap_or_else(PoisonError::into_inner)
+        self.admins.lock()
     }
 }

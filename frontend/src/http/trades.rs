@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ApiError, ErrorKind, IdempotencyKey, KeyScope, Position, TradeFate,
+    ApiError, CommitStatus, ErrorKind, IdempotencyKey, KeyScope, Position,
     api::{BatchAnswer, Data, OrderView, TradeBatchBody, TradeBody},
     internal::{OrderRead, OrderReadAnswer, headers},
     limits::{BATCH_BODY_BYTES_MAX, BATCH_TRADES_MAX, TRADE_BODY_BYTES_MAX},
@@ -71,7 +71,7 @@ impl TradeHead {
     /// The error for a trade whose result the client does not get.
     fn undecided(&self, error: ApiError) -> ApiError {
         let mut error = error.undecided(!self.is_generated);
-        if self.is_generated && error.outcome == Some(TradeFate::Unknown) {
+        if self.is_generated && error.outcome == Some(CommitStatus::Unknown) {
             // A client that sends no key is unlikely to look for one in the headers.
             error.message += &format!(" (Idempotency-Key: {})", self.key);
         }
@@ -165,7 +165,7 @@ async fn read_order(app: &App, head: &TradeHead, number: u64) -> Result<OrderVie
         }
     };
     // The client gets the order if it sends the trade again.
-    Err(error.with_outcome(TradeFate::Unknown))
+    Err(error.with_outcome(CommitStatus::Unknown))
 }
 
 /// Answer in the current form, as opposed to the legacy forms.

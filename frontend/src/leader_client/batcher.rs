@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{ApiError, ErrorKind, MonotonicTime, Outcome, ReplicaId, TradeFate, order::Decision};
+use bazaar_domain::{ApiError, CommitStatus, ErrorKind, MonotonicTime, Outcome, ReplicaId, order::Decision};
 
 use super::outages::TradeCounts;
 use crate::leader_client::state::{Answer, CallId, Effect, Work, WorkId};
@@ -231,14 +231,14 @@ impl RequestQueue {
     }
 
     fn with_outcome(&self, error: ApiError) -> ApiError {
-        if self.reads { error } else { error.with_outcome(TradeFate::NotApplied) }
+        if self.reads { error } else { error.with_outcome(CommitStatus::NotApplied) }
     }
 }
 
 /// The outcome is unknown, because the backup from which the new cluster was made can contain the trade.
 pub(super) fn cluster_changed() -> ApiError {
     ApiError::new(ErrorKind::WrongCluster, "the cluster was replaced while the trade waited")
-        .with_outcome(TradeFate::Unknown)
+        .with_outcome(CommitStatus::Unknown)
 }
 
 fn outcome_unknown() -> ApiError {
@@ -246,7 +246,7 @@ fn outcome_unknown() -> ApiError {
         ErrorKind::OutcomeUnknown,
         "the outcome of the trade is unknown; send it again with the same idempotency key",
     )
-    .with_outcome(TradeFate::Unknown)
+    .with_outcome(CommitStatus::Unknown)
 }
 
 /// Splits the reply to a call into the answers to its requests.

@@ -11,10 +11,10 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bazaar_domain::{
-    ApiError, ErrorKind, ReplicaId, Trade, TradeFate,
+    ApiError, CommitStatus, ErrorKind, ReplicaId, Trade,
     api::LeaderView,
     config::ClusterConfig,
     internal::{OrderRead, OrderReadAnswer},
@@ -24,6 +24,7 @@ use bazaar_service::{
     Caller, Clock,
     server::fair::{Pool, Share},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinHandle,
@@ -54,7 +55,7 @@ pub(crate) struct GatewayStatus {
 type SharedStatus = Arc<Mutex<GatewayStatus>>;
 
 fn locked(status: &SharedStatus) -> MutexGuard<'_, GatewayStatus> {
-    status.lock().unwrap_or_else(PoisonError::into_inner)
+    status.lock()
 }
 
 /// Handle to the gateway; cheap to clone. The driver's task ends when the last handle is dropped.
@@ -184,12 +185,12 @@ fn shutdown_error(is_trade: bool) -> ApiError {
             ErrorKind::OutcomeUnknown,
             "this frontend stopped before the trade was answered; send it again with the same key",
         )
-        .with_outcome(TradeFate::Unknown)
+        .with_outcome(CommitStatus::Unknown)
     } else {
         ApiError::new(ErrorKind::NoLeader, "this frontend is stopping; try again")
     }
 }
 
 fn unexpected_answer() -> ApiError {
-    ApiError::new(ErrorKind::Internal, "unexpected answer from the gateway").with_outcome(TradeFate::Unknown)
+    ApiError::new(ErrorKind::Internal, "unexpected answer from the gateway").with_outcome(CommitStatus::Unknown)
 }

@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bazaar_domain::{
-    ApiError, ErrorKind, IdempotencyKey, MonotonicTime, ReplicaId, Trade, TradeFate,
+    ApiError, CommitStatus, ErrorKind, IdempotencyKey, MonotonicTime, ReplicaId, Trade,
     api::{Health, LeaderView},
     internal::{OrderRead, OrderReadAnswer},
     limits::{BATCH_TRADES_MAX, READS_ORDERS_MAX},
@@ -337,7 +337,7 @@ impl Machine {
 fn is_certainly_not_applied(error: &CallError) -> bool {
     match error {
         CallError::Refused | CallError::Untrusted(_) => true,
-        CallError::Answered(ApiError { outcome, .. }) => *outcome == Some(TradeFate::NotApplied),
+        CallError::Answered(ApiError { outcome, .. }) => *outcome == Some(CommitStatus::NotApplied),
         CallError::Timeout | CallError::Broken(_) => false,
     }
 }

@@ -9,7 +9,7 @@ pub(crate) mod lease;
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -20,6 +20,7 @@ use bazaar_domain::{
     internal::{InvalidationAck, InvalidationBatch, SubscribeReply},
 };
 use bazaar_service::{Clock, RequestId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::{
@@ -275,7 +276,7 @@ impl Lookups {
     }
 
     fn state(&self) -> MutexGuard<'_, CacheState> {
-        self.state.lock().expect("no code panics while it holds this lock")
+        self.state.lock()
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
     ops::Bound,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -19,8 +19,8 @@ use axum::{
     routing::{get, post},
 };
 use bazaar_domain::{
-    ApiError, Cents, ErrorKind, IdempotencyKey, Order, Outcome, ReplicaId, Stock, StockName, Timestamp, Trade,
-    TradeFate,
+    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, Order, Outcome, ReplicaId, Stock, StockName, Timestamp,
+    Trade,
     api::{Data, Health, Role, StockView},
     config::ClusterConfig,
     internal::{OrderRead, OrderReadAnswer, Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest, headers},
@@ -30,6 +30,7 @@ use bazaar_domain::{
 use bazaar_frontend::{Listeners, Options, run};
 use bazaar_service::{ApiFailure, Postcard, RequestId, server::middleware::edge};
 use bazaar_tests::openapi;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::{net::TcpListener, sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -80,7 +81,7 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn world(&self) -> MutexGuard<'_, World> {
-        self.world.lock().unwrap()
+        self.world.lock()
     }
 
     pub(crate) fn fetches(&self) -> usize {
@@ -298,7 +299,7 @@ async fn catalog_stock(
     axum::Extension(id): axum::Extension<RequestId>,
 ) -> Response {
     shared.fetches.fetch_add(1, Ordering::SeqCst);
-    let gate = shared.gate.lock().unwrap().clone();
+    let gate = shared.gate.lock().clone();
     if let Some(gate) = gate {
         gate.notified().await;
     }
@@ -378,7 +379,10 @@ async fn health(State((id, shared)): State<Replica>) -> axum::Json<Data<Health>>
 }
 
 fn not_leader(leader: Option<ReplicaId>) -> ApiFailure {
-    ApiError::new(ErrorKind::NotLeader, "not the leader").with_leader(leader).with_outcome(TradeFate::NotApplied).into()
+    ApiError::new(ErrorKind::NotLeader, "not the leader")
+        .with_leader(leader)
+        .with_outcome(CommitStatus::NotApplied)
+        .into()
 }
 
 async fn submit(
@@ -398,7 +402,7 @@ async fn submit(
     let decisions = world.execute(&trades);
     if world.lost_answers > 0 {
         world.lost_answers -= 1;
-        return Err(ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(TradeFate::Unknown).into());
+        return Err(ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(CommitStatus::Unknown).into());
     }
     Ok(Postcard(Submitted { log_index: world.log_index, decisions }))
 }
@@ -413,7 +417,8 @@ impl World {
 
     fn check_cluster(&self, head: &HeaderMap) -> Result<(), ApiFailure> {
         let is_meant = head[headers::CLUSTER_ID] == self.cluster_id.as_str();
-        let refused = || ApiError::new(ErrorKind::WrongCluster, "another cluster").with_outcome(TradeFate::NotApplied);
+        let refused =
+            || ApiError::new(ErrorKind::WrongCluster, "another cluster").with_outcome(CommitStatus::NotApplied);
         if is_meant { Ok(()) } else { Err(refused().into()) }
     }
 

@@ -192,7 +192,7 @@ async fn lookups(bazaar: &Bazaar, count: usize) -> Vec<tokio::task::JoinHandle<S
 async fn concurrent_misses_share_a_fetch() {
     let bazaar = bazaar().await;
     let gate = Arc::new(Notify::new());
-    *bazaar.shared.gate.lock().unwrap() = Some(Arc::clone(&gate));
+    *bazaar.shared.gate.lock() = Some(Arc::clone(&gate));
     let tasks = lookups(&bazaar, 20).await;
     gate.notify_one();
     for task in tasks {
@@ -205,7 +205,7 @@ async fn concurrent_misses_share_a_fetch() {
 async fn an_answer_older_than_an_invalidation_is_returned_but_not_cached() {
     let bazaar = bazaar().await;
     let gate = Arc::new(Notify::new());
-    *bazaar.shared.gate.lock().unwrap() = Some(Arc::clone(&gate));
+    *bazaar.shared.gate.lock() = Some(Arc::clone(&gate));
     let tasks = lookups(&bazaar, 1).await;
     let index = bazaar.shared.world().log_index + 1;
     let batch =
@@ -218,7 +218,7 @@ async fn an_answer_older_than_an_invalidation_is_returned_but_not_cached() {
     for task in tasks {
         assert_eq!(task.await.unwrap(), GAME_START);
     }
-    *bazaar.shared.gate.lock().unwrap() = None;
+    *bazaar.shared.gate.lock() = None;
     bazaar.shared.world().log_index = index;
     assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "miss");
     assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "hit");

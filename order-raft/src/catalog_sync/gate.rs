@@ -1,9 +1,10 @@
 //! The release gate: every answer waits here until it is released (R5). The rules are in [`Release`].
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bazaar_domain::{MonotonicTime, config::LeaseConfig};
 use bazaar_service::Clock;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::{
@@ -31,7 +32,7 @@ impl Gate {
     }
 
     fn lock(&self) -> MutexGuard<'_, Release> {
-        self.release.lock().unwrap_or_else(PoisonError::into_inner)
+        self.release.lock()
     }
 
     /// This replica now leads in `term`, or does not lead.

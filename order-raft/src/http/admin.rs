@@ -62,7 +62,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Router {
         .post("/admin/snapshot", openapi::snapshot(), snapshot)
         .post("/admin/transfer", openapi::transfer(), transfer)
         .post("/admin/members", openapi::change_members(), change_members)
-        .post("/admin/founding", openapi::bootstrap_step(), bootstrap_step)
+        .post("/admin/bootstrap", openapi::bootstrap_step(), bootstrap_step)
         .wrapped(|routes| auth.guard(|_| Some(Permission::Admin), routes))
         .wrapped(|routes| tls.only(|who| who == Identity::Operator, routes));
     // The dashboard needs only these, so frontends have no access to the other routes.
@@ -75,7 +75,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Router {
         .get("/admin/inventory", openapi::inventory(), inventory)
         .get("/admin/backup", openapi::backup(), backup::serve::backup)
         .get("/admin/members", openapi::members(), members)
-        .get("/admin/founding", openapi::bootstrap_view(), bootstrap_view)
+        .get("/admin/bootstrap", openapi::bootstrap_view(), bootstrap_view)
         .wrapped(|routes| tls.only(|who| who == Identity::Operator, routes));
     let replicas = Routes::default()
         .post("/admin/join", openapi::join(), join)

@@ -10,7 +10,7 @@ use axum::{
     routing::get,
 };
 use bazaar_domain::{
-    ApiError, Command, ErrorKind, Listing, Trade, TradeFate,
+    ApiError, Command, CommitStatus, ErrorKind, Listing, Trade,
     api::{
         BatchAnswer, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, position::is_own,
         trade_answer,
@@ -128,7 +128,7 @@ async fn answer_trades(
     request: Request,
 ) -> Result<Response, ApiFailure> {
     let request_headers = request.headers().clone();
-    check_cluster(node, &request_headers).map_err(|error| error.with_outcome(TradeFate::NotApplied))?;
+    check_cluster(node, &request_headers).map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
     // A frontend combines trades of many clients. With long references, they are larger than any client's batch.
     let Payload(body) = <Payload<INTERNAL_BODY_BYTES_MAX> as FromRequest<()>>::from_request(request, &()).await?;
     let media_type = request_headers.get(header::CONTENT_TYPE);

@@ -1,12 +1,7 @@
 //! The client side of connections. On each one, calls are sent in the order in which they start, answers are matched by
 //! id, and a broken connection fails all calls at once. A [`Link`] reopens it.
 
-use std::{
-    collections::HashMap,
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
 use bazaar_service::{
     client::dns,
@@ -17,6 +12,7 @@ use futures::{
     SinkExt, StreamExt,
     stream::{SplitSink, SplitStream},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, timeout, timeout_at},
@@ -74,7 +70,7 @@ struct Shared {
 
 impl Shared {
     fn calls(&self) -> MutexGuard<'_, Option<PendingCalls>> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
+        self.calls.lock()
     }
 
     /// Adds a call and returns its id; `None` if the connection is closed or silent for too long.

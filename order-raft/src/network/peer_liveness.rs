@@ -3,10 +3,11 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::raft::types::RaftId;
@@ -44,7 +45,7 @@ impl PeerLiveness {
     }
 
     fn peers(&self) -> MutexGuard<'_, HashMap<RaftId, Peer>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock()
     }
 
     /// Records a connection from a peer. It counts until the returned guard is dropped.

@@ -3,13 +3,9 @@
 //! Each peer has at most one connection attempt at a time, and after a failure the next attempt waits. So a peer that
 //! is down costs only a few attempts per second, however many tasks want a connection.
 
-use std::{
-    collections::HashMap,
-    future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, future::Future, sync::Arc, time::Duration};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep_until};
 
 use super::connection::CallError;
@@ -33,7 +29,7 @@ pub struct Reachability {
 
 impl Reachability {
     fn dialers(&self) -> MutexGuard<'_, HashMap<RaftId, Arc<Dialer>>> {
-        self.dialers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dialers.lock()
     }
 
     pub(super) fn dialer(&self, peer: RaftId) -> Arc<Dialer> {
@@ -72,7 +68,7 @@ struct Failure {
 
 impl Dialer {
     fn failure(&self) -> MutexGuard<'_, Option<Failure>> {
-        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
+        self.failure.lock()
     }
 
     /// Runs a connection attempt, after the attempts before it and the pause.

@@ -1,12 +1,6 @@
 //! A fake replica for tests, with a real peer server.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    net::SocketAddr,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Result, bail};
 use openraft::{
@@ -16,6 +10,7 @@ use openraft::{
         VoteRequest, VoteResponse,
     },
 };
+use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::{
     net::TcpListener,
@@ -115,7 +110,7 @@ impl RaftPeer for TestPeer {
         received: SnapshotDir,
     ) -> Result<SnapshotResponse<TypeConfig>> {
         let files = read_files(&received)?;
-        self.installed.lock().unwrap().push((meta, files));
+        self.installed.lock().push((meta, files));
         Ok(SnapshotResponse::new(vote))
     }
 }

@@ -2,7 +2,7 @@ use std::{
     collections::BTreeMap,
     future,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -17,6 +17,7 @@ use openraft::{
     network::{RPCOption, RaftNetworkV2},
     raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest},
 };
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -375,7 +376,7 @@ async fn a_snapshot_arrives_as_it_was_sent() {
     let mut client = server.client().await;
     let response = client.full_snapshot(vote, snapshot, future::pending(), option()).await.unwrap();
     assert_eq!(response.vote, vote);
-    let installed = std::mem::take(&mut *peer.installed.lock().unwrap());
+    let installed = std::mem::take(&mut *peer.installed.lock());
     let [(found, files)] = installed.as_slice() else { panic!("{} installed", installed.len()) };
     assert_eq!(found, &meta());
     assert_eq!(files.keys().collect::<Vec<_>>(), ["000012.sst", "CURRENT", "empty"]);
@@ -396,7 +397,7 @@ async fn a_corrupt_snapshot_is_not_sent_and_is_a_storage_error() {
     let sent = client.full_snapshot(Vote::new_committed(3, FIRST), snapshot, future::pending(), option()).await;
     let Err(StreamingError::StorageError(error)) = sent else { panic!("{sent:?}") };
     assert!(error.to_string().contains("is damaged"), "{error}");
-    assert!(peer.installed.lock().unwrap().is_empty());
+    assert!(peer.installed.lock().is_empty());
 }
 
 #[tokio::test]
@@ -409,7 +410,7 @@ async fn a_rejected_snapshot_can_be_sent_again_at_once() {
     let again = offer_more(&server).await;
     call(&again, Call::SnapshotChunk("abcd".into())).await.unwrap();
     call(&again, Call::SnapshotEnd).await.unwrap();
-    let installed = std::mem::take(&mut *peer.installed.lock().unwrap());
+    let installed = std::mem::take(&mut *peer.installed.lock());
     let [(_, files)] = installed.as_slice() else { panic!("{} installed", installed.len()) };
     assert_eq!(files["file"], b"abcd");
 }
@@ -422,7 +423,7 @@ async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_ac
     let reports = Arc::clone(&reported);
     let mut network = network(CLUSTER)
         .with_reachability(&reachability)
-        .with_on_snapshot(Arc::new(move |_, what| reports.lock().unwrap().push(what)));
+        .with_on_snapshot(Arc::new(move |_, what| reports.lock().push(what)));
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
     let (vote, snapshot) = (Vote::new_committed(3, FIRST), Snapshot { meta: meta(), snapshot: dir });
     // A file in place of the folder makes the peer reject the snapshot.
@@ -441,7 +442,7 @@ async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_ac
     let problem = reachability.refusal(SERVER_ID).unwrap();
     assert!(problem.contains(&incoming.display().to_string()), "{problem}");
     let expected = EventDetails::SnapshotRefused { by: SERVER_ID.replica, reason: problem };
-    assert_eq!(*reported.lock().unwrap(), [expected]);
+    assert_eq!(*reported.lock(), [expected]);
     std::fs::remove_file(incoming).unwrap();
     client.full_snapshot(vote, snapshot, future::pending(), option()).await.unwrap();
     assert_eq!(reachability.refusal(SERVER_ID), None);
@@ -456,7 +457,7 @@ async fn a_cancelled_snapshot_is_not_sent() {
     let cancel = future::ready(ReplicationClosed::new("no longer the leader"));
     let result = server.client().await.full_snapshot(Vote::new_committed(3, FIRST), snapshot, cancel, option()).await;
     assert!(matches!(result, Err(StreamingError::Closed(_))), "{result:?}");
-    assert!(peer.installed.lock().unwrap().is_empty());
+    assert!(peer.installed.lock().is_empty());
 }
 
 /// Offers a snapshot of one file with the content `abcd`.
@@ -484,7 +485,7 @@ async fn assert_rejected(server: &TestServer, peer: &TestPeer, answer: Result<An
     let error = answer.unwrap_err().to_string();
     assert!(error.contains(reason), "{error}");
     eventually("the received files are deleted", || server.incoming_folders() == 0).await;
-    assert!(peer.installed.lock().unwrap().is_empty());
+    assert!(peer.installed.lock().is_empty());
 }
 
 #[tokio::test]
@@ -519,7 +520,7 @@ async fn an_interrupted_transfer_is_deleted() {
     call(&connection, Call::SnapshotChunk("ab".into())).await.unwrap();
     drop(connection);
     eventually("the received files are deleted", || server.incoming_folders() == 0).await;
-    assert!(peer.installed.lock().unwrap().is_empty());
+    assert!(peer.installed.lock().is_empty());
 }
 
 #[tokio::test]

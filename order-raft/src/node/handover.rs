@@ -1,12 +1,9 @@
 //! Planned leadership transfers: before a stop, on an operator's request, or to a preferred replica.
 
-use std::{
-    sync::{
-        PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, Instant},
-};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use std::time::Instant;
 
 use bazaar_domain::{ApiError, ErrorKind, ReplicaId, status::events::EventDetails};
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
@@ -90,8 +87,7 @@ impl Node {
         let leader = leader.and_then(|id| Some((id, report.membership_config.membership().get_node(&id)?)));
         let (id, member) = leader.ok_or_else(|| refuse("this replica is the leader already".into()))?;
         self.frontends.note_unreachable(id, Instant::now());
-        let network = self.network.lock();
-        let offer = network.unwrap_or_else(PoisonError::into_inner).offer_to_lead(id, member, OFFER_TIMEOUT);
+        let offer = self.network.lock().offer_to_lead(id, member, OFFER_TIMEOUT);
         offer.await.map_err(refuse)
     }
 

@@ -1,10 +1,9 @@
 //! Periodic work: every replica limits the size of its log. The leader watches its followers, completes the membership
 //! changes of earlier leaders, and hands over to a replica that should lead instead.
 
-use std::{
-    sync::{Arc, PoisonError},
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
+use std::time::Duration;
+use std::time::Instant;
 
 use bazaar_domain::status::events::EventDetails;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -60,7 +59,7 @@ async fn run_ticks(node: &Node) -> ! {
             }
             node.frontends.reset();
             preference = Preference::default();
-            *node.followers.lock().unwrap_or_else(PoisonError::into_inner) = Followers::default();
+            *node.followers.lock() = Followers::default();
         }
     }
     unreachable!("2^64 ticks take longer than any process runs")
@@ -128,7 +127,7 @@ fn update_followers(node: &Node, report: &RaftMetrics) {
     let replication = report.replication.iter().flatten();
     let matched = replication.filter_map(|(id, matched)| Some((*id, matched.as_ref()?.index)));
     let matched: Vec<(RaftId, u64)> = matched.filter(|(id, _)| *id != report.id).collect();
-    let mut followers = node.followers.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut followers = node.followers.lock();
     let caught_up = followers.update_progress(report.last_log_index.unwrap_or(0), &matched, Instant::now());
     let members = report.membership_config.membership().nodes().map(|(id, _)| *id).filter(|id| *id != report.id);
     let answers: Vec<(RaftId, bool)> = members.map(|id| (id, node.answered_recently(report, id))).collect();

@@ -2,11 +2,10 @@
 //! member. One step runs at a time. A step is one log entry, or two with a joint membership between them (section 6 of
 //! the Raft paper).
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, PoisonError},
-    time::{Duration, Instant},
-};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use std::time::Instant;
 
 use bazaar_domain::{
     ApiError, ErrorKind, ReplicaId,
@@ -66,13 +65,13 @@ impl Node {
     }
 
     fn is_silent(&self, member: RaftId) -> bool {
-        self.followers.lock().unwrap_or_else(PoisonError::into_inner).is_silent(member)
+        self.followers.lock().is_silent(member)
     }
 
     fn lag_ms(&self, report: &RaftMetrics, member: RaftId) -> Option<u64> {
         let last = report.last_log_index.unwrap_or(0);
         let matched = last - missing(report, member)?.min(last);
-        let followers = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        let followers = self.followers.lock();
         followers.lag_ms(matched, last, Instant::now())
     }
 
@@ -89,7 +88,7 @@ impl Node {
     /// Reports a member that has lacked a log entry for too long or does not answer heartbeats, if this replica leads.
     pub(super) fn why_stalled(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
         let matched = report.replication.as_ref()?.get(&member)?.map(|id| id.index);
-        let followers = self.followers.lock().unwrap_or_else(PoisonError::into_inner);
+        let followers = self.followers.lock();
         if followers.lacks_for(matched, Instant::now()) > STALL_MAX {
             Some(format!("replica {} has not stored what the leader sent it", member.replica))
         } else if followers.is_silent(member) && !self.answered_recently(report, member) {

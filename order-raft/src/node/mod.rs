@@ -12,12 +12,12 @@ mod upgrade;
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bazaar_domain::{
-    ApiError, Command, ErrorKind, ReplicaId, TradeFate,
+    ApiError, Command, CommitStatus, ErrorKind, ReplicaId,
     api::{Health, Role},
     codec::ENTRY_VERSION,
     config::ClusterConfig,
@@ -25,12 +25,14 @@ use bazaar_domain::{
 };
 use bazaar_service::{Caller, RequestContext};
 use openraft::{Raft, ReadPolicy, async_runtime::watch::WatchReceiver};
+use parking_lot::Mutex;
 use tokio::sync::{
     mpsc::{self, error::TrySendError},
     oneshot, watch,
 };
 use tokio_util::sync::CancellationToken;
 
+use self::handover::Handover;
 use crate::{
     catalog_sync::gate::{Gate, LeadershipLost},
     leadership::{followers::Followers, frontends::Frontends},
@@ -50,8 +52,6 @@ use crate::{
         audit::{Audit, STALL_MAX},
     },
 };
-
-use self::handover::Handover;
 
 pub type OrderRaft = Raft<TypeConfig, StateMachine>;
 
@@ -149,7 +149,7 @@ impl Node {
         if let Some(successor) = self.handover.successor() {
             let text = format!("the leader is transferring its leadership to replica {successor}; try again");
             return Err(ApiError::new(ErrorKind::NoLeader, text)
-                .with_outcome(TradeFate::NotApplied)
+                .with_outcome(CommitStatus::NotApplied)
                 .with_leader(Some(successor)));
         }
         status.admit(self.config.raft.quorum_ack_age_max_ms, Instant::now())?;
@@ -195,7 +195,7 @@ impl Node {
         self.submissions.try_send(submission).map_err(|error| match error {
             TrySendError::Full(_) => overloaded(),
             TrySendError::Closed(_) => ApiError::new(ErrorKind::NoLeader, "this replica is stopping; try again")
-                .with_outcome(TradeFate::NotApplied),
+                .with_outcome(CommitStatus::NotApplied),
         })?;
         answer.await.map_err(|_| stopping())?
     }
@@ -389,5 +389,5 @@ impl Node {
 
 fn stopping() -> ApiError {
     let text = "outcome unknown: the replica is stopping; retry with the same idempotency key";
-    ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(TradeFate::Unknown)
+    ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(CommitStatus::Unknown)
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -18,6 +18,7 @@ use bazaar_service::{
     telemetry::{metrics, metrics::DATA},
 };
 use openraft::{Config, SnapshotPolicy};
+use parking_lot::Mutex;
 use tokio::{
     net::TcpListener,
     sync::{mpsc, watch},

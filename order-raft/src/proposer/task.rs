@@ -6,7 +6,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use bazaar_domain::{ApiError, Command, ErrorKind, Timestamp, TradeFate, internal::Submitted};
+use bazaar_domain::{ApiError, Command, CommitStatus, ErrorKind, Timestamp, internal::Submitted};
 use bazaar_service::{RequestContext, telemetry::traces::Span};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::{mpsc, oneshot};
@@ -132,7 +132,7 @@ impl Driver {
                 }
                 Effect::Unknown { request } => {
                     let text = "outcome unknown: the leader changed; retry with the same idempotency key";
-                    let error = ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(TradeFate::Unknown);
+                    let error = ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(CommitStatus::Unknown);
                     self.reply(request, Err(error));
                 }
                 Effect::Overloaded { request } => {
@@ -205,5 +205,5 @@ fn end_propose(span: Option<Span>, result: &Result<(u64, AppliedCommand), String
 }
 
 pub fn overloaded() -> ApiError {
-    ApiError::new(ErrorKind::Overloaded, "the leader is overloaded; try again").with_outcome(TradeFate::NotApplied)
+    ApiError::new(ErrorKind::Overloaded, "the leader is overloaded; try again").with_outcome(CommitStatus::NotApplied)
 }

@@ -2,13 +2,12 @@
 
 use std::{
     collections::VecDeque,
-    fs::{self, File},
-    io::{self, BufRead, BufReader, Write},
+    fs,
+    fs::File,
+    io,
+    io::{BufRead, BufReader, Write},
     path::{Path, PathBuf},
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        mpsc::{Receiver, Sender, SyncSender, channel, sync_channel},
-    },
+    sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel},
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -17,6 +16,7 @@ use bazaar_domain::{
     status::events::{Event, EventDetails},
 };
 use bazaar_service::storage::data_dir::write_durably;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::raft::status::ReplicaStatus;
 
@@ -60,7 +60,7 @@ impl Events {
     }
 
     fn ring(&self) -> MutexGuard<'_, VecDeque<Event>> {
-        self.ring.lock().unwrap_or_else(PoisonError::into_inner)
+        self.ring.lock()
     }
 
     /// Records an event, and logs it.
@@ -84,7 +84,7 @@ impl Drop for Events {
     fn drop(&mut self) {
         self.writer = None;
         // The thread sends nothing; the channel disconnects when it ends.
-        let _ = self.written.get_mut().unwrap_or_else(PoisonError::into_inner).recv_timeout(LAST_TIMEOUT);
+        let _ = self.written.get_mut().recv_timeout(LAST_TIMEOUT);
     }
 }
 

@@ -1,9 +1,8 @@
 //! Repeated problems, such as a rejected snapshot: reported once when they start, and shown while they last.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// The current problem of each `K`, as text.
 #[derive(Debug)]
@@ -17,7 +16,7 @@ impl<K> Default for Problems<K> {
 
 impl<K: Ord> Problems<K> {
     fn known(&self) -> MutexGuard<'_, BTreeMap<K, String>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Notes a problem; returns whether it is new. Digits are ignored, because the free space on a disk, for example,

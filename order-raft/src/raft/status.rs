@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use bazaar_domain::{
-    ApiError, ErrorKind, ReplicaId, TradeFate,
+    ApiError, CommitStatus, ErrorKind, ReplicaId,
     api::{Role, ServiceAddress},
 };
 use openraft::{Instant as _, ServerState, TokioInstant};
@@ -76,7 +76,7 @@ impl ReplicaStatus {
     /// `not_leader` with the leader's id, `no_leader` or `no_quorum`; nothing was proposed.
     pub fn admit(&self, quorum_ack_age_max_ms: u64, now: Instant) -> Result<(), ApiError> {
         let refuse = |kind, text: String| {
-            Err(ApiError::new(kind, text).with_outcome(TradeFate::NotApplied).with_leader(self.leader))
+            Err(ApiError::new(kind, text).with_outcome(CommitStatus::NotApplied).with_leader(self.leader))
         };
         if self.role != Role::Leader {
             return match self.leader {

@@ -1,13 +1,7 @@
 //! Runs a replica with a new data directory until it joins a cluster or takes part in a bootstrap. Until then it does
 //! not answer Raft messages, because a replica with the same number may have voted before.
 
-use std::{
-    net,
-    os::fd::AsFd,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{net, os::fd::AsFd, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use axum::{
@@ -28,6 +22,7 @@ use bazaar_service::{
     server::middleware::{edge, liveness_and_metrics},
 };
 use futures::future::try_join_all;
+use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -68,15 +63,15 @@ pub async fn wait(
         .with_state(Arc::clone(&waiting))
         .merge(liveness_and_metrics());
     let join = Router::new().route("/admin/join", post(join));
-    let bootstrap = Router::new().route("/admin/founding", post(bootstrap_step));
-    let bootstrap = auth.guard(|_| Some(Permission::Admin), bootstrap).route("/admin/founding", get(bootstrap_view));
+    let bootstrap = Router::new().route("/admin/bootstrap", post(bootstrap_step));
+    let bootstrap = auth.guard(|_| Some(Permission::Admin), bootstrap).route("/admin/bootstrap", get(bootstrap_view));
     let joining = tls
         .only(|who| matches!(who, ProcessIdentity::Replica(_)), join)
         .merge(tls.only(|who| who == ProcessIdentity::Operator, bootstrap))
         .with_state(Arc::clone(&waiting));
     let admin = health.clone().merge(joining);
     serve_without_raft(listeners, tls, health, admin, &joined).await?;
-    let identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let identity = waiting.identity.lock().clone();
     Ok(Some(identity).filter(|identity| identity.cluster_id.is_some()))
 }
 
@@ -116,7 +111,7 @@ async fn close_peer_connections(peers: &TcpListener) {
 }
 
 async fn health(State(waiting): Shared) -> JsonAnswer<Data<Health>> {
-    let id = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner).replica_id;
+    let id = waiting.identity.lock().replica_id;
     JsonAnswer(Data { data: empty_health(id) })
 }
 
@@ -150,7 +145,7 @@ async fn join(
     State(waiting): Shared,
     Postcard(request): Postcard<JoinRequest>,
 ) -> std::result::Result<Postcard<JoinReply>, ApiFailure> {
-    let mut identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut identity = waiting.identity.lock();
     if identity.cluster_id.is_none() {
         identity
             .join(&waiting.data, request.cluster_id.clone())
@@ -162,7 +157,7 @@ async fn join(
 }
 
 async fn bootstrap_view(State(waiting): Shared) -> JsonAnswer<Data<BootstrapView>> {
-    let identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner);
+    let identity = waiting.identity.lock();
     JsonAnswer(Data { data: bootstrap::view(&identity) })
 }
 
@@ -170,7 +165,7 @@ async fn bootstrap_step(
     State(waiting): Shared,
     Json(step): Json<BootstrapStep, BOOTSTRAP_BODY_BYTES_MAX>,
 ) -> std::result::Result<JsonAnswer<Data<BootstrapView>>, ApiFailure> {
-    let mut identity = waiting.identity.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut identity = waiting.identity.lock();
     let done = match bootstrap::check_step(&identity, &step)? {
         Action::Nothing => Ok(()),
         Action::Prepare(plan) => identity.prepare(&waiting.data, plan),

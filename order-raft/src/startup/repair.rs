@@ -10,10 +10,10 @@
 //! an operator must look at it.
 
 use std::{
-    fs::{self, File},
+    fs,
+    fs::File,
     io,
     path::{Path, PathBuf},
-    sync::Mutex,
     time::Duration,
 };
 
@@ -36,6 +36,7 @@ use bazaar_service::{
     storage::data_dir::{DataDir, write_durably},
 };
 use futures::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 

@@ -16,7 +16,7 @@ use std::{
     ops::Bound,
     path::Path,
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -28,7 +28,9 @@ use bazaar_domain::{
     internal::{InventorySnapshot, OrderRead, OrderReadAnswer},
     order::{Decision, Outcome},
 };
+use bazaar_service::process::supervise::AbortOnPanic;
 use openraft::EntryPayload;
+use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -184,7 +186,7 @@ impl State {
         if let Some(fault) = &*self.faults.borrow() {
             return Err(StoreFault(fault.clone()));
         }
-        let mut inner = self.inner.write().map_err(|_| StoreFault("applying a log entry panicked".to_owned()))?;
+        let mut inner = self.inner.write();
         let db = self.current_db();
         inner.write_changes(&db)?;
         Ok(db)
@@ -192,7 +194,7 @@ impl State {
 
     /// Like [`Self::db`], but without the unwritten changes.
     fn current_db(&self) -> Arc<StateDb> {
-        Arc::clone(&self.db.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.db.read())
     }
 
     /// Size of the database's files, without data that is still in memory.
@@ -200,8 +202,8 @@ impl State {
         self.current_db().file_bytes()
     }
 
-    fn inner(&self) -> std::sync::RwLockReadGuard<'_, Inner> {
-        self.inner.read().unwrap_or_else(PoisonError::into_inner)
+    fn inner(&self) -> parking_lot::RwLockReadGuard<'_, Inner> {
+        self.inner.read()
     }
 
     /// The applied position. After it has changed, [`Self::db`] has the applied entries.
@@ -214,7 +216,7 @@ impl State {
     }
 
     pub fn totals(&self) -> Totals {
-        *self.totals.read().unwrap_or_else(PoisonError::into_inner)
+        *self.totals.read()
     }
 
     /// Whether new entries can have a time, and trades can have terms. Replicas of the first versions cannot read them.
@@ -241,7 +243,7 @@ impl State {
     }
 
     fn set_totals(&self, totals: Totals) {
-        *self.totals.write().unwrap_or_else(PoisonError::into_inner) = totals;
+        *self.totals.write() = totals;
     }
 
     /// Replaces the keys of a command as [`StateDb::stored_key`] says. Blocks.
@@ -268,7 +270,7 @@ impl State {
 
     /// The applied entries after `previous`, or `None` if they are no longer in memory.
     pub fn recent_after(&self, previous: u64, items_max: usize) -> Option<RecentRange> {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner).after(previous, items_max)
+        self.recent.lock().after(previous, items_max)
     }
 
     /// Answers an order read from the applied state. Also returns the highest log index on which the answer depends.
@@ -313,7 +315,8 @@ impl State {
         let mut published = Vec::with_capacity(entries.len());
         let applied;
         {
-            let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+            let mut inner = self.inner.write();
+            let _guard = AbortOnPanic;
             let Inner { state, position, unwritten } = &mut *inner;
             let mut applier = Applier::new(state, &*db);
             applier.changes = unwritten.take().unwrap_or_default();
@@ -331,7 +334,7 @@ impl State {
                 inner.write_changes(&db)?;
             }
         }
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner).extend(published, index_of(applied));
+        self.recent.lock().extend(published, index_of(applied));
         self.applied.send_replace(applied);
         Ok(answers)
     }
@@ -361,10 +364,10 @@ impl State {
         let mut recent = RecentEntries::starting_at(index_of(applied));
         {
             // Swap, because freeing the old state takes long and must happen after the locks are released.
-            let mut current = self.inner.write().unwrap_or_else(PoisonError::into_inner);
+            let mut current = self.inner.write();
             std::mem::swap(&mut *current, &mut inner);
-            std::mem::swap(&mut *self.db.write().unwrap_or_else(PoisonError::into_inner), &mut db);
-            std::mem::swap(&mut *self.recent.lock().unwrap_or_else(PoisonError::into_inner), &mut recent);
+            std::mem::swap(&mut *self.db.write(), &mut db);
+            std::mem::swap(&mut *self.recent.lock(), &mut recent);
             self.set_totals(totals);
             self.applied.send_replace(applied);
         }

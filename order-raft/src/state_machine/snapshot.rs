@@ -7,11 +7,12 @@
 use std::{
     fs,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use anyhow::{Context, Result, anyhow, bail};
 use bazaar_service::storage::data_dir::write_durably;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::store::{Faults, Position, StateDb};
@@ -121,8 +122,8 @@ impl Generations {
         self.state.join(CURRENT)
     }
 
-    fn newest_lock(&self) -> std::sync::MutexGuard<'_, Option<(Position, PathBuf)>> {
-        self.newest.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    fn newest_lock(&self) -> parking_lot::MutexGuard<'_, Option<(Position, PathBuf)>> {
+        self.newest.lock()
     }
 
     /// The directory of the generation in use.
@@ -149,7 +150,7 @@ impl Generations {
 
     /// Creates a checkpoint of the database, and deletes old ones.
     pub fn make_checkpoint(&self, db: &StateDb) -> Result<(Position, PathBuf)> {
-        let _guard = self.creating.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let _guard = self.creating.lock();
         let draft = self.snapshots.join("draft");
         if draft.exists() {
             remove(&draft)?;

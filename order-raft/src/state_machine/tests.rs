@@ -134,7 +134,7 @@ fn an_order_keeps_its_time_and_reference() {
 
 /// Sets counters of the stock A that only millions of trades could reach.
 fn change_record(state: &State, change: impl FnOnce(&mut StockRecord)) {
-    change(state.inner.write().unwrap().state.stocks.get_mut(&name("A")).unwrap());
+    change(state.inner.write().state.stocks.get_mut(&name("A")).unwrap());
 }
 
 #[test]

@@ -9,9 +9,11 @@ use std::{
     collections::HashMap,
     error::Error,
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// Subject of the newest order number, from a trade or from a complete page of orders.
 pub const ORDERS: &str = "#orders";
@@ -107,7 +109,7 @@ impl History {
     }
 
     fn locked(&self) -> MutexGuard<'_, Vec<Observation>> {
-        self.observations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.observations.lock()
     }
 
     /// Checks that no answer was older than an earlier one, and that each version had one quantity.

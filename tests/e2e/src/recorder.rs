@@ -1,16 +1,13 @@
 //! Sends requests of clients, and records what the answers show in a [`History`].
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
 use bazaar_linear::{
     Recorded,
     stock::{Answer, Shown},
 };
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::{RequestBuilder, StatusCode, header::HeaderMap};
 use serde_json::{Value, json};
 
@@ -136,7 +133,7 @@ impl Recorder {
     }
 
     fn accepted(&self) -> MutexGuard<'_, Accepted> {
-        self.accepted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.accepted.lock()
     }
 
     /// Answered trades and lookups, and trades without an answer, for the linearizability check.
@@ -146,7 +143,7 @@ impl Recorder {
     }
 
     fn operations_mut(&self) -> MutexGuard<'_, OperationLog> {
-        self.operations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.operations.lock()
     }
 
     /// Records that a trade is sent, for the first time or again.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bazaar_domain::{
-    ErrorKind, IdempotencyKey, Order, Outcome, Side, Stock, StockName, Trade, TradeFate,
+    CommitStatus, ErrorKind, IdempotencyKey, Order, Outcome, Side, Stock, StockName, Trade,
     internal::{OrderRead, OrderReadAnswer},
     order::{Decision, StoredOutcome},
 };
@@ -263,7 +263,7 @@ impl Oracle {
     pub fn refused_trades_did_not_happen(&self, ops: &[Op], replies: &[Option<Reply>]) -> Verdict {
         let is_refused = |reply: &Option<Reply>| {
             matches!(reply, Some(Reply::Failed(error))
-                if error.outcome == Some(TradeFate::NotApplied) && error.kind != ErrorKind::OutcomeUnknown)
+                if error.outcome == Some(CommitStatus::NotApplied) && error.kind != ErrorKind::OutcomeUnknown)
         };
         for key in self.outcomes.keys() {
             let of_key = |op: &Op| matches!(&op.action, Action::Trade(trade) if trade.key == *key);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bazaar_domain::{
-    ApiError, Command, ErrorKind, MonotonicTime, Trade, TradeFate, api,
+    ApiError, Command, CommitStatus, ErrorKind, MonotonicTime, Trade, api,
     internal::{ItemStatus, LeaseGrant, OrderRead, PublishBatch, PublishReply, Submitted},
 };
 use bazaar_order_raft::{
@@ -353,11 +353,11 @@ impl Replica {
                 }
                 IntakeEffect::Unknown { request } => {
                     let error = ApiError::new(ErrorKind::OutcomeUnknown, "the leadership changed");
-                    self.refuse(request, error.with_outcome(TradeFate::Unknown), out);
+                    self.refuse(request, error.with_outcome(CommitStatus::Unknown), out);
                 }
                 IntakeEffect::Overloaded { request } => {
                     let error = ApiError::new(ErrorKind::Overloaded, "too much to do");
-                    self.refuse(request, error.with_outcome(TradeFate::NotApplied), out);
+                    self.refuse(request, error.with_outcome(CommitStatus::NotApplied), out);
                 }
             }
         }

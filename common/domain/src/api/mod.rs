@@ -436,7 +436,7 @@ impl BootstrapPlan {
     }
 }
 
-/// A step of the bootstrap: `POST /admin/founding` on the admin listener of each replica.
+/// A step of the bootstrap: `POST /admin/bootstrap` on the admin listener of each replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "step")]
 pub enum BootstrapStep {

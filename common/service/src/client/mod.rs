@@ -6,14 +6,16 @@ pub mod dns;
 use std::{
     error::Error,
     fmt::Display,
-    io::{self, ErrorKind::TimedOut},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    io,
+    io::ErrorKind::TimedOut,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use axum::http::{HeaderMap, HeaderValue, header};
 use bazaar_domain::{Address, ApiError, api::ErrorBody, codec, internal::headers};
 use bytes::Buf;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -251,7 +253,7 @@ impl Connections {
 
     /// Closes connections that were idle for too long.
     fn idle(&self) -> MutexGuard<'_, Vec<OpenConnection>> {
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         let expired = idle.partition_point(|idle| idle.used_at.elapsed() >= POOL_IDLE_TIMEOUT);
         idle.drain(..expired);
         idle

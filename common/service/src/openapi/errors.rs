@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bazaar_domain::{ApiError, ErrorKind, TradeFate, api::ErrorBody};
+use bazaar_domain::{ApiError, CommitStatus, ErrorKind, api::ErrorBody};
 use serde_json::json;
 use utoipa::openapi::{Ref, Response};
 
@@ -45,7 +45,7 @@ pub(super) fn by_status(kinds: &[ErrorKind]) -> impl Iterator<Item = (u16, Ref)>
 /// The shared response. Adds the schemas that it refers to.
 pub(super) fn shared_response(named: &mut Named) -> Response {
     let example = ApiError::new(ErrorKind::InsufficientQuantity, "insufficient quantity: 2 available")
-        .with_outcome(TradeFate::NotApplied);
+        .with_outcome(CommitStatus::NotApplied);
     let details = object([
         ("type", text_like("^urn:bazaar:error:[a-z_]+$").into()),
         ("title", text().into()),
@@ -53,7 +53,8 @@ pub(super) fn shared_response(named: &mut Named) -> Response {
         ("detail", text().into()),
         ("kind", named.reference::<ErrorKind>()),
     ]);
-    let details = details.property("outcome", named.reference::<TradeFate>()).property("stale_available", yes_or_no());
+    let details =
+        details.property("outcome", named.reference::<CommitStatus>()).property("stale_available", yes_or_no());
     let bodies = [
         Body::json::<ErrorBody>().example("a rejected trade", json!(ErrorBody { error: example.clone() })),
         Body::new("application/problem+json", details.description(Some("An error as in RFC 9457.")))

@@ -35,3 +35,20 @@ mod tests {
         assert!(ended_early(&mut stopped, "the part", &shutdown).now_or_never().is_none());
     }
 }
+
+/// Ends the process if a panic unwinds past it.
+///
+/// A panic in a handler only fails its request, and our locks are not poisoned. Code that changes state on which the
+/// guarantees depend must therefore hold this guard, or other tasks would go on with a half-made change. Create it after
+/// taking the lock, so that it is dropped first.
+#[derive(Debug)]
+pub struct AbortOnPanic;
+
+impl Drop for AbortOnPanic {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            crate::telemetry::logs::LOGS.flush();
+            std::process::abort();
+        }
+    }
+}

@@ -2,11 +2,12 @@
 
 use std::{
     io,
-    sync::{Arc, Mutex, PoisonError, RwLock, Weak},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
 use anyhow::Result;
+use parking_lot::{Mutex, RwLock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// SIGHUP reloads the files immediately.
@@ -51,7 +52,7 @@ impl<C: PartialEq, T: Clone> Reloaded<C, T> {
     }
 
     pub(crate) fn current(&self) -> T {
-        self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.read().clone()
     }
 
     /// Parses the content again if it has changed. If it is invalid, logs the error and keeps the previous value.
@@ -62,11 +63,11 @@ impl<C: PartialEq, T: Clone> Reloaded<C, T> {
         read: impl FnOnce() -> Result<C>,
         parse: impl FnOnce(&C) -> Result<T>,
     ) {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         let result = read().and_then(|content| {
             if content != loaded.content {
                 let value = parse(&content)?;
-                *self.current.write().unwrap_or_else(PoisonError::into_inner) = value;
+                *self.current.write() = value;
                 loaded.content = content;
                 tracing::info!(file, "reloaded the {what}");
             }

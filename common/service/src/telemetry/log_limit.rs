@@ -1,9 +1,8 @@
 //! Limits the log lines that an overload or a misbehaving peer can cause.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 #[derive(Debug)]
 pub struct RateLimit {
@@ -26,7 +25,7 @@ impl RateLimit {
     }
 
     fn allows_at(&self, now: Instant) -> Option<u64> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if let Some((began, lines)) = &mut *current
             && now.saturating_duration_since(*began) < self.interval
         {

@@ -12,7 +12,7 @@ fn a_trade_that_was_never_sent_fails_as_not_applied() {
     assert!(!harness.is_answered(id));
     harness.run_to_with(TRADE_DEADLINE_MS, |_| Err(CallError::Refused));
     let error = harness.error_of(id);
-    assert_eq!((error.code, error.kind, error.outcome), (503, ErrorKind::NoQuorum, Some(TradeFate::NotApplied)));
+    assert_eq!((error.code, error.kind, error.outcome), (503, ErrorKind::NoQuorum, Some(CommitStatus::NotApplied)));
 }
 
 #[test]
@@ -21,7 +21,7 @@ fn without_a_leader_the_error_is_no_leader() {
     let id = harness.trade("a");
     harness.run_to_with(TRADE_DEADLINE_MS, |replica| follower(replica, None));
     let error = harness.error_of(id);
-    assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, Some(TradeFate::NotApplied)));
+    assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, Some(CommitStatus::NotApplied)));
     assert_eq!(error.message, "no leader yet, 3 of 3 replicas reachable; try again");
 }
 
@@ -32,12 +32,12 @@ fn without_a_cluster_the_error_says_how_to_create_one() {
     let joining = |replica| follower(replica, None).map(|health| Health { role: Role::Joining, term: 0, ..health });
     harness.run_to_with(TRADE_DEADLINE_MS, joining);
     let error = harness.error_of(id);
-    assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, Some(TradeFate::NotApplied)));
+    assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, Some(CommitStatus::NotApplied)));
     assert!(error.message.contains("'bazaar init'"), "{}", error.message);
 }
 
 /// The result of a trade whose only call failed with `error`.
-fn outcome_after(error: CallError) -> (ErrorKind, Option<TradeFate>) {
+fn outcome_after(error: CallError) -> (ErrorKind, Option<CommitStatus>) {
     let mut harness = Harness::with_leader();
     let id = harness.trade("a");
     harness.call_fails(error);
@@ -48,14 +48,14 @@ fn outcome_after(error: CallError) -> (ErrorKind, Option<TradeFate>) {
 
 #[test]
 fn the_outcome_is_unknown_unless_the_leader_certainly_did_not_execute_the_trade() {
-    let certain = (ErrorKind::NoQuorum, Some(TradeFate::NotApplied));
-    let unknown = (ErrorKind::OutcomeUnknown, Some(TradeFate::Unknown));
+    let certain = (ErrorKind::NoQuorum, Some(CommitStatus::NotApplied));
+    let unknown = (ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown));
     assert_eq!(outcome_after(CallError::Refused), certain);
-    assert_eq!(outcome_after(answered(ErrorKind::NotLeader, Some(TradeFate::NotApplied), None)), certain);
+    assert_eq!(outcome_after(answered(ErrorKind::NotLeader, Some(CommitStatus::NotApplied), None)), certain);
     assert_eq!(outcome_after(CallError::Timeout), unknown);
     assert_eq!(outcome_after(CallError::Broken("reset".into())), unknown);
     assert_eq!(outcome_after(answered(ErrorKind::NoQuorum, None, None)), unknown);
-    assert_eq!(outcome_after(answered(ErrorKind::OutcomeUnknown, Some(TradeFate::Unknown), None)), unknown);
+    assert_eq!(outcome_after(answered(ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown), None)), unknown);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn the_outcome_stays_unknown_when_a_retry_certainly_fails() {
     harness.probe_answers(3, leader(3, 5));
     harness.call_fails(CallError::Refused);
     harness.run_to_with(TRADE_DEADLINE_MS, |_| Err(CallError::Refused));
-    assert_eq!(harness.error_of(id).outcome, Some(TradeFate::Unknown));
+    assert_eq!(harness.error_of(id).outcome, Some(CommitStatus::Unknown));
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_sent_trade_is_unknown_at_its_deadline_and_the_others_in_its_call_continue()
     assert_eq!(harness.keys(0), ["early", "late"]);
     harness.run_to_with(10_000, |replica| leader(replica, 6));
     let error = harness.error_of(early);
-    assert_eq!((error.code, error.kind, error.outcome), (504, ErrorKind::OutcomeUnknown, Some(TradeFate::Unknown)));
+    assert_eq!((error.code, error.kind, error.outcome), (504, ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
     assert!(!harness.is_answered(late));
     harness.call_succeeds();
     assert_eq!(harness.answer_of(late), &Ok(Answer::Trades(vec![accepted(2)])));
@@ -166,7 +166,7 @@ proptest! {
                     let Some((call, _, request)) = take(&mut harness.calls, oldest) else { continue };
                     let result = match how {
                         0 => Err(CallError::Refused),
-                        1 => Err(answered(ErrorKind::NotLeader, Some(TradeFate::NotApplied), None)),
+                        1 => Err(answered(ErrorKind::NotLeader, Some(CommitStatus::NotApplied), None)),
                         2 => { applied.add(&request); Err(CallError::Timeout) }
                         _ => { applied.add(&request); Ok(reply_to(&request)) }
                     };
@@ -180,7 +180,7 @@ proptest! {
         prop_assert_eq!(answered_ids, keys.keys().copied().collect::<Vec<_>>());
         for (id, result) in &harness.answers {
             let (key, _) = &keys[id];
-            if matches!(result, Err(error) if error.outcome == Some(TradeFate::NotApplied)) {
+            if matches!(result, Err(error) if error.outcome == Some(CommitStatus::NotApplied)) {
                 prop_assert!(!applied.0.contains(key), "{} may have been executed", key);
             }
         }

@@ -156,7 +156,7 @@ fn any_failed_call_starts_a_search() {
         answered(ErrorKind::NotLeader, None, None),
         answered(ErrorKind::NoLeader, None, None),
         answered(ErrorKind::NoQuorum, None, None),
-        answered(ErrorKind::OutcomeUnknown, Some(TradeFate::Unknown), None),
+        answered(ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown), None),
     ];
     for failure in failures {
         let mut harness = Harness::with_leader();
@@ -170,7 +170,7 @@ fn any_failed_call_starts_a_search() {
 fn the_leader_named_in_a_rejection_is_asked_first() {
     let mut harness = Harness::with_leader();
     harness.trade("k");
-    harness.call_fails(answered(ErrorKind::NotLeader, Some(TradeFate::NotApplied), Some(1)));
+    harness.call_fails(answered(ErrorKind::NotLeader, Some(CommitStatus::NotApplied), Some(1)));
     assert_eq!(harness.asked(), [1]);
 }
 

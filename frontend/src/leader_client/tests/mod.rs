@@ -6,8 +6,8 @@ mod leader_search;
 mod sending;
 
 use bazaar_domain::{
-    ApiError, Cents, ErrorKind, IdempotencyKey, MonotonicTime, Outcome, Quantity, ReplicaId, Side, StockName, Trade,
-    TradeFate,
+    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, MonotonicTime, Outcome, Quantity, ReplicaId, Side,
+    StockName, Trade,
     api::{Health, Role, ServiceAddress},
     internal::{OrderRead, OrderReadAnswer},
     order::Decision,
@@ -198,7 +198,7 @@ fn follower(id: ReplicaId, leads: Option<ReplicaId>) -> Result<Health, CallError
     health(id, Role::Follower, leads, 5)
 }
 
-fn answered(kind: ErrorKind, fate: Option<TradeFate>, leads: Option<ReplicaId>) -> CallError {
+fn answered(kind: ErrorKind, fate: Option<CommitStatus>, leads: Option<ReplicaId>) -> CallError {
     let mut error = ApiError::new(kind, kind.as_str()).with_leader(leads);
     error.outcome = fate;
     CallError::Answered(error)

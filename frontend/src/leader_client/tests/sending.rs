@@ -159,10 +159,10 @@ fn running_calls_to_a_lost_leader_are_sent_to_the_new_one_immediately() {
 fn after_two_rejections_in_a_row_there_is_a_pause() {
     let mut harness = Harness::with_leader();
     harness.trade("a");
-    harness.call_fails(answered(ErrorKind::NoLeader, Some(TradeFate::NotApplied), None));
+    harness.call_fails(answered(ErrorKind::NoLeader, Some(CommitStatus::NotApplied), None));
     harness.probe_answers(3, leader(3, 5));
     assert_eq!(harness.calls.len(), 1);
-    harness.call_fails(answered(ErrorKind::NoLeader, Some(TradeFate::NotApplied), None));
+    harness.call_fails(answered(ErrorKind::NoLeader, Some(CommitStatus::NotApplied), None));
     harness.probe_answers(3, leader(3, 5));
     assert!(harness.calls.is_empty());
     harness.run_to(19);
@@ -175,7 +175,7 @@ fn after_two_rejections_in_a_row_there_is_a_pause() {
 fn an_overloaded_leader_is_called_again_after_a_pause() {
     let mut harness = Harness::with_leader();
     harness.trade("a");
-    harness.call_fails(answered(ErrorKind::Overloaded, Some(TradeFate::NotApplied), None));
+    harness.call_fails(answered(ErrorKind::Overloaded, Some(CommitStatus::NotApplied), None));
     assert_eq!((harness.machine.leader(), harness.calls.len()), (Some(3), 0));
     harness.run_to(20);
     assert_eq!(harness.keys(0), ["a"]);

@@ -9,20 +9,19 @@
 //! slow down every trade. After a power failure, it can therefore lack the last [`SYNC_EVERY`] (ADR 0014).
 
 use std::{
-    fs::{self, File},
+    fs,
+    fs::File,
     io,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        mpsc::{self, RecvTimeoutError},
-    },
+    sync::{Arc, mpsc, mpsc::RecvTimeoutError},
     thread,
     time::{Duration, Instant},
 };
 
 use bazaar_domain::codec;
 use bazaar_service::storage::data_dir::write_durably;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::{database::damaged, flusher::Fatal};
@@ -200,7 +199,7 @@ impl Shared {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 #[cfg(test)]

@@ -201,14 +201,14 @@ async fn the_error_for_a_missing_entry_names_the_log_and_the_index() {
     let error = log.try_get_log_entries(2..8).await.unwrap_err().to_string();
     assert!(error.contains("entry 4 is missing"), "{error}");
     assert!(error.contains(path(&folder).to_str().unwrap()), "{error}");
-    assert_eq!(*fatal.lock().unwrap(), [error]);
+    assert_eq!(*fatal.lock(), [error]);
 }
 
 /// Opens a log, and collects its fatal errors.
 fn open_collecting_errors(folder: &TempDir) -> (LogStore, Arc<Mutex<Vec<String>>>) {
     let fatal = Arc::new(Mutex::new(Vec::new()));
     let errors = Arc::clone(&fatal);
-    let log = LogStore::open(&path(folder), move |message| errors.lock().unwrap().push(message)).unwrap();
+    let log = LogStore::open(&path(folder), move |message| errors.lock().push(message)).unwrap();
     (log, fatal)
 }
 
@@ -228,7 +228,7 @@ async fn reading_a_damaged_file_is_fatal_and_the_error_says_what_to_do() {
     let (mut log, fatal) = open_collecting_errors(&folder);
     let error = log.try_get_log_entries(0..200).await.unwrap_err().to_string();
     assert!(error.contains("Corruption") && error.ends_with(crate::raft::disk_errors::DAMAGED), "{error}");
-    assert_eq!(fatal.lock().unwrap().len(), 1);
+    assert_eq!(fatal.lock().len(), 1);
     log.append([blank(1, 200)], IOFlushed::noop()).await.unwrap_err();
 }
 
@@ -265,7 +265,7 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
     let (call_count, fatal) = (Arc::clone(&calls), Arc::clone(&message));
     let on_fatal = move |text| {
         call_count.fetch_add(1, Ordering::SeqCst);
-        *fatal.lock().unwrap() = text;
+        *fatal.lock() = text;
     };
     let failing = || Err("no space left on device".to_owned());
     let mut log = LogStore::open_with_sync(&path(&folder), on_fatal, move |_| failing()).unwrap();
@@ -277,7 +277,7 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
     log.append([blank(1, 1)], IOFlushed::noop()).await.unwrap_err();
     log.save_committed(None).await.unwrap_err();
     assert_eq!(calls.load(Ordering::SeqCst), 1);
-    assert!(message.lock().unwrap().contains("no space left on device"));
+    assert!(message.lock().contains("no space left on device"));
 }
 
 fn write_ahead_log(folder: &TempDir) -> std::path::PathBuf {

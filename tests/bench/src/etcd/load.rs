@@ -1,14 +1,12 @@
 //! Clients that put keys or trade. Each waits for its response before it sends again.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use futures::future::try_join_all;
 use hdrhistogram::Histogram;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
@@ -77,7 +75,7 @@ pub async fn run(authority: &str, kind: Kind, clients: u64, duration: Duration) 
     });
     try_join_all(loops).await?;
     let left = read_stocks(&first).await?;
-    let tally = shared.tally.lock().expect("the lock is not poisoned");
+    let tally = shared.tally.lock();
     let lost = total(&listed).checked_sub(total(&left)).context("the stocks have more pieces than before")?;
     ensure!(lost == tally.traded, "the stocks lost {lost} pieces, but {} were sold", tally.traded);
     Ok(load_result(kind, &tally, duration))
@@ -112,7 +110,7 @@ async fn run_client(connection: Arc<Connection>, shared: Arc<Shared>, client: u6
             Kind::Trade => trade(&connection, &shared, stock, &key).await?,
         };
         let now = Instant::now();
-        let mut tally = shared.tally.lock().expect("the lock is not poisoned");
+        let mut tally = shared.tally.lock();
         tally.traded += u64::from(shared.kind == Kind::Trade);
         tally.conflicts += conflicts;
         if now < end {
@@ -126,7 +124,7 @@ async fn trade(connection: &Connection, shared: &Shared, number: usize, key: &st
     let mut conflicts = 0;
     let stock_key = stock_key(number);
     loop {
-        let stock = *shared.stocks[number].lock().expect("the lock is not poisoned");
+        let stock = *shared.stocks[number].lock();
         let quantity = stock.quantity.checked_sub(1).context("a stock is sold out")?;
         let order = padded(quantity);
         match kv::swap(connection, stock.revision, (&stock_key, &padded(quantity)), (key, &order)).await? {
@@ -144,7 +142,7 @@ async fn trade(connection: &Connection, shared: &Shared, number: usize, key: &st
 
 /// Responses can arrive out of order, so keep only newer states.
 fn update(known: &Mutex<Stock>, seen: Stock) {
-    let mut known = known.lock().expect("the lock is not poisoned");
+    let mut known = known.lock();
     if seen.revision > known.revision {
         *known = seen;
     }
@@ -198,8 +196,8 @@ mod tests {
     fn an_older_state_does_not_replace_a_newer_one() {
         let known = Mutex::new(Stock { revision: 5, quantity: 50 });
         update(&known, Stock { revision: 4, quantity: 51 });
-        assert_eq!(known.lock().unwrap().quantity, 50);
+        assert_eq!(known.lock().quantity, 50);
         update(&known, Stock { revision: 6, quantity: 49 });
-        assert_eq!(known.lock().unwrap().quantity, 49);
+        assert_eq!(known.lock().quantity, 49);
     }
 }

@@ -7,12 +7,13 @@ pub mod schema;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use reqwest::{
     Client, Method, RequestBuilder, Response, StatusCode, Url,
     header::{AUTHORIZATION, HeaderMap, HeaderValue},
@@ -91,7 +92,7 @@ impl SentRequest {
 
     async fn description(&self) -> Result<Description> {
         let listener = self.url.origin().ascii_serialization();
-        if let Some(known) = DOCUMENTS.lock().unwrap_or_else(PoisonError::into_inner).get(&listener) {
+        if let Some(known) = DOCUMENTS.lock().get(&listener) {
             return Ok(known.clone().map_or(Description::None, Description::Of));
         }
         let Some(response) = self.fetch(&format!("{listener}/openapi.json")).await? else {
@@ -105,7 +106,7 @@ impl SentRequest {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Ok(Description::Refused),
             status => bail!("{listener}/openapi.json answered {status}"),
         };
-        DOCUMENTS.lock().unwrap_or_else(PoisonError::into_inner).insert(listener, document.clone());
+        DOCUMENTS.lock().insert(listener, document.clone());
         Ok(document.map_or(Description::None, Description::Of))
     }
 

@@ -2,12 +2,10 @@
 //!
 //! Undocumented fields are errors too, unless the schema allows additional ones.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
+use parking_lot::Mutex;
 use regex::Regex;
 use serde_json::{Map, Value};
 
@@ -76,7 +74,7 @@ fn is_of_type(wanted: &Value, value: &Value) -> bool {
 
 fn is_like(pattern: &Value, text: &str) -> bool {
     let Some(pattern) = pattern.as_str() else { return false };
-    let mut patterns = PATTERNS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut patterns = PATTERNS.lock();
     if !patterns.contains_key(pattern) {
         let Ok(compiled) = Regex::new(pattern) else { return false };
         patterns.insert(pattern.to_owned(), compiled);

@@ -69,16 +69,16 @@ const REPLICA_ADMIN: &[Rule] = &[
     (PROBES, CLUSTER, None),
     (&["GET /health", "GET /ping", "GET /metrics"], CLUSTER, None),
     (&["GET /admin/raft", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator], None),
-    (&["GET /admin/inventory", "GET /admin/backup", "GET /admin/members", "GET /admin/founding"], &[Operator], None),
+    (&["GET /admin/inventory", "GET /admin/backup", "GET /admin/members", "GET /admin/bootstrap"], &[Operator], None),
     (&["POST /admin/snapshot", "POST /admin/transfer"], &[Operator], Some(Admin)),
-    (&["POST /admin/members", "POST /admin/founding"], &[Operator], Some(Admin)),
+    (&["POST /admin/members", "POST /admin/bootstrap"], &[Operator], Some(Admin)),
     (&["POST /admin/join", "POST /admin/rejoin", "GET /admin/read-index"], REPLICA, None),
 ];
 const JOINING_SERVICE: &[Rule] = &[(&["GET /livez", "GET /readyz", "GET /health", "GET /metrics"], CLUSTER, None)];
 const JOINING_ADMIN: &[Rule] = &[
     JOINING_SERVICE[0],
-    (&["GET /admin/founding"], &[Operator], None),
-    (&["POST /admin/founding"], &[Operator], Some(Admin)),
+    (&["GET /admin/bootstrap"], &[Operator], None),
+    (&["POST /admin/bootstrap"], &[Operator], Some(Admin)),
     (&["POST /admin/join"], REPLICA, None),
 ];
 

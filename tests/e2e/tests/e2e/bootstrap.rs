@@ -57,7 +57,7 @@ async fn wipe(cluster: &mut Cluster, id: u64) -> Result<()> {
 }
 
 async fn bootstrap_status(cluster: &Cluster, id: u64) -> Result<Value> {
-    let (status, body) = cluster.get(&format!("{}/admin/founding", cluster.admin_url(id))).await?;
+    let (status, body) = cluster.get(&format!("{}/admin/bootstrap", cluster.admin_url(id))).await?;
     ensure!(status == StatusCode::OK, "{status} {body}");
     Ok(body["data"].clone())
 }
@@ -80,7 +80,7 @@ async fn bootstrap_plan(cluster: &Cluster, cluster_id: &str) -> Result<Value> {
 async fn step(cluster: &Cluster, id: u64, step: &str, plan: &Value) -> Result<StatusCode> {
     let mut body = plan.clone();
     body["step"] = step.into();
-    let url = format!("{}/admin/founding", cluster.admin_url(id));
+    let url = format!("{}/admin/bootstrap", cluster.admin_url(id));
     Ok(cluster.client().post(url).json(&body).send().await?.status())
 }
 

@@ -1,9 +1,6 @@
 //! Traces reach an OpenTelemetry collector.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
 use axum::{Router, body::Bytes, extract::State, http::StatusCode, routing::post};
@@ -16,6 +13,7 @@ use opentelemetry_proto::tonic::{
     common::v1::{KeyValue, any_value::Value},
     trace::v1::Span,
 };
+use parking_lot::Mutex;
 use prost::Message;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -38,7 +36,7 @@ async fn collector() -> Result<(String, Spans)> {
 
 async fn take(State(spans): State<Spans>, body: Bytes) -> StatusCode {
     let Ok(request) = ExportTraceServiceRequest::decode(body) else { return StatusCode::BAD_REQUEST };
-    let mut taken = spans.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut taken = spans.lock();
     for part in request.resource_spans {
         let attributes = part.resource.map(|resource| resource.attributes).unwrap_or_default();
         let service = text(&attributes, "service.name").unwrap_or_default();
@@ -61,7 +59,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn of_trace(spans: &Spans, trace: &str) -> Vec<(String, Span)> {
-    let spans = spans.lock().unwrap_or_else(PoisonError::into_inner);
+    let spans = spans.lock();
     spans.iter().filter(|(_, span)| hex(&span.trace_id) == trace).cloned().collect()
 }
 
@@ -124,7 +122,7 @@ async fn a_trade_is_one_trace_across_three_processes() -> Result<()> {
     }
     let ids: BTreeSet<String> = found.iter().filter_map(|(_, span)| text(&span.attributes, "request.id")).collect();
     assert_eq!(ids, BTreeSet::from(["traced".to_owned()]));
-    let all = spans.lock().unwrap_or_else(PoisonError::into_inner).len();
+    let all = spans.lock().len();
     assert_eq!(all, of_trace(&spans, TRACE).len(), "the collector got another trace");
     Ok(())
 }
@@ -138,7 +136,7 @@ async fn traces_are_sent_before_the_process_exits() -> Result<()> {
     cluster.launch_all_with_env(&[&endpoint, "BAZAAR_TRACE_RATIO=1", "OTEL_BSP_SCHEDULE_DELAY=3600000"]).await?;
     trade(&cluster, "chosen", None).await?;
     cluster.stop(Name::Frontend(1)).await?;
-    let spans = spans.lock().unwrap_or_else(PoisonError::into_inner);
+    let spans = spans.lock();
     let is_own = |span: &Span| text(&span.attributes, "request.id").as_deref() == Some("chosen");
     let root = spans.iter().find(|(_, span)| span.parent_span_id.is_empty() && is_own(span));
     let (service, root) = root.context("the trade started no trace")?;

@@ -6,7 +6,7 @@ use std::{
     collections::BTreeSet,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::{Duration, Instant},
@@ -17,6 +17,8 @@ use bazaar_domain::{IdempotencyKey, StockName};
 use bazaar_service::process::open_files;
 use clap::Args;
 use indicatif::ProgressBar;
+use parking_lot::{Mutex, MutexGuard};
+use report::{WorkloadReport, undecided_line};
 use tokio::{signal::unix::SignalKind, task::JoinSet};
 
 use crate::{
@@ -33,7 +35,6 @@ use crate::{
         terminal::Signals,
     },
 };
-use report::{WorkloadReport, undecided_line};
 
 /// Each client has its own connection.
 const CLIENTS_MAX: u64 = 10_000;
@@ -170,7 +171,7 @@ pub async fn execute(
 /// The keys of the trades that were sent and have no result. They are global because a signal ends the whole process.
 pub(crate) fn undecided() -> MutexGuard<'static, BTreeSet<IdempotencyKey>> {
     static KEYS: Mutex<BTreeSet<IdempotencyKey>> = Mutex::new(BTreeSet::new());
-    KEYS.lock().unwrap_or_else(PoisonError::into_inner)
+    KEYS.lock()
 }
 
 /// Sets `stop` at the first Ctrl-C, SIGHUP or SIGTERM, and exits at the second. Returns a flag that all but SIGTERM set.

@@ -251,7 +251,7 @@ fn must_not_exist(file: &Path) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use axum::{Router, body::Body, http::StatusCode, routing::get};
     use bazaar_domain::{Address, api::Data, config::ReplicaConfig};
@@ -260,6 +260,7 @@ mod tests {
         storage::snapshot_dir::SnapshotDir,
     };
     use futures::{StreamExt, stream};
+    use parking_lot::Mutex;
     use tokio::{net::TcpListener, sync::oneshot};
 
     use super::*;
@@ -280,7 +281,7 @@ mod tests {
         };
         let chunks = stream::iter(chunks.into_iter().map(Chunk::Ok)).chain(stream::once(end));
         let body = Arc::new(Mutex::new(Some(Body::from_stream(chunks))));
-        let answer = move || std::future::ready(body.lock().unwrap().take().expect("one request"));
+        let answer = move || std::future::ready(body.lock().take().expect("one request"));
         let admin = serve(Router::new().route("/admin/backup", get(answer))).await;
         let config = ReplicaConfig { id: 1, service: admin.clone(), peers: admin.clone(), admin };
         let response = Replica::new(&config, &Caller::new()).backup().await.unwrap();
