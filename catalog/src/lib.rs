@@ -8,8 +8,6 @@ mod catalog;
 mod cli;
 pub mod decide;
 mod demand;
-#[cfg(any(test, feature = "fuzz"))]
-pub mod fuzzed;
 mod http;
 pub mod incoming;
 mod initial;

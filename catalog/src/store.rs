@@ -56,9 +56,9 @@ pub trait Store: Send + Sync {
 
 /// The cluster and the log index of the copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Position {
-    pub(crate) cluster_id: String,
-    pub(crate) applied: u64,
+pub struct Position {
+    pub cluster_id: String,
+    pub applied: u64,
 }
 
 pub struct RocksStore {

@@ -7,8 +7,6 @@
 pub mod backup;
 pub mod catalog_sync;
 mod cli;
-#[cfg(any(test, feature = "fuzz"))]
-pub mod fuzzed;
 pub mod http;
 pub mod leadership;
 pub mod membership;
@@ -22,5 +20,5 @@ pub mod state_machine;
 
 pub use crate::cli::main;
 pub use bazaar_service::storage::snapshot_dir;
-use node::run;
+pub use node::run;
 pub use run::{Listeners, Options, run};

@@ -367,7 +367,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     }
 }
 
-pub(super) type AppendItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub type AppendItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Drops appends without entries if another append follows soon. They only tell the follower the commit index, which each
 /// later append repeats. Raft needs no answer to them, because an answer acknowledges all earlier appends.
@@ -434,7 +434,7 @@ impl Append {
 }
 
 /// Converts the answer to an append for openraft. The flag tells whether the peer accepted all entries.
-pub(super) fn append_item(
+pub fn append_item(
     response: AppendEntriesResponse<TypeConfig>,
     previous: Option<LogId>,
     last: Option<LogId>,

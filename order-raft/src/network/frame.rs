@@ -21,9 +21,9 @@ use crate::{
 };
 
 /// Largest frame after the handshake.
-pub(super) const PEER_FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub const PEER_FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Largest frame during the handshake.
-pub(super) const HELLO_BYTES_MAX: usize = 4 * 1024;
+pub const HELLO_BYTES_MAX: usize = 4 * 1024;
 /// Size of a frame's length field.
 const LENGTH_BYTES: usize = 4;
 /// Smallest buffer for a frame. The buffer then doubles as bytes arrive.
@@ -35,7 +35,7 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a connection is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Channel {
+pub enum Channel {
     Calls,
     /// A single snapshot.
     Snapshot,
@@ -43,28 +43,28 @@ pub(super) enum Channel {
 
 /// The first frame of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Hello {
-    pub(super) cluster_id: String,
-    pub(super) from: RaftId,
-    pub(super) to: RaftId,
-    pub(super) channel: Channel,
+pub struct Hello {
+    pub cluster_id: String,
+    pub from: RaftId,
+    pub to: RaftId,
+    pub channel: Channel,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum HelloReply {
+pub enum HelloReply {
     Welcome,
     /// With the reason. The server closes the connection after this.
     Refused(String),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Request {
-    pub(super) id: u64,
-    pub(super) call: Call,
+pub struct Request {
+    pub id: u64,
+    pub call: Call,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Call {
+pub enum Call {
     Append(AppendEntriesRequest<TypeConfig>),
     Vote(VoteRequest<TypeConfig>),
     PreVote(VoteRequest<TypeConfig>),
@@ -89,21 +89,21 @@ pub(super) enum Call {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct SnapshotOffer {
-    pub(super) vote: Vote,
-    pub(super) meta: SnapshotMeta,
-    pub(super) files: Vec<SnapshotFile>,
+pub struct SnapshotOffer {
+    pub vote: Vote,
+    pub meta: SnapshotMeta,
+    pub files: Vec<SnapshotFile>,
 }
 
 /// The error text says why the call failed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Response {
-    pub(super) id: u64,
-    pub(super) answer: Result<Answer, String>,
+pub struct Response {
+    pub id: u64,
+    pub answer: Result<Answer, String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub enum Answer {
     Append(AppendEntriesResponse<TypeConfig>),
     /// For votes and pre-votes.
     Vote(VoteResponse<TypeConfig>),
@@ -133,19 +133,19 @@ pub(super) type Frames = Framed<Stream, FrameCodec>;
 /// The buffer for a frame grows as its bytes arrive. If the length field alone reserved the memory, four bytes on each
 /// of many connections could claim [`PEER_FRAME_BYTES_MAX`].
 #[derive(Debug)]
-pub(super) struct FrameCodec {
+pub struct FrameCodec {
     /// Called only when a frame is complete or invalid, because it reserves memory for the whole length.
     inner: LengthDelimitedCodec,
 }
 
 impl FrameCodec {
     /// Accepts frames up to [`HELLO_BYTES_MAX`].
-    pub(super) fn for_hello() -> Self {
+    pub fn for_hello() -> Self {
         Self { inner: LengthDelimitedCodec::builder().max_frame_length(HELLO_BYTES_MAX).new_codec() }
     }
 
     /// Accepts frames up to [`PEER_FRAME_BYTES_MAX`] from now on.
-    pub(super) fn allow_large(&mut self) {
+    pub fn allow_large(&mut self) {
         self.inner.set_max_frame_length(PEER_FRAME_BYTES_MAX);
     }
 }
@@ -192,11 +192,11 @@ pub(super) fn allow_large(frames: &mut Frames) {
     frames.codec_mut().allow_large();
 }
 
-pub(super) fn encode<T: Serialize>(message: &T) -> Bytes {
+pub fn encode<T: Serialize>(message: &T) -> Bytes {
     codec::encode(message).into()
 }
 
-pub(super) fn decode<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
+pub fn decode<T: DeserializeOwned>(frame: &[u8]) -> io::Result<T> {
     codec::decode(frame).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 

@@ -8,15 +8,13 @@ use std::sync::Arc;
 
 use bazaar_domain::status::events::EventDetails;
 
-mod client;
+pub mod client;
 mod connection;
-mod frame;
-#[cfg(any(test, feature = "fuzz"))]
-pub(crate) mod fuzzed;
+pub mod frame;
 mod peer_liveness;
 mod reachability;
 mod server;
-mod snapshot_receive;
+pub mod snapshot_receive;
 mod snapshot_send;
 #[cfg(test)]
 mod test_peer;

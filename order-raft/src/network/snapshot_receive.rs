@@ -24,17 +24,17 @@ const PREFIX: &str = "incoming-";
 
 /// The parent of the temporary folders.
 #[derive(Debug, Clone)]
-pub(super) struct IncomingRoot {
+pub struct IncomingRoot {
     path: PathBuf,
     next: Arc<AtomicU64>,
 }
 
 impl IncomingRoot {
-    pub(super) fn new(path: PathBuf) -> Self {
+    pub fn new(path: PathBuf) -> Self {
         Self { path, next: Arc::new(AtomicU64::new(1)) }
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
@@ -77,7 +77,7 @@ impl Drop for IncomingFolder {
 
 /// A snapshot that is being received. Its methods block.
 #[derive(Debug)]
-pub(super) struct IncomingSnapshot {
+pub struct IncomingSnapshot {
     folder: IncomingFolder,
     offer: SnapshotOffer,
     /// The index in `offer.files` of the file that the next chunk belongs to.
@@ -88,7 +88,7 @@ pub(super) struct IncomingSnapshot {
 
 impl IncomingSnapshot {
     /// Checks the offer and the free disk space, and creates the folder.
-    pub(super) fn begin(root: &IncomingRoot, offer: SnapshotOffer) -> io::Result<Self> {
+    pub fn begin(root: &IncomingRoot, offer: SnapshotOffer) -> io::Result<Self> {
         check_manifest(&offer.files)?;
         let bytes = offer.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.bytes));
         let folder = root.new_folder()?;
@@ -116,7 +116,7 @@ impl IncomingSnapshot {
         &self.folder.path
     }
 
-    pub(super) fn write_chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
+    pub fn write_chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
         let Some((file, bytes_left)) = &mut self.open else {
             return Err(mismatch("received more bytes than the manifest lists"));
         };
@@ -134,7 +134,7 @@ impl IncomingSnapshot {
     }
 
     /// Syncs the files, and verifies their sizes and checksums.
-    pub(super) fn finish(self) -> io::Result<ReceivedSnapshot> {
+    pub fn finish(self) -> io::Result<ReceivedSnapshot> {
         if let Some(file) = self.offer.files.get(self.position) {
             return Err(mismatch(&format!("the transfer ended before the end of '{}'", file.name)));
         }
@@ -147,19 +147,19 @@ impl IncomingSnapshot {
 
 /// A complete and verified snapshot.
 #[derive(Debug)]
-pub(super) struct ReceivedSnapshot {
+pub struct ReceivedSnapshot {
     folder: IncomingFolder,
     offer: SnapshotOffer,
 }
 
 impl ReceivedSnapshot {
-    #[cfg(any(test, feature = "fuzz"))]
-    pub(super) fn path(&self) -> &Path {
+    /// The folder with the files. It is deleted when this value is dropped.
+    pub fn path(&self) -> &Path {
         &self.folder.path
     }
 
     /// The sender's term, and the event to record after the installation.
-    pub(super) fn event(&self) -> (u64, EventDetails) {
+    pub fn event(&self) -> (u64, EventDetails) {
         let index = self.offer.meta.last_log_id.map_or(0, |id| id.index);
         let bytes = self.offer.files.iter().map(|file| file.bytes).sum();
         let leader = self.offer.vote.leader_id;

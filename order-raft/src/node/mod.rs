@@ -7,7 +7,7 @@ mod catch_up;
 mod handover;
 mod maintenance;
 mod members;
-pub(crate) mod run;
+pub mod run;
 mod upgrade;
 
 use std::{

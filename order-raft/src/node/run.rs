@@ -53,8 +53,8 @@ use crate::{
 const SUBMISSIONS_MAX: usize = 4_096;
 /// Most log entries purged at a time. Each purge writes one range tombstone.
 const PURGE_ENTRIES_MAX: u64 = 4_096;
-pub(crate) const DATA_KIND: &str = "order-replica";
-pub(crate) const DATA_FORMAT: u32 = 2;
+pub const DATA_KIND: &str = "order-replica";
+pub const DATA_FORMAT: u32 = 2;
 /// How long the other replicas of a new cluster leave the first election to the one with the highest id.
 const FIRST_ELECTION_WAIT: Duration = Duration::from_secs(5);
 

@@ -3,8 +3,6 @@
 pub mod adapter;
 pub mod apply;
 pub mod audit;
-#[cfg(any(test, feature = "fuzz"))]
-pub(crate) mod fuzzed;
 pub mod recent;
 pub mod snapshot;
 pub mod store;
@@ -64,7 +62,7 @@ pub struct Summary {
 
 #[derive(Debug)]
 pub struct State {
-    generations: Generations,
+    pub generations: Generations,
     /// The current generation. Installing a snapshot replaces it.
     db: RwLock<Arc<StateDb>>,
     inner: RwLock<Inner>,
@@ -309,7 +307,7 @@ impl State {
     }
 
     /// Applies committed entries in order. Returns the answer for the proposer of each entry. Errors are fatal.
-    pub(crate) fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, StoreFault> {
+    pub fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, StoreFault> {
         let db = self.current_db();
         let mut answers = Vec::with_capacity(entries.len());
         let mut published = Vec::with_capacity(entries.len());
@@ -345,7 +343,7 @@ impl State {
     }
 
     /// Replaces the state by a received snapshot, which must end at `expected`.
-    fn install(&self, folder: &Path, expected: Option<LogId>) -> Result<()> {
+    pub fn install(&self, folder: &Path, expected: Option<LogId>) -> Result<()> {
         let found = StateDb::position_in(folder)?.last_applied;
         anyhow::ensure!(found == expected, "the snapshot ends at {found:?}, expected {expected:?}");
         let path = self.generations.adopt(folder)?;
@@ -399,7 +397,7 @@ impl Drop for State {
 }
 
 /// Applies one entry. Returns the decisions for its proposer, and the entry for the catalog.
-fn apply_entry(
+pub fn apply_entry(
     applier: &mut Applier<'_, impl OutcomeLookup>,
     position: &mut Position,
     entry: &Entry,

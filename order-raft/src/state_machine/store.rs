@@ -35,16 +35,16 @@ use crate::{
 };
 
 /// Big-endian order number -> [`Order`].
-pub(super) const ORDERS: &str = "orders";
+pub const ORDERS: &str = "orders";
 /// Idempotency key -> [`StoredOutcome`].
-pub(super) const OUTCOMES: &str = "outcomes";
+pub const OUTCOMES: &str = "outcomes";
 /// Stock name -> [`StockRecord`].
-pub(super) const STOCKS: &str = "stocks";
+pub const STOCKS: &str = "stocks";
 /// Position, totals, digests by big-endian order number, [`TIMES_KEY`] and [`VOLUME_KEY`].
-pub(super) const META: &str = "meta";
+pub const META: &str = "meta";
 
-pub(super) const POSITION_KEY: &[u8] = b"position";
-pub(super) const TOTALS_KEY: &[u8] = b"totals";
+pub const POSITION_KEY: &[u8] = b"position";
+pub const TOTALS_KEY: &[u8] = b"totals";
 /// Exists if an entry with a time was applied.
 const TIMES_KEY: &[u8] = b"times";
 /// Exists if the volume limit was lifted.
@@ -417,7 +417,7 @@ impl Drop for StateDb {
 }
 
 /// Passes the rows for the changes to `put`: column family, key and record.
-pub(super) fn put_rows(
+pub fn put_rows(
     changes: &Changes,
     state: &AppliedState,
     position: &Position,
@@ -448,7 +448,7 @@ pub(super) fn put_rows(
     put(META, POSITION_KEY, &codec::encode(position));
 }
 
-pub(super) fn digest_key(number: u64) -> Vec<u8> {
+pub fn digest_key(number: u64) -> Vec<u8> {
     [DIGEST_KEY_PREFIX, &number.to_be_bytes()].concat()
 }
 

@@ -598,7 +598,7 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
         assert_eq!(differs(&with_buys(quantities).0.summary()), expected, "{quantities:?}");
     }
     let mut later_term = with_buys(&[1]).0.summary();
-    later_term.position.last_applied = Some(crate::fuzzed::log_id(2, 2));
+    later_term.position.last_applied = Some(crate::raft::log_store::test_entries::log_id(2, 2));
     assert_eq!(differs(&later_term), Some(true));
 }
 

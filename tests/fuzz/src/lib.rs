@@ -1,54 +1,108 @@
-//! Runs the targets of `bazaar_order_raft::fuzzed` and `bazaar_catalog::fuzzed` with libFuzzer, and limits their
-//! memory.
+//! Fuzz targets: each checks arbitrary bytes as a peer's message, a stored record, a file or a sequence of commands.
+//! `scripts/fuzz` runs them, and a test replays their corpus (docs/reliability.md).
 
-mod memory;
+mod backups;
+mod catalog_messages;
+mod data_files;
+mod inner_messages;
+mod network;
+mod samples;
+mod state_machine;
+mod stored_records;
+#[cfg(test)]
+mod tests;
 
-use std::{env, fs, path::Path, sync::OnceLock};
+use std::fmt::Debug;
 
-use bazaar_catalog::fuzzed::{catalog_message_seeds, catalog_messages};
-use bazaar_order_raft::fuzzed::{TARGETS, Target};
+use bazaar_domain::codec;
+use bazaar_order_raft::raft::types::LogCommand;
+use serde::{Serialize, de::DeserializeOwned};
 
-pub use libfuzzer_sys::fuzz_target;
+pub(crate) use samples::{entries, listing, log_id, member, members, order, outcome, stock, trade, with_selector};
 
-/// If this environment variable names a directory, the target first writes its seeds there.
-const SEEDS: &str = "BAZAAR_FUZZ_SEEDS";
-/// Memory that a decoder may use for any input: buffers, and up to 1 MiB that serde allocates in advance for each
-/// nested list.
-const MEMORY_BYTES: usize = 4 << 20;
-/// Additional memory for each byte of input. A decoded value is larger than its record: one byte can become a decision
-/// of 40 bytes, and a growing list is copied.
-const MEMORY_PER_INPUT_BYTE: usize = 200;
-
-const CATALOG_MESSAGES: Target =
-    Target { name: "catalog_messages", decodes: true, check: catalog_messages, seeds: catalog_message_seeds };
-
-static TARGET: OnceLock<Target> = OnceLock::new();
-
-/// Defines libFuzzer's entry points for a target.
-#[macro_export]
-macro_rules! search {
-    ($name:literal) => {
-        $crate::fuzz_target!(init: $crate::begin($name), |bytes: &[u8]| $crate::check(bytes));
-    };
+#[derive(Debug, Clone, Copy)]
+pub struct Target {
+    /// Also the name of its corpus.
+    pub name: &'static str,
+    /// The target is a decoder, so its memory must be proportional to the input. The targets that run commands may
+    /// create many trades from one byte.
+    pub decodes: bool,
+    /// Panics if it finds a bug. Returns whether the bytes were accepted, because a check that rejects every input
+    /// tests nothing.
+    pub check: fn(&[u8]) -> bool,
+    /// Valid inputs, from which the search starts.
+    pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// Selects the target, and writes its seeds if [`SEEDS`] is set.
-pub fn begin(name: &str) {
-    let found = TARGET.get_or_init(|| {
-        let mut all = TARGETS.into_iter().chain([CATALOG_MESSAGES]);
-        all.find(|target| target.name == name).expect("a target has this name")
-    });
-    let Some(folder) = env::var_os(SEEDS) else { return };
-    fs::create_dir_all(&folder).expect("the directory for seeds can be created");
-    for (number, seed) in (found.seeds)().iter().enumerate() {
-        fs::write(Path::new(&folder).join(format!("seed-{number:02}")), seed).expect("a seed can be written");
-    }
+pub const TARGETS: [Target; 9] = [
+    Target {
+        name: "catalog_messages",
+        decodes: true,
+        check: catalog_messages::catalog_messages,
+        seeds: catalog_messages::catalog_message_seeds,
+    },
+    Target { name: "peer_messages", decodes: true, check: network::peer_messages, seeds: network::peer_message_seeds },
+    Target {
+        name: "inner_messages",
+        decodes: true,
+        check: inner_messages::inner_messages,
+        seeds: inner_messages::inner_message_seeds,
+    },
+    Target {
+        name: "stored_records",
+        decodes: true,
+        check: stored_records::stored_records,
+        seeds: stored_records::stored_record_seeds,
+    },
+    Target { name: "data_files", decodes: true, check: data_files::data_files, seeds: data_files::data_file_seeds },
+    Target { name: "snapshots", decodes: true, check: network::snapshots, seeds: network::snapshot_seeds },
+    Target { name: "backups", decodes: true, check: backups::backups, seeds: backups::backup_seeds },
+    Target {
+        name: "state_machine",
+        decodes: false,
+        check: state_machine::state_machine,
+        seeds: state_machine::command_seeds,
+    },
+    Target {
+        name: "state_database",
+        decodes: false,
+        check: state_machine::state_database,
+        seeds: state_machine::command_seeds,
+    },
+];
+
+/// Decodes a record, encodes it, and decodes it again. The second encoding must have the same bytes as the first:
+/// records have no unordered parts.
+pub(crate) fn round_trip_bytes<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    checked_round_trip(bytes, |_, _| ())
 }
 
-/// Runs the target on one input. Panics if it finds a bug or uses too much memory.
-pub fn check(bytes: &[u8]) {
-    let target = TARGET.get().expect("libFuzzer calls `begin` first");
-    let (_, peak) = memory::peak_of(|| (target.check)(bytes));
-    let limit = MEMORY_BYTES + MEMORY_PER_INPUT_BYTE * bytes.len();
-    assert!(!target.decodes || peak <= limit, "an input of {} bytes used {peak} bytes of memory", bytes.len());
+/// Like [`round_trip_bytes`], but also compares the values.
+pub(crate) fn round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) -> Option<T> {
+    checked_round_trip(bytes, |value: &T, second| assert_eq!(second, value, "the round trip changed the value"))
+}
+
+fn checked_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8], compare: impl FnOnce(&T, &T)) -> Option<T> {
+    let value: T = codec::decode(bytes).ok()?;
+    let encoded = codec::encode(&value);
+    let second: T = codec::decode(&encoded).expect("what was encoded can be decoded");
+    assert_eq!(codec::encode(&second), encoded, "the round trip changed the bytes");
+    compare(&value, &second);
+    assert!(codec::decode::<T>(&bytes[..bytes.len() - 1]).is_err(), "a record without its last byte is rejected");
+    assert!(codec::decode::<T>(&[bytes, &[0]].concat()).is_err(), "a record with another byte at its end is rejected");
+    Some(value)
+}
+
+/// Whether a log entry's command can be decoded. If so, it survives another round.
+pub(crate) fn is_readable(command: &LogCommand) -> bool {
+    let Ok((time, decoded)) = command.decode() else { return false };
+    let again = LogCommand::encode(&decoded, time).decode();
+    assert_eq!(again.expect("what was encoded can be decoded"), (time, decoded));
+    true
+}
+
+/// Splits off the first byte, which selects the kind of the others.
+pub(crate) fn selected(bytes: &[u8], choices: usize) -> Option<(usize, &[u8])> {
+    let (first, rest) = bytes.split_first()?;
+    Some((usize::from(*first) % choices, rest))
 }

@@ -23,7 +23,7 @@ const LOG: &str = "log";
 const META: &str = "meta";
 
 pub(super) const OWNER: &[u8] = b"owner";
-pub(super) const VOTE: &[u8] = b"vote";
+pub const VOTE: &[u8] = b"vote";
 /// The last log id that this replica knew to be committed.
 pub(super) const COMMITTED: &[u8] = b"committed";
 /// The last purged log id.
@@ -214,17 +214,17 @@ impl Database {
 }
 
 /// Big-endian, because RocksDB sorts keys by their bytes.
-pub(super) fn log_key(index: u64) -> [u8; 8] {
+pub fn log_key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
 
 /// Returns `None` if the key is not 8 bytes long.
-pub(super) fn index_of(key: &[u8]) -> Option<u64> {
+pub fn index_of(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.try_into().ok()?))
 }
 
 /// Decodes the entry that is stored under `index`.
-pub(super) fn decode_entry(path: &Path, index: u64, bytes: &[u8]) -> io::Result<Entry> {
+pub fn decode_entry(path: &Path, index: u64, bytes: &[u8]) -> io::Result<Entry> {
     let entry: Entry = codec::decode(bytes).map_err(|error| unreadable(path, &format!("entry {index}"), &error))?;
     if entry.log_id.index == index {
         Ok(entry)
@@ -234,7 +234,7 @@ pub(super) fn decode_entry(path: &Path, index: u64, bytes: &[u8]) -> io::Result<
 }
 
 /// Decodes a record of the `meta` column family.
-pub(super) fn decode_meta<T: DeserializeOwned>(path: &Path, key: &[u8], bytes: &[u8]) -> io::Result<T> {
+pub fn decode_meta<T: DeserializeOwned>(path: &Path, key: &[u8], bytes: &[u8]) -> io::Result<T> {
     codec::decode(bytes)
         .map_err(|error| unreadable(path, &format!("the record '{}'", String::from_utf8_lossy(key)), &error))
 }

@@ -4,10 +4,8 @@
 //! acknowledged only after their fsync, and the first failed write, fsync or read ends the process (see
 //! [`LogStore::open`]). A sync mark beside the database shows at the next start whether anything durable is gone.
 
-mod database;
+pub mod database;
 mod flusher;
-#[cfg(any(test, feature = "fuzz"))]
-pub(crate) mod fuzzed;
 mod recent;
 pub(crate) mod salvaged;
 pub mod stopped;

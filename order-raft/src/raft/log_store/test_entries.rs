@@ -3,8 +3,11 @@
 use bytes::Bytes;
 use openraft::EntryPayload;
 
-pub(crate) use crate::fuzzed::log_id;
-use crate::raft::types::{Entry, LogCommand};
+use crate::raft::types::{Entry, LogCommand, LogId, RaftId, TypeConfig};
+
+pub(crate) fn log_id(term: u64, index: u64) -> LogId {
+    openraft::testing::log_id::<TypeConfig>(term, RaftId::initial(1), index)
+}
 
 pub(crate) fn blank(term: u64, index: u64) -> Entry {
     Entry { log_id: log_id(term, index), payload: EntryPayload::Blank }

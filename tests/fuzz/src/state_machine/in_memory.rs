@@ -7,10 +7,7 @@ use bazaar_domain::{
     internal::{ItemStatus, PublishedEntry},
     order::{Decision, StoredOutcome, digest::Digest},
 };
-use serde::de::DeserializeOwned;
-
-use super::Replica;
-use crate::{
+use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     state_machine::{
         apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, OutcomeLookup, StockRecord, StoreFault, Totals},
@@ -19,6 +16,9 @@ use crate::{
         store::{META, ORDERS, OUTCOMES, POSITION_KEY, Position, Row, STOCKS, TOTALS_KEY, digest_key, put_rows},
     },
 };
+use serde::de::DeserializeOwned;
+
+use super::Replica;
 
 /// Records by column family and key.
 #[derive(Debug, Clone, Default)]

@@ -8,12 +8,11 @@ use bazaar_domain::{
     limits::STOCK_QUANTITY_MAX,
     order::{Decision, StoredOutcome, digest::Digest},
 };
-use openraft::EntryPayload;
-
-use crate::{
+use bazaar_order_raft::{
     raft::types::Entry,
     state_machine::apply::{StockRecord, Totals},
 };
+use openraft::EntryPayload;
 
 /// Large enough that no calculation here overflows.
 type Number = i128;

@@ -7,18 +7,18 @@ use std::{
 };
 
 use arbitrary::{Result, Unstructured};
-use bytes::Bytes;
-use tempfile::TempDir;
-
-use super::{meta, vote};
-use crate::{
-    fuzzed::{selected, with_selector},
+use bazaar_order_raft::{
     network::{
         frame::{self, Call, Request, SnapshotOffer},
         snapshot_receive::{IncomingRoot, IncomingSnapshot},
     },
     snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest},
 };
+use bytes::Bytes;
+use tempfile::TempDir;
+
+use super::{meta, vote};
+use crate::{selected, with_selector};
 
 /// Arbitrary messages, and generated transfers with valid checksums.
 const KINDS: usize = 2;

@@ -2,6 +2,16 @@
 
 mod snapshots;
 
+use bazaar_order_raft::{
+    network::{
+        client::append_item,
+        frame::{
+            self, Answer, Call, Channel, FrameCodec, Hello, HelloReply, LeaderLost, Request, Response, SnapshotOffer,
+        },
+    },
+    raft::types::{LogId, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
+    snapshot_dir::SnapshotFile,
+};
 use bytes::BytesMut;
 use openraft::{
     EntryPayload,
@@ -12,15 +22,7 @@ use openraft::{
 };
 use tokio_util::codec::Decoder;
 
-use super::{
-    client::append_item,
-    frame::{self, Answer, Call, Channel, FrameCodec, Hello, HelloReply, LeaderLost, Request, Response, SnapshotOffer},
-};
-use crate::{
-    fuzzed::{entries, is_readable, log_id, members, round_trip, round_trip_bytes, selected, with_selector},
-    raft::types::{LogId, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
-    snapshot_dir::SnapshotFile,
-};
+use crate::{entries, is_readable, log_id, members, round_trip, round_trip_bytes, selected, with_selector};
 
 pub(crate) use snapshots::{snapshot_seeds, snapshots};
 

@@ -6,12 +6,10 @@ use bazaar_domain::{
     Cents, Command, IdempotencyKey, Listing, ListingChange, Quantity, Side, StockName, Trade,
     limits::{PRICE_CENTS_MAX, STOCK_QUANTITY_MAX, TRADE_QUANTITY_MAX},
 };
+use bazaar_order_raft::raft::types::{Entry, LogCommand};
 use openraft::EntryPayload;
 
-use crate::{
-    fuzzed::{log_id, members},
-    raft::types::{Entry, LogCommand},
-};
+use crate::{log_id, members};
 
 const STEPS_MAX: usize = 64;
 /// Items in a small command.

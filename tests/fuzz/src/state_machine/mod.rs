@@ -14,11 +14,12 @@ use bazaar_domain::{
     internal::{ItemStatus, PublishedEntry},
     order::{Decision, StoredOutcome, digest::Digest},
 };
-
-use super::store::Row;
-use crate::{
+use bazaar_order_raft::{
     raft::types::{Entry, LogId},
-    state_machine::apply::{DIGEST_EVERY_ORDERS, StockRecord, Totals},
+    state_machine::{
+        apply::{DIGEST_EVERY_ORDERS, StockRecord, Totals},
+        store::Row,
+    },
 };
 
 use self::{

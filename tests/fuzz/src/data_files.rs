@@ -7,16 +7,16 @@ use std::{
 };
 
 use bazaar_domain::api::{BootstrapPlan, InitialMember};
-use bazaar_service::storage::data_dir::DataDir;
-use tempfile::TempDir;
-
-use super::{member, selected, with_selector};
-use crate::{
+use bazaar_order_raft::{
     membership::identity::Identity,
     raft::types::Member,
     run::{DATA_FORMAT, DATA_KIND},
     state_machine::snapshot::Generations,
 };
+use bazaar_service::storage::data_dir::DataDir;
+use tempfile::TempDir;
+
+use super::{member, selected, with_selector};
 
 /// `identity.json`, `BAZAAR` and `state/CURRENT`.
 const KINDS: usize = 3;

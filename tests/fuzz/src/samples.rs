@@ -6,9 +6,8 @@ use bazaar_domain::{
     Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Outcome, Quantity, Reference, Rejection, Side,
     Stock, StockName, Timestamp, Trade, order::StoredOutcome,
 };
+use bazaar_order_raft::raft::types::{Entry, LogCommand, LogId, Member, RaftId, TypeConfig};
 use openraft::{EntryPayload, Membership};
-
-use crate::raft::types::{Entry, LogCommand, LogId, Member, RaftId, TypeConfig};
 
 pub(crate) fn name(text: &str) -> StockName {
     text.parse().expect("a name")

@@ -8,10 +8,10 @@ use std::{
 };
 
 use arbitrary::{Result, Unstructured};
+use bazaar_order_raft::snapshot_dir::{SnapshotFile, check_manifest};
 use bazaar_service::backup::{Archive, ArchiveError, Files, MAGIC, Manifest, Sink, Verified, read_archive};
 
 use super::{selected, with_selector};
-use crate::snapshot_dir::{SnapshotFile, check_manifest};
 
 /// See [`backups`].
 const KINDS: usize = 4;
@@ -161,7 +161,7 @@ fn manifest(contents: &Contents, index: u64) -> Manifest {
         orders: 50,
         digest: "ab".repeat(32),
         taken_unix_s: 1_000_000_000,
-        data_format: crate::run::DATA_FORMAT,
+        data_format: bazaar_order_raft::run::DATA_FORMAT,
         files: files.collect(),
     }
 }

@@ -7,10 +7,7 @@ use bazaar_domain::{
     internal::{ItemStatus, PublishedEntry},
     order::{Decision, StoredOutcome, digest::Digest},
 };
-use tempfile::TempDir;
-
-use super::Replica;
-use crate::{
+use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     snapshot_dir::SnapshotDir,
     state_machine::{
@@ -19,6 +16,9 @@ use crate::{
         store::Row,
     },
 };
+use tempfile::TempDir;
+
+use super::Replica;
 
 pub(super) struct Stored {
     folder: TempDir,

@@ -6,21 +6,22 @@ use bazaar_domain::{
     Order, Stock, codec,
     order::{StoredOutcome, digest::Digest},
 };
-
-use super::{
-    LogOwner,
-    database::{VOTE, decode_entry, decode_meta, index_of, log_key},
-};
-use crate::{
-    fuzzed::{
-        entries, is_readable, log_id, members, order, outcome, round_trip, round_trip_bytes, selected, stock,
-        with_selector,
+use bazaar_order_raft::{
+    raft::{
+        log_store::{
+            LogOwner,
+            database::{VOTE, decode_entry, decode_meta, index_of, log_key},
+        },
+        types::{LogId, RaftId, StoredMembership, Vote},
     },
-    raft::types::{LogId, RaftId, StoredMembership, Vote},
     state_machine::{
         apply::{StockRecord, Totals},
         store::Position,
     },
+};
+
+use crate::{
+    entries, is_readable, log_id, members, order, outcome, round_trip, round_trip_bytes, selected, stock, with_selector,
 };
 
 /// Record types.

@@ -1,8 +1,13 @@
-//! Fuzz target: checks arbitrary bytes as messages from a leader and as stored records. `scripts/fuzz` runs it, and a
-//! test replays its corpus (docs/reliability.md). Released programs do not contain it.
+//! Fuzzes the catalog with messages from a leader and with stored records.
 
 use std::{collections::HashMap, fmt::Debug};
 
+use bazaar_catalog::{
+    decide::entries_after,
+    incoming::{TakenBatch, replaced_by},
+    ledger::{Advance, Change, InventoryCopy, Ledger, StockUpdate},
+    store::Position,
+};
 use bazaar_domain::{
     Cents, Listing, ListingChange, MonotonicTime, Quantity, Side, Stock, Trade, codec,
     config::LeaseConfig,
@@ -10,20 +15,13 @@ use bazaar_domain::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{
-    decide::entries_after,
-    incoming::{TakenBatch, replaced_by},
-    ledger::{Advance, Change, InventoryCopy, Ledger, StockUpdate},
-    store::Position,
-};
-
 /// Two kinds of stored records, and sequences of messages.
 const KINDS: usize = 3;
 /// Long after the silence at the start.
 const NOW: MonotonicTime = MonotonicTime::from_millis(3_600_000);
 
 /// Panics if it finds a bug. Returns whether any input was accepted.
-pub fn catalog_messages(bytes: &[u8]) -> bool {
+pub(crate) fn catalog_messages(bytes: &[u8]) -> bool {
     let Some((kind, rest)) = bytes.split_first() else { return false };
     match usize::from(*kind) % KINDS {
         0 => round_trip::<Position>(rest).is_some(),
@@ -95,7 +93,7 @@ fn expose(ledger: &mut Ledger, change: Change) {
 }
 
 /// One record of each kind, and a sequence of messages: an inventory, then trades.
-pub fn catalog_message_seeds() -> Vec<Vec<u8>> {
+pub(crate) fn catalog_message_seeds() -> Vec<Vec<u8>> {
     let cluster_id = || "bazaar-0123456789abcdef".to_owned();
     let (name, price) = ("GameStart".parse().expect("a name"), Cents::new(1_599).expect("a small price"));
     let stock = Stock { name, price, quantity: 97, trade_volume: 3, version: 2, max_quantity: Some(200) };
@@ -123,40 +121,4 @@ pub fn catalog_message_seeds() -> Vec<Vec<u8>> {
     let position = Position { cluster_id: cluster_id(), applied: 7 };
     let seeds = [codec::encode(&position), codec::encode(&stock), sent];
     seeds.iter().zip(0..).map(|(seed, kind)| [&[kind][..], seed].concat()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{fs, path::Path};
-
-    use proptest::prelude::*;
-
-    use super::{catalog_message_seeds, catalog_messages};
-
-    #[test]
-    fn every_seed_is_accepted() {
-        for (number, seed) in catalog_message_seeds().iter().enumerate() {
-            assert!(catalog_messages(seed), "seed {number} is rejected");
-        }
-    }
-
-    #[test]
-    fn the_corpus_finds_no_bug() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/corpus/catalog_messages");
-        let mut accepted = 0;
-        for file in fs::read_dir(folder).unwrap() {
-            let path = file.unwrap().path();
-            // Shown only if the check panics.
-            println!("{}", path.display());
-            accepted += usize::from(catalog_messages(&fs::read(path).unwrap()));
-        }
-        assert!(accepted > 0, "the corpus is empty or contains no valid input");
-    }
-
-    proptest! {
-        #[test]
-        fn arbitrary_bytes_find_no_bug(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
-            catalog_messages(&bytes);
-        }
-    }
 }

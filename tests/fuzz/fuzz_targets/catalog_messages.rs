@@ -1,4 +1,0 @@
-//! See `bazaar_catalog::fuzzed`.
-#![no_main]
-
-bazaar_fuzz::search!("catalog_messages");

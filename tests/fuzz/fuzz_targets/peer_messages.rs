@@ -1,4 +1,0 @@
-//! See `bazaar_order_raft::fuzzed`.
-#![no_main]
-
-bazaar_fuzz::search!("peer_messages");
