@@ -1,31 +1,22 @@
 //! Runs the fuzz targets on the inputs in `tests/fuzz/corpus`, on the seeds, and on random changes to them.
 
-use std::{fs, path::PathBuf};
+use std::fs;
 
 use proptest::prelude::*;
 
 use super::{TARGETS, Target};
 
-/// The inputs of a target. Panics if there are none, because nothing would be tested.
-fn corpus(name: &str) -> Vec<(PathBuf, Vec<u8>)> {
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/fuzz/corpus").join(name);
-    let files = fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-    let inputs: Vec<_> = files
-        .map(|file| {
-            let path = file.unwrap().path();
-            let bytes = fs::read(&path).unwrap();
-            (path, bytes)
-        })
-        .collect();
-    assert!(!inputs.is_empty(), "{} is empty", folder.display());
-    inputs
-}
-
+/// Each line of a corpus is an input in hexadecimal. A space and a name may follow.
 fn replay(target: &Target) {
+    let path = format!("{}/corpus/{}.hex", env!("CARGO_MANIFEST_DIR"), target.name);
+    let corpus = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
     let mut accepted = 0;
-    for (path, bytes) in corpus(target.name) {
+    for (number, line) in (1..).zip(corpus.lines()) {
         // The test runner prints this only if the check panics.
-        println!("{}", path.display());
+        println!("{path}:{number}");
+        let hex = line.split(' ').next().unwrap();
+        let bytes: Vec<u8> =
+            (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect();
         accepted += usize::from((target.check)(&bytes));
     }
     assert!(accepted > 0, "{} rejects its whole corpus, so its checks test nothing", target.name);
