@@ -16,11 +16,13 @@ use bazaar_service::{
 use clap::Parser;
 
 use crate::{
-    Listeners, Options,
     backup::{recover::recover, restore::restore},
-    raft::log_store::stopped,
-    run,
-    run::{DATA_FORMAT, DATA_KIND, has_lost_marker},
+    raft::{
+        data_dir::{DATA_FORMAT, DATA_KIND, has_lost_marker},
+        log_store::stopped,
+    },
+    startup::run::{Listeners, Options, run},
+    state_machine::snapshot::stored_position,
 };
 
 /// An order replica of the stock bazaar.
@@ -71,7 +73,9 @@ enum Job {
 impl Job {
     fn run(self) -> Result<()> {
         let result = match self {
-            Self::ReadLog { after, limit, data } => serde_json::to_string(&stopped::read(&data, after, limit)?),
+            Self::ReadLog { after, limit, data } => {
+                serde_json::to_string(&stopped::read(&data, after, limit, stored_position)?)
+            }
             Self::Recover { config, data, directories } => {
                 serde_json::to_string(&recover(&directories, &data, &read_cluster_config(&config)?)?)
             }

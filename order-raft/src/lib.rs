@@ -1,8 +1,11 @@
 //! An order replica: stores every order in RocksDB, replicated through a Raft log.
 //!
-//! A trade passes through these modules: [`http`] receives the request, [`intake`] adds it to a log entry, Raft
-//! replicates the entry to a quorum of [`log_store`]s, [`state_machine`] applies it, [`publish`] sends it to the
-//! catalog, and [`gate`] releases the answer.
+//! A trade passes through these modules: [`http`] receives the request, the [`proposer`] adds it to a log entry, Raft
+//! replicates the entry over the [`network`] to a quorum of [log stores](raft::log_store), the [`state_machine`] applies
+//! it, and [`catalog_sync`] tells the catalog and releases the response.
+//!
+//! Each module imports only those before it: [`metrics`], [`raft`], [`state_machine`], [`membership`], [`backup`],
+//! [`network`], [`leadership`], [`catalog_sync`], [`proposer`], [`node`], [`http`], [`startup`].
 
 pub mod backup;
 pub mod catalog_sync;
@@ -20,5 +23,3 @@ pub mod state_machine;
 
 pub use crate::cli::main;
 pub use bazaar_service::storage::snapshot_dir;
-pub use node::run;
-pub use run::{Listeners, Options, run};

@@ -1,8 +1,7 @@
-//! Writes the applied state of a replica to a backup file, and creates a new cluster from such a file or from the
-//! data directories of stopped replicas.
+//! Creates a new cluster from a backup file, or from the data directories of stopped replicas. `http/backup.rs` writes
+//! the backups.
 
 pub mod recover;
 pub mod restore;
-pub mod serve;
 #[cfg(test)]
 mod tests;

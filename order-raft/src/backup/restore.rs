@@ -18,12 +18,15 @@ use bazaar_service::{
 use futures::executor::block_on;
 
 use crate::{
-    membership::identity::{Identity, LOG_FOLDER, new_cluster_id},
+    membership::{
+        bootstrap::initial_members,
+        identity::{Identity, new_cluster_id},
+    },
     raft::{
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER},
         log_store::{LogOwner, LogStore},
         types::{LogId, RaftId, StoredMembership},
     },
-    run::{DATA_FORMAT, DATA_KIND, initial_members},
     snapshot_dir::SnapshotDir,
     state_machine::{
         snapshot::bootstrap_from,

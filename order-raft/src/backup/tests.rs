@@ -15,12 +15,12 @@ use openraft::RaftLogReader;
 
 use super::restore::restore;
 use crate::{
-    membership::identity::{Identity, LOG_FOLDER},
+    membership::{bootstrap::initial_members, identity::Identity},
     raft::{
+        data_dir::{DATA_FORMAT, LOG_FOLDER},
         log_store::{LogOwner, LogPositions, LogStore, test_entries::log_id},
         types::{RaftId, Vote},
     },
-    run::{DATA_FORMAT, initial_members},
     snapshot_dir::SnapshotDir,
     state_machine::{
         State,

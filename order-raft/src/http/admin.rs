@@ -23,10 +23,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::{
-    backup,
     catalog_sync::gate::Gate,
-    http::{openapi, openapi::LOG_ENTRIES_MAX, service::health_routes},
-    metrics,
+    http::{backup, gauges, openapi, openapi::LOG_ENTRIES_MAX, service::health_routes},
+    membership::joining,
     node::Node,
     raft::{
         events::Events,
@@ -35,7 +34,6 @@ use crate::{
             view::{EntryBrief, entry_view, position},
         },
     },
-    startup::joining,
     state_machine,
     state_machine::apply::{StockRecord, StoreFault},
 };
@@ -73,7 +71,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Router {
         .wrapped(|routes| tls.only(|who| matches!(who, Identity::Operator | Identity::Frontend), routes));
     let operator = Routes::default()
         .get("/admin/inventory", openapi::inventory(), inventory)
-        .get("/admin/backup", openapi::backup(), backup::serve::backup)
+        .get("/admin/backup", openapi::backup(), backup::backup)
         .get("/admin/members", openapi::members(), members)
         .get("/admin/bootstrap", openapi::bootstrap_view(), bootstrap_view)
         .wrapped(|routes| tls.only(|who| who == Identity::Operator, routes));
@@ -84,7 +82,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Router {
         .wrapped(|routes| tls.only(|who| matches!(who, Identity::Replica(_)), routes));
     let routes = changes.merge(dashboard).merge(operator).merge(replicas).with_state(Arc::clone(&admin));
     let routes = routes.merge(health_routes(Arc::clone(&admin.node)));
-    routes.with_liveness_and_metrics_of(move || metrics::update_gauges(&admin)).into_router(openapi::ADMIN)
+    routes.with_liveness_and_metrics_of(move || gauges::update(&admin)).into_router(openapi::ADMIN)
 }
 
 fn data(value: Value) -> Answer {

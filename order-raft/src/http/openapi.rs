@@ -187,7 +187,7 @@ pub(crate) fn backup() -> Operation {
              far that is, and answers `overloaded` if it does not catch up in time. Use `bazaar backup`, which \
              verifies the backup. The format is described in `common/service/src/backup/mod.rs`.",
         )
-        .answers("The backup.", Body::new(crate::backup::serve::MEDIA_TYPE, bytes))
+        .answers("The backup.", Body::new(super::backup::MEDIA_TYPE, bytes))
         .fails(&[ErrorKind::Overloaded])
 }
 

@@ -19,11 +19,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     network::{LeaderLost, PeerLiveness, PeerNetwork, PeerState, RaftPeer},
-    node::OrderRaft,
     raft::{
         events::Events,
         types::{LogId, Member, RaftId, RaftMetrics, Vote},
     },
+    state_machine::adapter::OrderRaft,
 };
 
 /// Interval between two checks of the leader.

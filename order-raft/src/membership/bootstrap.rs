@@ -19,7 +19,6 @@ use crate::{
         log_store::{LogPositions, LogStore},
         types::{Entry, LogId, Member, RaftId, Vote},
     },
-    run::initial_members,
 };
 
 /// What a replica must do for a [`BootstrapStep`].
@@ -101,6 +100,16 @@ fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap
         (id, Member { peers, service, admin })
     };
     Some(plan.members.iter().map(member).collect())
+}
+
+/// The members of a cluster that is started with `--bootstrap` or from a backup.
+pub(crate) fn initial_members(config: &ClusterConfig) -> BTreeMap<RaftId, Member> {
+    let member = |replica: &bazaar_domain::config::ReplicaConfig| Member {
+        peers: replica.peers.to_string(),
+        service: replica.service.to_string(),
+        admin: replica.admin.to_string(),
+    };
+    config.replicas.iter().map(|replica| (RaftId::initial(replica.id), member(replica))).collect()
 }
 
 #[cfg(test)]

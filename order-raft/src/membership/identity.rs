@@ -12,14 +12,11 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::raft::{
+    data_dir::{IDENTITY_FILE, LOG_FOLDER},
     disk_errors::DAMAGED,
     log_store::{LogStore, SYNC_MARK_FILE},
     types::RaftId,
 };
-
-pub(crate) const IDENTITY_FILE: &str = "identity.json";
-/// The directory of the Raft log. It is created after the identity.
-pub(crate) const LOG_FOLDER: &str = "raft";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 // Otherwise a damaged field name would look like a missing field.

@@ -2,3 +2,4 @@
 
 pub mod bootstrap;
 pub mod identity;
+pub(crate) mod joining;

@@ -35,7 +35,6 @@ use super::{
     snapshot_send::SNAPSHOT_IDLE_TIMEOUT,
 };
 use crate::{
-    leadership::frontends::Frontends,
     raft::{
         disk_errors::DAMAGED,
         problems::Problems,
@@ -147,7 +146,8 @@ pub struct PeerServerConfig<P> {
     pub peer: P,
     pub liveness: Arc<PeerLiveness>,
     pub audit: Arc<Audit>,
-    pub frontends: Arc<Frontends>,
+    /// Called when another replica offers to lead.
+    pub on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
     /// The folder for received snapshots. It must be on the file system of the state that they replace.
     pub incoming: PathBuf,
     pub on_snapshot: OnSnapshot,
@@ -159,7 +159,7 @@ struct Server<P> {
     peer: P,
     liveness: Arc<PeerLiveness>,
     audit: Arc<Audit>,
-    frontends: Arc<Frontends>,
+    on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
     incoming: IncomingRoot,
     on_snapshot: OnSnapshot,
     /// Why this replica rejects the snapshots of a peer.
@@ -174,12 +174,12 @@ pub async fn serve_peers<P: RaftPeer>(
     config: PeerServerConfig<P>,
     shutdown: CancellationToken,
 ) {
-    let PeerServerConfig { peer, liveness, audit, frontends, incoming, on_snapshot } = config;
+    let PeerServerConfig { peer, liveness, audit, on_offer, incoming, on_snapshot } = config;
     let incoming = IncomingRoot::new(incoming);
     clear(incoming.clone()).await;
     let (refusals, warnings) = (Problems::default(), RateLimit::new(1, WARN_INTERVAL));
     let server =
-        Arc::new(Server { identity, peer, liveness, audit, frontends, incoming, on_snapshot, refusals, warnings });
+        Arc::new(Server { identity, peer, liveness, audit, on_offer, incoming, on_snapshot, refusals, warnings });
     let slots = Pool::new(open_files::percent(25).min(PEER_CONNECTIONS_MAX));
     let connections = TaskTracker::new();
     loop {
@@ -325,7 +325,7 @@ impl<P: RaftPeer> Server<P> {
                 Ok(Answer::LeaderLost(LeaderLost { agrees, last_log_id }))
             }
             Call::OfferToLead => {
-                self.frontends.offered(from);
+                (self.on_offer)(from);
                 Ok(Answer::Noted)
             }
             Call::Forgotten(entry) => {

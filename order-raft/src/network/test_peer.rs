@@ -21,7 +21,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::{PeerClient, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, RaftPeer, serve_peers};
 use crate::{
-    leadership::frontends::Frontends,
     raft::{
         log_store::test_entries::{blank, log_id},
         types::{LogId, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
@@ -147,7 +146,7 @@ impl TestServer {
             audit: Arc::new(Audit::new(Arc::clone(&state))),
             peer,
             liveness: Arc::clone(&liveness),
-            frontends: Arc::new(Frontends::new(WAIT_MAX)),
+            on_offer: Box::new(|_| {}),
             incoming: incoming.path().to_owned(),
             on_snapshot: Arc::new(|_, _| {}),
         };

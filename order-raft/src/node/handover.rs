@@ -1,9 +1,9 @@
 //! Planned leadership transfers: before a stop, on an operator's request, or to a preferred replica.
 
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-use std::time::Instant;
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::{Duration, Instant},
+};
 
 use bazaar_domain::{ApiError, ErrorKind, ReplicaId, status::events::EventDetails};
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver};

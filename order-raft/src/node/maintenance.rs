@@ -1,9 +1,10 @@
 //! Periodic work: every replica limits the size of its log. The leader watches its followers, completes the membership
 //! changes of earlier leaders, and hands over to a replica that should lead instead.
 
-use std::sync::Arc;
-use std::time::Duration;
-use std::time::Instant;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bazaar_domain::status::events::EventDetails;
 use openraft::async_runtime::watch::WatchReceiver;

@@ -2,10 +2,11 @@
 //! member. One step runs at a time. A step is one log entry, or two with a joint membership between them (section 6 of
 //! the Raft paper).
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::time::Duration;
-use std::time::Instant;
+use std::{
+    collections::BTreeSet,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bazaar_domain::{
     ApiError, ErrorKind, ReplicaId,
@@ -23,11 +24,11 @@ use tokio::net::TcpStream;
 
 use super::{Node, handover::missing};
 use crate::{
+    membership::joining,
     raft::{
         problems::Problems,
         types::{Member, RaftId, RaftMetrics, TypeConfig},
     },
-    startup::repair,
     state_machine::audit::STALL_MAX,
 };
 
@@ -98,7 +99,7 @@ impl Node {
         }
     }
 
-    /// The leader's part in the repair of another replica, see [`repair`].
+    /// The leader's part in the repair of another replica, see `startup/repair.rs`.
     ///
     /// # Errors
     /// As [`Self::change_members`]. The replica repeats its request until it succeeds.
@@ -127,12 +128,12 @@ impl Node {
         // The applied membership, because a new leader can still undo a later one.
         while !self.state.summary().position.membership.voter_ids().any(|voter| voter == self.raft_id) {
             if let Err(obstacle) =
-                repair::ask_leader(&self.caller, &self.config, RejoinRequest::Replace(self.id())).await
+                joining::ask_leader(&self.caller, &self.config, RejoinRequest::Replace(self.id())).await
                 && obstacles.note((), &obstacle.to_string())
             {
                 tracing::info!("{obstacle}");
             }
-            tokio::time::sleep(repair::ASK_EVERY).await;
+            tokio::time::sleep(joining::ASK_EVERY).await;
         }
     }
 

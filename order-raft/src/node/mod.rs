@@ -1,13 +1,13 @@
 //! The order node: owns Raft, proposes trades and confirms reads.
 //!
-//! Its submodules start and stop it, change its members, and transfer its leadership. Only they know its fields.
+//! Its submodules start it, change its members, and transfer its leadership. Only they know its fields.
 
 mod auditor;
 mod catch_up;
 mod handover;
 mod maintenance;
 mod members;
-pub mod run;
+pub(crate) mod start;
 mod upgrade;
 
 use std::{
@@ -24,7 +24,7 @@ use bazaar_domain::{
     internal::{LeaseGrant, OrderRead, OrderReadAnswer, Submitted},
 };
 use bazaar_service::{Caller, RequestContext};
-use openraft::{Raft, ReadPolicy, async_runtime::watch::WatchReceiver};
+use openraft::{ReadPolicy, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
 use tokio::sync::{
     mpsc::{self, error::TrySendError},
@@ -39,21 +39,19 @@ use crate::{
     network::{PeerLiveness, PeerNetwork, Reachability},
     proposer::task::{Submission, overloaded},
     raft::{
+        data_dir,
         events::{Events, describe},
         log_store::LogStore,
         status::ReplicaStatus,
-        types::{RaftId, RaftMetrics, TypeConfig},
+        types::{RaftId, RaftMetrics},
     },
-    startup::repair,
     state_machine::{
         State,
-        adapter::StateMachine,
+        adapter::OrderRaft,
         apply::StoreFault,
         audit::{Audit, STALL_MAX},
     },
 };
-
-pub type OrderRaft = Raft<TypeConfig, StateMachine>;
 
 /// Most time for a read to be confirmed and released.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -314,7 +312,7 @@ impl Node {
             cluster_id: Some(self.cluster_id.clone()),
             voters: status.voters,
             problems: self.problems(),
-            damaged_copies: repair::copies(&self.data),
+            damaged_copies: data_dir::copies(&self.data),
         }
     }
 

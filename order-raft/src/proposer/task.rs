@@ -15,10 +15,9 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     catalog_sync::gate::{Gate, sleep_until},
     metrics,
-    node::OrderRaft,
     proposer::{Effect, Event, Intake, ItemKind, ProposalKey, RequestKey},
     raft::types::{AppliedCommand, LogCommand},
-    state_machine::State,
+    state_machine::{State, adapter::OrderRaft},
 };
 
 /// A request for the intake.

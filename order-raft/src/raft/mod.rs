@@ -1,5 +1,6 @@
 //! Raft's types, its log on disk, and what a replica reports about them.
 
+pub mod data_dir;
 pub mod disk_errors;
 pub mod events;
 pub mod log_store;

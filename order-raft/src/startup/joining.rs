@@ -27,15 +27,19 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    membership::{bootstrap, bootstrap::Action, identity::Identity},
-    run::Listeners,
+    membership::{
+        bootstrap,
+        bootstrap::Action,
+        identity::Identity,
+        joining::{BOOTSTRAP_BODY_BYTES_MAX, join_reply},
+    },
+    startup::run::Listeners,
 };
 
 const NOT_JOINED: &str = "this replica has a new data directory and has not joined a cluster; run 'bazaar init' for a new cluster, or \
      'bazaar members add' or 'bazaar members replace' for an existing one";
 /// Pause after a failed accept.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-pub(crate) const BOOTSTRAP_BODY_BYTES_MAX: usize = 64 * 1024;
 
 struct Waiting {
     identity: Mutex<Identity>,
@@ -176,18 +180,4 @@ async fn bootstrap_step(
     };
     done.map_err(|error| ApiError::new(ErrorKind::Internal, format!("{error:#}")))?;
     Ok(JsonAnswer(Data { data: bootstrap::view(&identity) }))
-}
-
-/// Answers a [`JoinRequest`]. A repeated request of the same cluster succeeds.
-pub fn join_reply(
-    id: ReplicaId,
-    incarnation: u64,
-    own: Option<&str>,
-    request: &JoinRequest,
-) -> std::result::Result<Postcard<JoinReply>, ApiFailure> {
-    if own == Some(&request.cluster_id) {
-        return Ok(Postcard(JoinReply { id, incarnation }));
-    }
-    let own = own.unwrap_or("none");
-    Err(ApiFailure::new(ErrorKind::WrongCluster, format!("replica {id} belongs to cluster {own}")))
 }

@@ -2,3 +2,4 @@
 
 pub mod joining;
 pub(crate) mod repair;
+pub mod run;

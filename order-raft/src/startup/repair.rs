@@ -9,13 +9,7 @@
 //! A replica whose orders differ from those of the others stops at step 1. It may have orders that the others lost, so
 //! an operator must look at it.
 
-use std::{
-    fs,
-    fs::File,
-    io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fs, fs::File, path::Path};
 
 use anyhow::{Context, Result, anyhow, bail};
 use axum::{
@@ -30,35 +24,36 @@ use bazaar_domain::{
     status::events::EventDetails,
 };
 use bazaar_service::{
-    ApiFailure, CallError, Caller, JsonAnswer, Tls,
+    ApiFailure, Caller, JsonAnswer, Tls,
     process::start::{exit_now, restart_now},
     server::middleware::liveness_and_metrics,
     storage::data_dir::{DataDir, write_durably},
 };
-use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    membership::identity::{IDENTITY_FILE, Identity, LOG_FOLDER},
+    membership::{
+        identity::Identity,
+        joining::{ASK_EVERY, ask_leader},
+    },
     metrics,
-    raft::{disk_errors, disk_errors::DIVERGED, events::Events, log_store::SYNC_MARK_FILE},
-    run::{DATA_FORMAT, DATA_KIND, Listeners},
-    startup::joining,
+    raft::{
+        data_dir::{
+            DATA_FORMAT, DATA_KIND, IDENTITY_FILE, LOG_FOLDER, REASON_FILE, REPAIRS_MAX, copies, copy_folders,
+            is_complete,
+        },
+        disk_errors,
+        disk_errors::DIVERGED,
+        events::Events,
+        log_store::SYNC_MARK_FILE,
+    },
+    startup::{joining, run::Listeners},
 };
 
-/// While this file exists, the replica does not use its data. It contains the reason.
-const REASON_FILE: &str = "DAMAGED";
 /// What a repair moves. Events stay, and so do files that an operator has put into the directory.
 const MOVED: [&str; 5] = [IDENTITY_FILE, LOG_FOLDER, SYNC_MARK_FILE, "state", "snapshots"];
-/// A replica with this many folders `damaged-N` waits for an operator. Otherwise a failing disk would cause repairs
-/// without end, and fill up with copies.
-const REPAIRS_MAX: usize = 3;
-/// Pause between two requests to the other replicas.
-pub(crate) const ASK_EVERY: Duration = Duration::from_millis(250);
-/// The leader continues a membership change after this time, and the next request finds it done.
-const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Exit code after a disk failure.
 const DISK_FAILED: i32 = 70;
 
@@ -79,16 +74,6 @@ pub(crate) fn stop_after_fault(data: &Path, fault: &str, shutdown: &Cancellation
         tracing::error!(%error, "cannot restart; the repair begins at the next start");
     }
     exit_now(&anyhow!("storage failed: {fault}"), DISK_FAILED)
-}
-
-/// Why an earlier run stopped trusting this directory, if it did.
-pub(crate) fn recorded_reason(data: &Path) -> Result<Option<String>> {
-    let file = data.join(REASON_FILE);
-    match fs::read(&file) {
-        Ok(reason) => Ok(Some(String::from_utf8_lossy(&reason).into_owned())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
-    }
 }
 
 /// A replica that cannot use its data directory.
@@ -170,50 +155,6 @@ impl Damaged<'_> {
     }
 }
 
-/// Sends a request to all other replicas in the configuration, because the sender does not know which one leads.
-pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request: RejoinRequest) -> Result<RejoinReply> {
-    let others = config.replicas.iter().filter(|replica| replica.id != request.replica());
-    let urls: Vec<String> = others.map(|replica| caller.url(&replica.admin, "/admin/rejoin")).collect();
-    let mut replies = FuturesUnordered::new();
-    for url in &urls {
-        replies.push(caller.post(url, &request, ASK_TIMEOUT, None));
-    }
-    let mut obstacle =
-        "the repair waits until the other replicas have a leader and a quorum; start them, or use 'bazaar \
-                        recover' if most replicas are lost for good"
-            .to_owned();
-    while let Some(reply) = replies.next().await {
-        match reply {
-            Ok(reply) => return Ok(reply),
-            // Only a leader's answer explains more. A replica without data does not have this route.
-            Err(CallError::Answered(error))
-                if !matches!(
-                    error.kind,
-                    ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::NotFound
-                ) =>
-            {
-                obstacle = format!("the repair waits for the leader: {}", error.message);
-            }
-            Err(_) => {}
-        }
-    }
-    bail!(obstacle)
-}
-
-/// Where repairs put the files of a data directory.
-pub(crate) fn copy_folders(data: &Path) -> impl Iterator<Item = PathBuf> {
-    (1..=REPAIRS_MAX).map(move |number| data.join(format!("damaged-{number}")))
-}
-
-fn is_complete(copy: &Path) -> bool {
-    copy.join(REASON_FILE).exists()
-}
-
-/// The number of folders with the files of earlier repairs.
-pub(crate) fn copies(data: &Path) -> usize {
-    copy_folders(data).filter(|folder| is_complete(folder)).count()
-}
-
 /// Moves the replica's files into `folder`, and creates a new identity. The folder is inside the data directory,
 /// because that is often a mount point and cannot be renamed.
 ///
@@ -241,6 +182,7 @@ fn set_aside(data: &Path, folder: &Path, reason: &str, id: ReplicaId, cluster_id
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::data_dir::recorded_reason;
 
     #[test]
     fn an_interrupted_repair_continues_in_the_same_folder_and_deletes_nothing() {

@@ -31,6 +31,9 @@ const SNAPSHOT_RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 pub type StateSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotDir>;
 
+/// Raft with this state machine.
+pub type OrderRaft = openraft::Raft<TypeConfig, StateMachine>;
+
 #[derive(Debug, Clone)]
 pub struct StateMachine {
     state: Arc<State>,

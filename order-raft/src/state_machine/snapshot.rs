@@ -235,6 +235,15 @@ pub fn stored_states(root: &Path) -> Vec<PathBuf> {
     generations.into_iter().chain(checkpoints.into_iter().filter(|folder| !is_incomplete(folder))).collect()
 }
 
+/// The last applied entry that is stored in the data directory `root`. Changes no file.
+pub fn stored_position(root: &Path) -> Result<Option<LogId>> {
+    let state = root.join("state");
+    if !state.exists() {
+        return Ok(None);
+    }
+    Ok(StateDb::position_in(&current_generation(&state)?)?.last_applied)
+}
+
 /// The directory of the generation in use, in a replica's directory `state`.
 pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let file = state.join(CURRENT);

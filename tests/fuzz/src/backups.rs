@@ -161,7 +161,7 @@ fn manifest(contents: &Contents, index: u64) -> Manifest {
         orders: 50,
         digest: "ab".repeat(32),
         taken_unix_s: 1_000_000_000,
-        data_format: bazaar_order_raft::run::DATA_FORMAT,
+        data_format: bazaar_order_raft::raft::data_dir::DATA_FORMAT,
         files: files.collect(),
     }
 }

@@ -9,8 +9,10 @@ use std::{
 use bazaar_domain::api::{BootstrapPlan, InitialMember};
 use bazaar_order_raft::{
     membership::identity::Identity,
-    raft::types::Member,
-    run::{DATA_FORMAT, DATA_KIND},
+    raft::{
+        data_dir::{DATA_FORMAT, DATA_KIND},
+        types::Member,
+    },
     state_machine::snapshot::Generations,
 };
 use bazaar_service::storage::data_dir::DataDir;

@@ -23,8 +23,9 @@ use bazaar_service::{
 
 use super::restore::Draft;
 use crate::{
-    membership::identity::{Identity, LOG_FOLDER},
+    membership::identity::Identity,
     raft::{
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, copy_folders, recorded_reason},
         disk_errors,
         log_store::{
             salvaged::{SalvagedLog, synced_end},
@@ -32,8 +33,6 @@ use crate::{
         },
         types::{Entry, LogId, RaftId, StoredMembership},
     },
-    run::{DATA_FORMAT, DATA_KIND},
-    startup::repair,
     state_machine::{
         State,
         snapshot::{Generations, stored_states},
@@ -95,7 +94,7 @@ fn damage_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
         Err(error) | Ok(SalvagedLog { error: Some(error), .. }) => Some(without_advice(error)),
         Ok(log) if log.owner.is_none() => Some("its Raft log has lost its content".into()),
         // An intact log can be an old copy. The replica may have learned that from the leader.
-        Ok(_) => match repair::recorded_reason(data) {
+        Ok(_) => match recorded_reason(data) {
             Ok(reason) => reason.as_deref().map(disk_errors::without_advice),
             Err(error) => Some(without_advice(&error)),
         },
@@ -188,7 +187,7 @@ fn common_cluster(sources: &[Source]) -> Result<Option<&str>> {
 /// Hints at files that a replica has set aside. They are read only on request, because they may hold wrong orders.
 fn unnamed_subfolders(named: &[PathBuf]) -> Vec<String> {
     let unnamed =
-        named.iter().flat_map(|data| repair::copy_folders(data)).filter(|path| path.exists() && !named.contains(path));
+        named.iter().flat_map(|data| copy_folders(data)).filter(|path| path.exists() && !named.contains(path));
     unnamed.map(|path| format!("{} holds earlier files of this replica; name it to use them", path.display())).collect()
 }
 

@@ -13,11 +13,11 @@ use tempfile::TempDir;
 use super::*;
 use crate::{
     backup::tests::{config, without_position},
+    membership::bootstrap::initial_members,
     raft::{
         log_store::{LogOwner, LogStore, test_entries::log_id},
         types::{LogCommand, Member},
     },
-    run::initial_members,
 };
 
 /// A log whose entries follow each other.

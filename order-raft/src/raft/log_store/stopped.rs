@@ -3,7 +3,7 @@
 use std::{io, path::Path};
 
 use anyhow::Result;
-use bazaar_domain::status::raft_view::{LogPosition, StoppedEntry, StoppedLog, StoppedVote};
+use bazaar_domain::status::raft_view::{StoppedEntry, StoppedLog, StoppedVote};
 use bazaar_service::storage::data_dir::DataDir;
 
 use super::{
@@ -11,16 +11,19 @@ use super::{
     database::{COMMITTED, Database, OWNER, PURGED, VOTE},
     view::{entry_view, position},
 };
-use crate::{
-    membership::identity::LOG_FOLDER,
-    raft::types::{Entry, LogId, Vote},
-    run::{DATA_FORMAT, DATA_KIND},
-    state_machine::{snapshot::current_generation, store::StateDb},
+use crate::raft::{
+    data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER},
+    types::{Entry, LogId, Vote},
 };
 
 /// Reads at most `limit` entries after the index `after` (`None`: the last ones) from a replica's data directory. Fails
-/// if a process uses the directory.
-pub fn read(data: &Path, after: Option<u64>, limit: u64) -> Result<StoppedLog> {
+/// if a process uses the directory. `applied` reads the position of the state, while the directory is locked.
+pub fn read(
+    data: &Path,
+    after: Option<u64>,
+    limit: u64,
+    applied: fn(&Path) -> Result<Option<LogId>>,
+) -> Result<StoppedLog> {
     let folder = DataDir::open_stopped(data, DATA_KIND, DATA_FORMAT)?;
     let db = Database::open_read_only(&folder.path().join(LOG_FOLDER))?;
     let owner: Option<LogOwner> = db.meta_record(OWNER)?;
@@ -41,17 +44,9 @@ pub fn read(data: &Path, after: Option<u64>, limit: u64) -> Result<StoppedLog> {
         last: bounds.map(|(_, last)| last),
         committed: db.meta_record::<Option<LogId>>(COMMITTED)?.flatten().map(position),
         purged: purged.map(position),
-        applied: applied(data)?,
+        applied: applied(data)?.map(position),
         entries: bounds.map_or(Vec::new(), |(_, last)| entries(&db, start, last, after, limit)),
     })
-}
-
-fn applied(data: &Path) -> Result<Option<LogPosition>> {
-    if !data.join("state").exists() {
-        return Ok(None);
-    }
-    let state = StateDb::position_in(&current_generation(&data.join("state"))?)?;
-    Ok(state.last_applied.map(position))
 }
 
 fn entries(db: &Database, start: u64, last: u64, after: Option<u64>, limit: u64) -> Vec<StoppedEntry> {
@@ -74,7 +69,9 @@ fn found(index: u64, entry: io::Result<Option<Entry>>) -> StoppedEntry {
 mod tests {
     use std::{collections::BTreeMap, fs};
 
-    use bazaar_domain::{Command, IdempotencyKey, Quantity, Side, StockName, command::Trade};
+    use bazaar_domain::{
+        Command, IdempotencyKey, Quantity, Side, StockName, command::Trade, status::raft_view::LogPosition,
+    };
     use openraft::EntryPayload;
     use serde_json::json;
     use tempfile::TempDir;
@@ -129,6 +126,10 @@ mod tests {
             }
         }
         files
+    }
+
+    fn read(data: &Path, after: Option<u64>, limit: u64) -> Result<StoppedLog> {
+        super::read(data, after, limit, |_| Ok(None))
     }
 
     fn indexes(log: &StoppedLog) -> Vec<u64> {

@@ -25,7 +25,7 @@ use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use crate::{
     http::admin::Admin,
     node::Node,
-    run::DATA_FORMAT,
+    raft::data_dir::DATA_FORMAT,
     snapshot_dir::SnapshotDir,
     state_machine::{
         snapshot::TemporaryCheckpoint,

@@ -1,0 +1,79 @@
+//! Sets the gauges that describe the current state of the replica.
+
+use std::{collections::BTreeSet, time::Instant};
+
+use bazaar_domain::{ReplicaId, api::Role};
+use bazaar_service::telemetry::process::note_disk;
+use parking_lot::Mutex;
+
+use crate::{http::admin::Admin, metrics::*, node::Node};
+
+const ROLES: [(Role, &str); 4] = [
+    (Role::Leader, "leader"),
+    (Role::Follower, "follower"),
+    (Role::Candidate, "candidate"),
+    (Role::Learner, "learner"),
+];
+
+/// Updates the gauges; called for each scrape.
+pub(super) fn update(admin: &Admin) {
+    note_disk(&admin.data);
+    update_status(admin);
+    update_members(&admin.node);
+    update_files(admin);
+}
+
+fn update_status(admin: &Admin) {
+    let (status, health) = (admin.node.status(), admin.node.health());
+    for (role, name) in ROLES {
+        ROLE.gauge_of(&[name]).set(f64::from(u8::from(status.role == role)));
+    }
+    IS_LEADER.gauge().set(f64::from(u8::from(status.role == Role::Leader)));
+    TERM.gauge().set(status.term as f64);
+    APPLIED_INDEX.gauge().set(health.applied.unwrap_or(0) as f64);
+    READY.gauge().set(f64::from(u8::from(health.ready)));
+    LEADER_ID.gauge().set(status.leader.unwrap_or(0) as f64);
+    LAST_INDEX.gauge().set(status.last_log_index.unwrap_or(0) as f64);
+    COMMITTED_INDEX.gauge().set(health.committed.unwrap_or(0) as f64);
+    SNAPSHOT_INDEX.gauge().set(status.snapshot.map_or(0, |id| id.index) as f64);
+    VOTERS.gauge().set(status.voters.len() as f64);
+    DAMAGED_COPIES.gauge().set(health.damaged_copies as f64);
+    DAMAGED.gauge().set(f64::from(admin.state.old_damage().is_some()));
+    PROBLEMS.gauge().set(health.problems.len() as f64);
+    ORDERS.gauge().set(health.orders as f64);
+    let leads = status.role == Role::Leader;
+    RELEASED_INDEX.gauge().set(if leads { admin.gate.released() as f64 } else { 0.0 });
+    let age = status.quorum_ack_at(Instant::now()).map(|at| at.elapsed().as_secs_f64());
+    QUORUM_ACK_AGE.gauge().set(age.unwrap_or(f64::NAN));
+}
+
+fn update_members(node: &Node) {
+    static SEEN: Mutex<BTreeSet<ReplicaId>> = Mutex::new(BTreeSet::new());
+    let leads = node.status().role == Role::Leader;
+    let others: Vec<_> = node.members().members.into_iter().filter(|member| member.id != node.id()).collect();
+    let mut seen = SEEN.lock();
+    seen.extend(others.iter().map(|member| member.id));
+    // Clear the values of removed members.
+    for removed in seen.iter().filter(|id| others.iter().all(|member| member.id != **id)) {
+        let replica = removed.to_string();
+        FOLLOWER_LAG_ENTRIES.gauge_of(&[&replica]).set(f64::NAN);
+        FOLLOWER_LAG_SECONDS.gauge_of(&[&replica]).set(f64::NAN);
+    }
+    for member in others {
+        let replica = member.id.to_string();
+        let known = |value: Option<f64>| value.filter(|_| leads).unwrap_or(f64::NAN);
+        FOLLOWER_LAG_ENTRIES.gauge_of(&[&replica]).set(known(member.lag.map(|entries| entries as f64)));
+        FOLLOWER_LAG_SECONDS.gauge_of(&[&replica]).set(known(member.lag_ms.map(|millis| millis as f64 / 1_000.0)));
+    }
+}
+
+fn update_files(admin: &Admin) {
+    // Ignore read errors here; a database that needs the files reports them.
+    if let Ok(bytes) = admin.log.file_bytes() {
+        LOG_BYTES.gauge().set(bytes as f64);
+    }
+    if let Ok(bytes) = admin.state.file_bytes() {
+        STATE_BYTES.gauge().set(bytes as f64);
+    }
+    SNAPSHOT_AGE.gauge().set(admin.state.snapshot_age().map_or(f64::NAN, |age| age.as_secs_f64()));
+}

@@ -1,0 +1,62 @@
+//! The requests with which a replica becomes a member. Replicas use them both before and after Raft has started.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use bazaar_domain::{
+    ErrorKind, ReplicaId,
+    config::ClusterConfig,
+    internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
+};
+use bazaar_service::{ApiFailure, CallError, Caller, Postcard};
+use futures::{StreamExt, stream::FuturesUnordered};
+
+pub(crate) const BOOTSTRAP_BODY_BYTES_MAX: usize = 64 * 1024;
+/// Pause between two requests to the other replicas.
+pub(crate) const ASK_EVERY: Duration = Duration::from_millis(250);
+/// The leader continues a membership change after this time, and the next request finds it done.
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Answers a [`JoinRequest`]. A repeated request of the same cluster succeeds.
+pub(crate) fn join_reply(
+    id: ReplicaId,
+    incarnation: u64,
+    own: Option<&str>,
+    request: &JoinRequest,
+) -> std::result::Result<Postcard<JoinReply>, ApiFailure> {
+    if own == Some(&request.cluster_id) {
+        return Ok(Postcard(JoinReply { id, incarnation }));
+    }
+    let own = own.unwrap_or("none");
+    Err(ApiFailure::new(ErrorKind::WrongCluster, format!("replica {id} belongs to cluster {own}")))
+}
+
+/// Sends a request to all other replicas in the configuration, because the sender does not know which one leads.
+pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request: RejoinRequest) -> Result<RejoinReply> {
+    let others = config.replicas.iter().filter(|replica| replica.id != request.replica());
+    let urls: Vec<String> = others.map(|replica| caller.url(&replica.admin, "/admin/rejoin")).collect();
+    let mut replies = FuturesUnordered::new();
+    for url in &urls {
+        replies.push(caller.post(url, &request, ASK_TIMEOUT, None));
+    }
+    let mut obstacle =
+        "the repair waits until the other replicas have a leader and a quorum; start them, or use 'bazaar \
+                        recover' if most replicas are lost for good"
+            .to_owned();
+    while let Some(reply) = replies.next().await {
+        match reply {
+            Ok(reply) => return Ok(reply),
+            // Only a leader's answer explains more. A replica without data does not have this route.
+            Err(CallError::Answered(error))
+                if !matches!(
+                    error.kind,
+                    ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::NotFound
+                ) =>
+            {
+                obstacle = format!("the repair waits for the leader: {}", error.message);
+            }
+            Err(_) => {}
+        }
+    }
+    bail!(obstacle)
+}

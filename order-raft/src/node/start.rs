@@ -1,0 +1,206 @@
+//! Starts Raft and the tasks around it.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result, bail};
+use bazaar_domain::{config::ClusterConfig, status::events::EventDetails};
+use bazaar_service::{Clock, Tls};
+use openraft::{Config, SnapshotPolicy};
+use parking_lot::Mutex;
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{Node, auditor, handover::Handover, maintenance, upgrade};
+use crate::{
+    catalog_sync::{gate::Gate, task::PublishTask},
+    leadership::{detector::Detector, frontends::Frontends},
+    membership::{bootstrap, identity::Identity},
+    network::{OnSnapshot, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, Reachability, serve_peers},
+    proposer,
+    raft::{events::Events, log_store::LogStore},
+    state_machine::{
+        State,
+        adapter::{OrderRaft, StateMachine},
+        audit::Audit,
+        store::StateDb,
+    },
+};
+
+/// Most requests that wait for the intake.
+const SUBMISSIONS_MAX: usize = 4_096;
+/// Most log entries purged at a time. Each purge writes one range tombstone.
+const PURGE_ENTRIES_MAX: u64 = 4_096;
+/// How long the other replicas of a new cluster leave the first election to the one with the highest id.
+const FIRST_ELECTION_WAIT: Duration = Duration::from_secs(5);
+
+/// The content of a data directory that has passed the checks at the start.
+pub(crate) struct Stores {
+    pub(crate) identity: Identity,
+    pub(crate) log: LogStore,
+    pub(crate) state: Arc<State>,
+}
+
+/// A running node, and the parts of it that the admin routes and the shutdown need.
+pub(crate) struct Started {
+    pub(crate) node: Arc<Node>,
+    /// None of them ends before `work` is cancelled.
+    pub(crate) tasks: JoinSet<()>,
+    pub(crate) raft: OrderRaft,
+    pub(crate) gate: Arc<Gate>,
+    pub(crate) events: Arc<Events>,
+}
+
+/// Starts a node whose tasks run until `work` is cancelled. From now on the replica votes.
+pub(crate) async fn start(
+    config: Arc<ClusterConfig>,
+    data: &Path,
+    stores: Stores,
+    work: &CancellationToken,
+    peers: TcpListener,
+    tls: &Tls,
+) -> Result<Started> {
+    let Stores { identity, mut log, state } = stores;
+    let clock = Clock::start();
+    let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
+    let raft_id = identity.raft_id();
+    let is_new = bootstrap::begin_log(&mut log, &identity, &config).await.context("cannot bootstrap the cluster")?;
+    let append_timeout = Duration::from_millis(config.raft.election_max_ms);
+    let events = Arc::new(Events::open(data));
+    let on_snapshot = note_snapshots(Arc::clone(&events));
+    let reachability = Arc::new(Reachability::default());
+    let new_network = || {
+        PeerNetwork::new(cluster_id.clone(), raft_id, append_timeout)
+            .with_connector(tls.connector())
+            .with_reachability(&reachability)
+    };
+    let network = new_network().with_snapshot_check(StateDb::verify).with_on_snapshot(Arc::clone(&on_snapshot));
+    let raft_config = Arc::new(Config { enable_elect: !is_new, ..raft_config(&config, &cluster_id) }.validate()?);
+    let raft = openraft::Raft::new(raft_id, raft_config, network, log.clone(), StateMachine::new(Arc::clone(&state)))
+        .await
+        .context("cannot start Raft")?;
+    // Not earlier: after a crash, Raft first applies the newest entries again, and the members may be in one of them.
+    check_members_configured(&state, &config, &identity, data)?;
+    let liveness = Arc::new(PeerLiveness::new(Duration::from_millis(config.raft.leader_silence_ms)));
+    let check_interval = Duration::from_millis(config.frontend.health_check_interval_ms);
+    let frontends = Arc::new(Frontends::new(check_interval));
+    let gate = Arc::new(Gate::new(config.leases, Arc::clone(&state), clock));
+    let (submissions, submitted) = mpsc::channel(SUBMISSIONS_MAX);
+    let node = Arc::new(Node {
+        raft_id,
+        cluster_id: cluster_id.clone(),
+        config: Arc::clone(&config),
+        rejoins: identity.rejoins,
+        data: data.to_owned(),
+        log,
+        audit: Arc::new(Audit::new(Arc::clone(&state))),
+        raft: raft.clone(),
+        state: Arc::clone(&state),
+        gate: Arc::clone(&gate),
+        events: Arc::clone(&events),
+        liveness: Arc::clone(&liveness),
+        reachability: Arc::clone(&reachability),
+        network: Mutex::new(new_network()),
+        frontends: Arc::clone(&frontends),
+        submissions,
+        catalog_incarnation: watch::Sender::new(0),
+        caller: tls.caller(),
+        handover: Handover::default(),
+        followers: Mutex::default(),
+        unchanged_keys: Arc::default(),
+        changing_members: tokio::sync::Mutex::new(()),
+    });
+    node.events.note(node.status().term, EventDetails::Started { starts: identity.starts });
+    let publish = PublishTask {
+        state,
+        gate: Arc::clone(&gate),
+        catalog_incarnation: node.catalog_incarnation.subscribe(),
+        cluster_id: cluster_id.clone(),
+        caller: tls.caller(),
+        catalog: config.catalog.service.clone(),
+        timeout: config.leases.granted(config.leases.ttl()) * 3,
+        clock,
+    };
+    let mut tasks = JoinSet::new();
+    tasks.spawn(proposer::task::run(raft.clone(), Arc::clone(&node.state), gate, submitted, work.clone()));
+    tasks.spawn(upgrade::run(Arc::clone(&node), work.clone()));
+    tasks.spawn(maintenance::run(Arc::clone(&node), work.clone()));
+    // With its own dialers, so that its attempts to reach a replica that is down never delay an election.
+    tasks.spawn(auditor::run(Arc::clone(&node), new_network().with_reachability(&Arc::default()), work.clone()));
+    // Not among the tasks, because it ends while the replica runs.
+    tokio::spawn(work.clone().run_until_cancelled_owned(take_place(Arc::clone(&node), is_new)));
+    tasks.spawn(publish.run(work.clone()));
+    let peer_server = PeerServerConfig {
+        peer: raft.clone(),
+        audit: Arc::clone(&node.audit),
+        liveness: Arc::clone(&liveness),
+        on_offer: Box::new(move |from| frontends.offered(from)),
+        incoming: data.join("incoming"),
+        on_snapshot,
+    };
+    tasks.spawn(Detector::new(raft, liveness, new_network(), events).run(work.clone()));
+    tasks.spawn(serve_peers(tls.internal(peers), PeerIdentity { cluster_id, id: raft_id }, peer_server, work.clone()));
+    Ok(Started { tasks, raft: node.raft.clone(), gate: Arc::clone(&node.gate), events: Arc::clone(&node.events), node })
+}
+
+/// What a replica does once after its start: it rejoins after a repair, or takes part in the first election of a new
+/// cluster.
+async fn take_place(node: Arc<Node>, is_new: bool) {
+    if node.rejoins {
+        node.rejoin().await;
+    } else if is_new {
+        // Frontends check the highest id first, so that replica gets the first chance. The others vote meanwhile.
+        if node.config.replicas.iter().all(|replica| replica.id <= node.id()) {
+            // This fails only if Raft has stopped. If the others are not up yet, the election timer tries again.
+            let _ = node.raft.trigger().elect(true).await;
+        } else {
+            let wait = node.raft.wait(Some(FIRST_ELECTION_WAIT));
+            let _ = wait.metrics(|metrics| metrics.current_leader.is_some(), "the first leader").await;
+        }
+        node.raft.runtime_config().elect(true);
+    }
+}
+
+fn note_snapshots(events: Arc<Events>) -> OnSnapshot {
+    Arc::new(move |term, event| events.note(term, event))
+}
+
+/// Checks that at least one member, if any is known yet, is in the configuration. Otherwise the directory belongs to
+/// another cluster.
+fn check_members_configured(state: &State, config: &ClusterConfig, identity: &Identity, data: &Path) -> Result<()> {
+    let members: Vec<String> = state.members().map(|member| member.peers).collect();
+    let configured = |peers: &String| config.replicas.iter().any(|replica| replica.peers.to_string() == *peers);
+    if members.is_empty() || members.iter().any(configured) {
+        return Ok(());
+    }
+    bail!(
+        "the data directory {} belongs to cluster {}, but none of that cluster's replicas ({}) is in the configuration; \
+         use that cluster's configuration or another data directory, or 'bazaar recover' if all addresses have changed",
+        data.display(),
+        identity.cluster_id.as_deref().unwrap_or("none"),
+        members.join(", ")
+    )
+}
+
+fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
+    let tuning = &config.raft;
+    Config {
+        cluster_name: cluster_id.to_owned(),
+        heartbeat_interval: tuning.heartbeat_ms,
+        election_timeout_min: tuning.election_min_ms,
+        election_timeout_max: tuning.election_max_ms,
+        max_payload_entries: 1_024,
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(tuning.snapshot_every_entries),
+        max_in_snapshot_log_to_keep: tuning.log_kept_entries,
+        // A follower that lacks fewer entries than the log keeps gets them from the log, not from a snapshot.
+        replication_lag_threshold: tuning.snapshot_every_entries + tuning.log_kept_entries,
+        purge_batch_size: tuning.log_kept_entries.clamp(1, PURGE_ENTRIES_MAX),
+        install_snapshot_timeout: 600_000,
+        enable_pre_vote: Some(true),
+        enable_leader_restore: Some(false),
+        ..Config::default()
+    }
+}

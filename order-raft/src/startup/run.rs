@@ -1,0 +1,209 @@
+//! Starts a replica, runs it, and shuts it down in order.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use anyhow::{Context, Result, bail};
+use bazaar_domain::{ReplicaId, config::ClusterConfig, status::events::EventDetails};
+use bazaar_service::{
+    Auth, HttpLimits, Tls,
+    security::tls::Identity as ProcessIdentity,
+    serve, serve_internal,
+    server::middleware::edge,
+    storage::data_dir::DataDir,
+    telemetry::{metrics, metrics::DATA},
+};
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    http::{admin, admin::Admin, service},
+    membership::identity::Identity,
+    metrics::METRICS,
+    node::start::{Started, Stores, start},
+    raft::{
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, has_lost_marker, recorded_reason},
+        disk_errors,
+        disk_errors::DAMAGED,
+        log_store::{LogOwner, LogStore},
+    },
+    startup::{joining, repair, repair::Damaged},
+    state_machine::State,
+};
+
+/// A replica's bound listeners.
+#[derive(Debug)]
+pub struct Listeners {
+    /// Trades, reads and health.
+    pub service: TcpListener,
+    /// Raft messages from the other replicas.
+    pub peers: TcpListener,
+    /// Administration and metrics.
+    pub admin: TcpListener,
+}
+
+/// The settings of one replica.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The replica's number in the configuration.
+    pub id: ReplicaId,
+    /// The data directory.
+    pub data: PathBuf,
+    /// The name of the cluster to start; only for the first start.
+    pub bootstrap: Option<String>,
+}
+
+/// Runs a replica until `shutdown`.
+pub async fn run(
+    listeners: Listeners,
+    config: Arc<ClusterConfig>,
+    options: Options,
+    shutdown: CancellationToken,
+) -> Result<()> {
+    metrics::begin(&[METRICS, DATA]);
+    let tls = Tls::load(config.tls.as_ref(), ProcessIdentity::Replica(options.id))?;
+    let auth = Auth::load(config.auth.as_ref())?;
+    let data = lock_directory(&options.data)?;
+    let stores = loop {
+        let reason = match recorded_reason(data.path())? {
+            Some(reason) => reason,
+            None => match open_stores(&listeners, &tls, &auth, &options, &shutdown).await {
+                Ok(Some(stores)) => break stores,
+                Ok(None) => return Ok(()),
+                Err(error) if disk_errors::is_untrusted(&format!("{error:#}")) => format!("{error:#}"),
+                Err(error) => return Err(error),
+            },
+        };
+        let damaged = Damaged { id: options.id, data: data.path(), config: &config, tls: &tls, reason: &reason };
+        damaged.repair(&listeners, &shutdown).await?;
+        if shutdown.is_cancelled() {
+            return Ok(());
+        }
+    };
+    // From here on Raft runs, so damage needs a restart.
+    let stop_if_damaged = |error: &anyhow::Error| {
+        let fault = format!("{error:#}");
+        if disk_errors::is_untrusted(&fault) {
+            repair::stop_after_fault(data.path(), &fault, &shutdown);
+        }
+    };
+    // Stop the listeners first and the work behind them last, so that open requests get their answers.
+    let (listen, work) = (CancellationToken::new(), CancellationToken::new());
+    let (state, log) = (Arc::clone(&stores.state), stores.log.clone());
+    let Started { node, mut tasks, raft, gate, events } =
+        start(config, data.path(), stores, &work, listeners.peers, &tls).await.inspect_err(stop_if_damaged)?;
+    tracing::info!(id = node.id(), cluster = node.cluster_id(), "replica started");
+    let admin = Admin {
+        node: Arc::clone(&node),
+        state: Arc::clone(&state),
+        log,
+        gate,
+        events: Arc::clone(&events),
+        data: data.path().to_owned(),
+    };
+    let serving = async {
+        let (service, admin) = (service::routes(Arc::clone(&node), &tls), admin::routes(admin, &tls, &auth));
+        let limits = HttpLimits::default();
+        let service = serve_internal(tls.internal(listeners.service), service, limits, listen.clone());
+        let admin = serve(tls.internal(listeners.admin), edge(admin), limits, listen.clone());
+        tokio::try_join!(service, admin).map(drop).context("a listener failed")
+    };
+    let stopping = async {
+        shutdown.cancelled().await;
+        events.note(node.status().term, EventDetails::Stopping);
+        if let Err(error) = node.hand_over("this replica is stopping").await {
+            tracing::info!(%error, "stopping without a leadership transfer; the other replicas must elect a leader");
+        }
+        listen.cancel();
+    };
+    let result = tokio::select! {
+        biased;
+        // First, because this error is clearer than the one that Raft reports when an apply fails.
+        fault = state.failed() => Err(anyhow::anyhow!(fault)),
+        result = node.follow_raft(work.clone()) => result,
+        (result, ()) = async { tokio::join!(serving, stopping) } => result,
+        // A replica without one of its tasks looks healthy but does nothing. Exit, so that another replica can lead.
+        Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a background task stopped unexpectedly: {ended:?}")),
+    };
+    let result = result.inspect_err(stop_if_damaged);
+    work.cancel();
+    while tasks.join_next().await.is_some() {}
+    let stopped = raft.shutdown().await.context("cannot stop Raft");
+    result.and(stopped)
+}
+
+/// Opens the data directory, and writes its marker again if that is unreadable. The marker holds nothing that the
+/// replica must remember.
+fn lock_directory(data: &Path) -> Result<DataDir> {
+    if has_lost_marker(data) {
+        tracing::warn!("the file BAZAAR in {} is damaged or missing; writing it again", data.display());
+        DataDir::write_marker(data, DATA_KIND, DATA_FORMAT)?;
+    }
+    DataDir::open(data, DATA_KIND, DATA_FORMAT)
+}
+
+/// With a new directory, waits until the replica joins a cluster; returns `None` if `shutdown` comes first.
+async fn open_stores(
+    listeners: &Listeners,
+    tls: &Tls,
+    auth: &Auth,
+    options: &Options,
+    shutdown: &CancellationToken,
+) -> Result<Option<Stores>> {
+    let data = options.data.as_path();
+    let mut identity = Identity::establish(data, options.id, options.bootstrap.as_deref())?;
+    if identity.cluster_id.is_none() {
+        let joined = joining::wait(listeners, tls, auth, identity, data.to_owned(), shutdown).await?;
+        let Some(joined) = joined else { return Ok(None) };
+        identity = joined;
+    }
+    let (folder, shutdown) = (data.to_owned(), shutdown.clone());
+    let log =
+        LogStore::open(&data.join(LOG_FOLDER), move |fault| repair::stop_after_fault(&folder, &fault, &shutdown))?;
+    claim_log(&log, &mut identity, data).await?;
+    let state = State::open(data)?;
+    check_state_reaches_log(&state, &log, data)?;
+    Ok(Some(Stores { identity, log, state }))
+}
+
+/// Checks that the log belongs to this replica. A replica that lost its log must not vote, because it no longer knows
+/// its earlier votes and acknowledgements.
+async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Result<()> {
+    let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
+    let own = LogOwner { cluster_id: cluster_id.clone(), id: identity.raft_id() };
+    match log.owner()? {
+        Some(owner) if owner == own => {}
+        Some(owner) => bail!(
+            "the log in {} belongs to replica {} of cluster {}, but identity.json names replica {} of cluster \
+             {cluster_id}; {DAMAGED}",
+            data.display(),
+            owner.id,
+            owner.cluster_id,
+            own.id
+        ),
+        None if identity.has_log => bail!(
+            "the log in {} is new, but this replica had one before: its votes are lost, and it must not vote; {DAMAGED}",
+            data.display()
+        ),
+        None => log.claim(&own).await?,
+    }
+    if !identity.has_log {
+        identity.note_log(data)?;
+    }
+    Ok(())
+}
+
+/// Checks that the state, or a checkpoint of it, reaches the start of the log. Entries in a gap would be lost.
+fn check_state_reaches_log(state: &State, log: &LogStore, data: &Path) -> Result<()> {
+    let Some(purged) = log.positions().purged.map(|id| id.index) else { return Ok(()) };
+    match state.reaches() {
+        Some(reached) if reached >= purged => Ok(()),
+        reached => bail!(
+            "the state in {} is incomplete: it ends at log index {}, but the log starts after index {purged}; {DAMAGED}",
+            data.display(),
+            reached.unwrap_or(0),
+        ),
+    }
+}
