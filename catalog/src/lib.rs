@@ -15,7 +15,6 @@ mod leader;
 mod lease;
 pub mod ledger;
 pub mod metrics;
-mod push;
 pub mod store;
 
 use std::{path::PathBuf, sync::Arc};

@@ -7,7 +7,7 @@
 
 mod grants;
 mod messages;
-mod search;
+mod model_checking;
 mod subscriptions;
 #[cfg(test)]
 mod tests;

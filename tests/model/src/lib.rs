@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `Gate::released`, `Gate::grant` | `replica.rs` |
 //! | `Node::read`, answers of the intake | `properties.rs` |
-//! | `catalog/src/catalog.rs`, `frontend/src/lookup/mod.rs`, both `lease.rs` | `step.rs` |
+//! | `catalog/src/catalog/mod.rs`, `frontend/src/lookup/mod.rs`, both `lease.rs` | `step.rs` |
 //!
 //! After each event, the model gives every answer that is possible at that moment and compares it with all earlier
 //! ones. A model in which nothing happens would pass, so each scenario lists goals that the search must reach

@@ -1,5 +1,7 @@
 //! The shared state of the catalog, and the path of every change: store, invalidate, expose.
 
+mod push;
+
 use std::{
     collections::HashMap,
     future::Future,
@@ -22,12 +24,12 @@ use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use uuid::Uuid;
 
+use self::push::push;
 use crate::{
     demand::Demand,
     incoming::{TakenBatch, replaced_by},
     ledger::{Advance, Change, Ledger, Serving, StockUpdate},
     metrics,
-    push::push,
     store::Store,
 };
 
