@@ -92,7 +92,7 @@ groups:
         expr: increase(bazaar_order_divergences_total[1h]) > 0
         labels: { severity: page }
         annotations:
-          summary: The catalog computed a trade differently from the leader
+          summary: A change from the leader did not fit the catalog's copy
           description: It has loaded the correct data from the leader, but this is a bug. Keep the logs and the data directories of both, and run `bazaar check`.
           runbook_url: docs/operations.md#when-something-breaks
       - alert: SnapshotOld

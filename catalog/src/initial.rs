@@ -12,7 +12,11 @@ use bazaar_domain::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{catalog::Catalog, demand::Demand, http::new_key, leader::Leader, ledger::Serving};
+use crate::{
+    catalog::Catalog,
+    leader::{Leader, new_key},
+    ledger::Serving,
+};
 
 /// Most listing changes in one log entry.
 const CHUNK_LISTINGS_MAX: usize = 1_000;
@@ -43,18 +47,14 @@ pub(crate) async fn list_stocks(
 
 async fn list_missing(catalog: &Catalog, leader: &Leader, stocks: &[Listing], shutdown: &CancellationToken) {
     // Before that, stocks that were listed earlier may be missing from the copy.
-    loop {
-        catalog.demand.lease().await;
-        if catalog.read().serving(catalog.clock.now()) == Serving::Yes {
-            break;
-        }
+    while catalog.read().serving(catalog.clock.now()) != Serving::Yes {
         tokio::time::sleep(CHECK_EVERY).await;
     }
-    let known = catalog.read().base(stocks.iter().map(|listing| listing.name));
-    let is_known = |name| known.stocks.contains_key(&name);
-    let missing = missing_chunks(stocks, known.records, is_known);
+    let is_known = |name| catalog.read().record(name).is_some();
+    let records = catalog.read().record_count();
+    let missing = missing_chunks(stocks, records, is_known);
     for chunk in &missing {
-        submit(leader, chunk, &catalog.demand, shutdown).await;
+        submit(leader, chunk, shutdown).await;
     }
     if missing.is_empty() {
         for listing in stocks.iter().filter(|listing| !is_known(listing.name)).take(ADDED_LATER_MAX) {
@@ -79,10 +79,10 @@ fn missing_chunks(stocks: &[Listing], records: usize, is_known: impl Fn(StockNam
     if records == 0 || missing.len() < chunks.len() { missing } else { Vec::new() }
 }
 
-async fn submit(leader: &Leader, chunk: &[Listing], demand: &Demand, shutdown: &CancellationToken) {
+async fn submit(leader: &Leader, chunk: &[Listing], shutdown: &CancellationToken) {
     let mut listings = chunk.to_vec();
     while !listings.is_empty() {
-        match leader.submit_within(&listings, SUBMIT_DEADLINE, demand, shutdown).await {
+        match leader.submit_within(&listings, SUBMIT_DEADLINE, shutdown).await {
             Ok(submitted) => listings = listings.into_iter().zip(submitted.decisions).filter_map(to_repeat).collect(),
             Err(error) => {
                 tracing::warn!(%error, "cannot list the initial stocks yet; retrying");

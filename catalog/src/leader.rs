@@ -1,12 +1,9 @@
 //! Finds the order leader, requests leases from it and submits listing changes to it.
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, Listing, ReplicaId,
+    ApiError, CommitStatus, ErrorKind, IdempotencyKey, Listing, ReplicaId,
     api::{Data, Health, ServiceAddress},
     config::ClusterConfig,
     internal::{LeaseGrant, LeaseRequest, Submitted},
@@ -18,15 +15,12 @@ use futures::{
 };
 use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
-
-use crate::demand::Demand;
+use uuid::Uuid;
 
 /// About a third of the default lease.
 const LEASE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause before a listing change is submitted again.
 const SUBMIT_PAUSE: Duration = Duration::from_millis(100);
-/// No replica has this number.
-const NO_REPLICA: ReplicaId = 0;
 
 pub(crate) struct Granted {
     /// The lease starts when the catalog sent its request.
@@ -40,8 +34,8 @@ pub(crate) struct Leader {
     replicas: RwLock<Vec<ServiceAddress>>,
     configured: Vec<ServiceAddress>,
     caller: Caller,
-    /// The last known leader, or [`NO_REPLICA`].
-    known: AtomicU64,
+    /// The last known leader. The lease requests keep it current.
+    known: RwLock<Option<ReplicaId>>,
 }
 
 impl Leader {
@@ -49,7 +43,7 @@ impl Leader {
         let replicas = config.replicas.iter();
         let replicas = replicas.map(|r| ServiceAddress { id: r.id, service: r.service.to_string() }).collect();
         let configured = highest_first(replicas);
-        Self { replicas: RwLock::new(configured.clone()), configured, caller, known: AtomicU64::new(NO_REPLICA) }
+        Self { replicas: RwLock::new(configured.clone()), configured, caller, known: RwLock::new(None) }
     }
 
     fn replicas(&self) -> Vec<ServiceAddress> {
@@ -65,12 +59,12 @@ impl Leader {
 
     /// The last known leader.
     pub(crate) fn known(&self) -> Option<ReplicaId> {
-        Some(self.known.load(Ordering::Relaxed)).filter(|id| *id != NO_REPLICA)
+        *self.known.read()
     }
 
     fn set_known(&self, leader: Option<ReplicaId>) {
-        let before = self.known.swap(leader.unwrap_or(NO_REPLICA), Ordering::Relaxed);
-        if let Some(leader) = leader.filter(|leader| *leader != before) {
+        let before = std::mem::replace(&mut *self.known.write(), leader);
+        if leader.is_some() && leader != before {
             tracing::info!(leader, "found the order leader");
         }
     }
@@ -90,11 +84,13 @@ impl Leader {
             }
             foreign = Some(granted);
         }
+        // Asking in turn would let each silent replica use up a part of the current lease. The first grant is good enough,
+        // even from a leader that has just been replaced: its successor waits for that lease (R1, R4).
         let replicas = self.replicas();
         let others = replicas.iter().map(|replica| replica.id).filter(|id| Some(*id) != known);
-        let mut answers: FuturesUnordered<_> = others.map(|id| self.ask_replica(id, incarnation)).collect();
-        while let Some(answer) = answers.next().await {
-            match answer {
+        let mut responses: FuturesUnordered<_> = others.map(|id| self.ask_replica(id, incarnation)).collect();
+        while let Some(response) = responses.next().await {
+            match response {
                 Some(granted) if is_foreign(&granted) => foreign = Some(granted),
                 Some(granted) => {
                     self.set_replicas(&granted.grant.voters);
@@ -108,7 +104,7 @@ impl Leader {
         if foreign.is_some() {
             return foreign;
         }
-        self.find().await;
+        self.discover().await;
         None
     }
 
@@ -129,13 +125,10 @@ impl Leader {
         join_all(healths).await.into_iter().flatten().map(|Data { data }| data).collect()
     }
 
-    /// Asks the replicas for their leader. It may have been added after the configuration was written. Returns whether
-    /// there is a leader that accepts trades.
-    pub(crate) async fn find(&self) -> bool {
+    /// Asks the replicas for their leader. It may have been added after the configuration was written.
+    async fn discover(&self) {
         let mut replicas = self.replicas();
-        let mut is_ready = false;
         for health in self.healths(&replicas).await {
-            is_ready |= health.ready && health.leader == Some(health.id);
             let leader = health.voters.into_iter().find(|voter| Some(voter.id) == health.leader);
             if let Some(leader) = leader {
                 replicas.retain(|known| known.id != leader.id);
@@ -143,7 +136,6 @@ impl Leader {
             }
         }
         self.set_replicas(&replicas);
-        is_ready
     }
 
     async fn ask_replica(&self, id: ReplicaId, incarnation: u64) -> Option<Granted> {
@@ -164,7 +156,7 @@ impl Leader {
         Some(self.caller.url(&replica.service, &format!("/{path}")))
     }
 
-    /// Submits listing changes. Retries during elections and after lost answers, which is safe because of the
+    /// Submits listing changes. Retries during elections and after lost responses, which is safe because of the
     /// idempotency keys.
     ///
     /// # Errors
@@ -173,18 +165,15 @@ impl Leader {
         &self,
         listings: &[Listing],
         deadline: Duration,
-        demand: &Demand,
         shutdown: &CancellationToken,
     ) -> Result<Submitted, ApiError> {
         let end = Instant::now() + deadline;
         let mut maybe_sent = false;
         loop {
-            // A lease request also finds the leader.
-            demand.lease().await;
             match self.submit(listings, end.saturating_duration_since(Instant::now())).await {
                 Ok(submitted) => return Ok(submitted),
                 Err(CallError::Answered(error)) if !is_temporary(&error) => {
-                    // This refusal says nothing about an earlier attempt whose answer was lost.
+                    // This refusal says nothing about an earlier attempt whose response was lost.
                     let is_unknown = maybe_sent || error.kind == ErrorKind::Internal;
                     return Err(error.undecided(is_unknown));
                 }
@@ -208,6 +197,11 @@ impl Leader {
         }
         answer
     }
+}
+
+/// A key for a listing change that has none.
+pub(crate) fn new_key() -> IdempotencyKey {
+    IdempotencyKey::new(&Uuid::now_v7().to_string()).expect("a UUID is a short ASCII text")
 }
 
 fn highest_first(mut replicas: Vec<ServiceAddress>) -> Vec<ServiceAddress> {

@@ -1,15 +1,12 @@
 //! The catalog: price, quantity and trading volume of every stock.
 //!
-//! The order leader publishes committed trades. The catalog applies them with the shared trade rule, and exposes the
-//! new values when no frontend can show the old ones any more. [`ledger`], [`decide`] and [`incoming`] contain the
-//! rules, without I/O. [`store`] stores the copy on disk.
+//! The order leader publishes the stocks that committed entries have changed. The catalog checks and stores them, and
+//! exposes the new values when no frontend can show the old ones any more. [`ledger`] contains the rules, without I/O.
+//! [`store`] stores the copy on disk.
 
 mod catalog;
 mod cli;
-pub mod decide;
-mod demand;
 mod http;
-pub mod incoming;
 mod initial;
 mod leader;
 mod lease;

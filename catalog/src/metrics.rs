@@ -13,7 +13,7 @@ metric_table! {
             "Time from storing a batch until readers see it; long if a frontend does not acknowledge.";
         ACK_WAIT_SECONDS: histogram_named "bazaar_catalog_ack_wait_seconds"
             "Time from storing a batch until readers see it, only for batches that frontends had to acknowledge.";
-        APPLIED_ITEMS: counter_named "bazaar_catalog_applied_items_total" "Published trades and listing changes.";
+        APPLIED_ITEMS: counter_named "bazaar_catalog_applied_items_total" "Stored changes of stocks; all trades of one stock in a batch count as one.";
         PUBLISH_GAPS: counter_named "bazaar_catalog_publish_gaps_total"
             "Batches rejected because entries before them were missing.";
         PUBLISHES_UNDER_WAY: gauge_named "bazaar_catalog_publishes_under_way"
@@ -21,7 +21,7 @@ metric_table! {
         PUSH_RETRIES: counter_named "bazaar_catalog_push_retries_total" "Invalidations that were sent again.";
         LEASE_FAILURES: counter_named "bazaar_catalog_lease_failures_total" "Lease requests that no replica granted.";
         REFUSED_LOOKUPS: counter_named "bazaar_catalog_refused_lookups_total" "Lookups answered with 503.";
-        SERVING: gauge_named "bazaar_catalog_serving" "1 if the catalog answers lookups with current values, or needs no lease at the moment, else 0.";
+        SERVING: gauge_named "bazaar_catalog_serving" "1 if the catalog answers lookups with current values, else 0.";
         FRONTENDS: gauge_named "bazaar_catalog_frontends" "Frontends with a lease.";
         SUSPENDED_FRONTENDS: gauge_named "bazaar_catalog_shunned_frontends"
             "Frontends that temporarily get no lease because they acknowledged invalidations too slowly.";

@@ -39,7 +39,7 @@ metric_table! {
         PUBLISH_SECONDS: histogram_named "bazaar_order_publish_seconds" "Time of a call that publishes trades, until the catalog has exposed them.";
         PUBLISH_FAILURES: counter_named "bazaar_order_publish_failures_total" "Failed calls to publish trades to the catalog.";
         RELEASE_SECONDS: histogram_named "bazaar_order_release_seconds" "Time from applying a log entry until its requests are answered.";
-        DIVERGENCES: counter_named "bazaar_order_divergences_total" "Batches for which the catalog's result differed from the replica's.";
+        DIVERGENCES: counter_named "bazaar_order_divergences_total" "Batches that did not fit the catalog's copy, so that it asked for the inventory.";
         LOG_APPEND_SECONDS: histogram_named "bazaar_log_append_seconds"
             "Time to write log entries to memory and to the write-ahead log's buffer.";
         LOG_FSYNC_SECONDS: histogram_named "bazaar_log_fsync_seconds" "Time of an fsync of the log.";

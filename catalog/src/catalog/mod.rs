@@ -13,22 +13,21 @@ use std::{
 
 use anyhow::anyhow;
 use bazaar_domain::{
-    ApiError, ErrorKind,
+    ApiError, ErrorKind, MonotonicTime,
     internal::{InventorySnapshot, PublishBatch, PublishReply},
-    limits::STOCKS_MAX,
 };
-use bazaar_service::{Caller, Clock, RequestContext, RequestId, offload, telemetry::request_log};
+use bazaar_service::{
+    Caller, Clock, RequestContext, RequestId, offload, process::supervise::AbortOnPanic, telemetry::request_log,
+};
 use futures::stream::{FuturesUnordered, StreamExt};
-use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use uuid::Uuid;
 
 use self::push::push;
 use crate::{
-    demand::Demand,
-    incoming::{TakenBatch, replaced_by},
-    ledger::{Advance, Change, Ledger, Serving, StockUpdate},
+    ledger::{Advance, BatchVerdict, Change, Ledger, Serving, StockUpdate},
     metrics,
     store::Store,
 };
@@ -47,10 +46,6 @@ pub(crate) struct Catalog {
     publishes: Arc<Semaphore>,
     /// The stocks of the first start are listed, so trades can succeed.
     pub(crate) has_first_stocks: AtomicBool,
-    /// Whether the catalog needs a lease.
-    pub(crate) demand: Demand,
-    /// The copy has new values.
-    pub(crate) was_exposed: Notify,
     /// An acknowledgement may no longer be needed, for example because a frontend unsubscribed.
     ack_waived: Notify,
     /// The copy was cleared for another cluster.
@@ -77,8 +72,6 @@ impl Catalog {
             store: Mutex::new(Some(store)),
             publishes: Arc::new(Semaphore::new(PUBLISHES_MAX)),
             has_first_stocks: AtomicBool::new(false),
-            demand: Demand::new(),
-            was_exposed: Notify::new(),
             ack_waived: Notify::new(),
             was_reset: Notify::new(),
             tasks: TaskTracker::new(),
@@ -92,9 +85,16 @@ impl Catalog {
         self.ledger.read()
     }
 
-    /// Read the clock after this call, because waiting for the lock takes time.
-    pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Ledger> {
-        self.ledger.write()
+    /// Changes the ledger. `change` gets the time at which the lock was taken.
+    pub(crate) fn update<R>(&self, change: impl FnOnce(&mut Ledger, MonotonicTime) -> R) -> R {
+        let mut ledger = self.ledger.write();
+        // A half-made change could lose track of a cache. After a restart, the silence covers all of them (R6).
+        let _guard = AbortOnPanic;
+        change(&mut ledger, self.clock.now())
+    }
+
+    fn reply(&self) -> PublishReply {
+        self.read().reply(self.clock.now())
     }
 
     /// Checks again which acknowledgements are needed. Called after a frontend subscribed or unsubscribed.
@@ -111,23 +111,24 @@ impl Catalog {
         metrics::STOCKS.gauge().set(ledger.stock_count() as f64);
         metrics::FRONTENDS.gauge().set(ledger.frontends() as f64);
         metrics::SUSPENDED_FRONTENDS.gauge().set(ledger.suspended() as f64);
-        let serves = self.demand.pauses() || ledger.serving(self.clock.now()) == Serving::Yes;
+        let serves = ledger.serving(self.clock.now()) == Serving::Yes;
         metrics::SERVING.gauge().set(f64::from(u8::from(serves)));
     }
 
     /// Applies a published batch, and returns once it is exposed.
     pub(crate) async fn publish(self: &Arc<Self>, batch: PublishBatch) -> Result<PublishReply, ApiError> {
         let catalog = Arc::clone(self);
-        self.detached(async move { catalog.take_batch(batch).await }).await
+        self.detached(async move { catalog.apply_batch(batch).await }).await
     }
 
     /// Replaces the whole inventory, and returns once the new one is exposed.
     pub(crate) async fn replace(self: &Arc<Self>, snapshot: InventorySnapshot) -> Result<PublishReply, ApiError> {
         let catalog = Arc::clone(self);
-        self.detached(async move { catalog.take_snapshot(snapshot).await }).await
+        self.detached(async move { catalog.apply_inventory(snapshot).await }).await
     }
 
-    /// Runs a change in its own task, so that it completes even if the leader disconnects.
+    /// Runs a change in its own task, so that it completes even if the leader disconnects. A change that was
+    /// dropped halfway would stay pending, and no other one could begin.
     async fn detached(
         &self,
         change: impl Future<Output = Result<PublishReply, ApiError>> + Send + 'static,
@@ -147,52 +148,50 @@ impl Catalog {
             Some(context) => self.tasks.spawn(context.scope(work)),
             None => self.tasks.spawn(work),
         };
-        let reply = task.await.unwrap_or_else(|error| Err(self.fail(anyhow!("a publish task failed: {error}"))));
-        if reply.as_ref().is_err_and(|error| error.kind == ErrorKind::WrongCluster) {
-            // The answer to the next lease request shows whether the replicas belong to another cluster now.
-            self.demand.wake();
-        }
-        reply
+        task.await.unwrap_or_else(|error| Err(self.fail(anyhow!("a publish task failed: {error}"))))
     }
 
-    async fn take_batch(&self, batch: PublishBatch) -> Result<PublishReply, ApiError> {
+    async fn apply_batch(&self, batch: PublishBatch) -> Result<PublishReply, ApiError> {
         let store = self.store.lock().await;
         let store = store.as_ref().ok_or_else(stopping)?;
-        let taken = {
-            let ledger = self.read();
-            let Some(taken) = TakenBatch::of(&ledger, &batch)? else {
-                metrics::PUBLISH_GAPS.counter().increment(1);
-                return Ok(ledger.reply(Vec::new(), self.clock.now()));
-            };
-            taken
+        // Only the holder of the store changes the stocks, so the verdict stays true after the ledger is unlocked.
+        let verdict = self.read().check_batch(&batch)?;
+        let applied = self.read().applied();
+        let change = match verdict {
+            BatchVerdict::Apply(change) => change,
+            BatchVerdict::NeedsInventory(change) => {
+                let own = self.read().record(change.stock.name).copied();
+                tracing::error!(
+                    index = applied,
+                    ?own,
+                    ?change,
+                    "a published change does not fit the catalog's copy; asking the leader for the inventory"
+                );
+                return Ok(PublishReply { needs_inventory: true, ..self.reply() });
+            }
         };
-        let applied = taken.applied();
-        let (change, statuses) = taken.decide();
-        let items: usize = statuses.iter().map(|(_, items)| items.len()).sum();
+        if batch.previous > applied {
+            metrics::PUBLISH_GAPS.counter().increment(1);
+        }
         if change.through > applied {
             // The write is small and not synced, so it does not need a blocking thread.
             let started = std::time::Instant::now();
             store.write(&change).map_err(|error| self.fail(error.into()))?;
             metrics::WRITE_SECONDS.histogram().record(started.elapsed());
+            metrics::APPLIED_ITEMS.counter().increment(batch.changes.len() as u64);
         }
-        metrics::APPLIED_ITEMS.counter().increment(items as u64);
         self.expose(change).await;
-        Ok(self.read().reply(statuses, self.clock.now()))
+        Ok(self.reply())
     }
 
-    async fn take_snapshot(self: Arc<Self>, snapshot: InventorySnapshot) -> Result<PublishReply, ApiError> {
-        if snapshot.stocks.len() > STOCKS_MAX {
-            let text =
-                format!("the inventory has {} stocks, but at most {STOCKS_MAX} are allowed", snapshot.stocks.len());
-            return Err(ApiError::invalid(text));
-        }
+    async fn apply_inventory(self: Arc<Self>, snapshot: InventorySnapshot) -> Result<PublishReply, ApiError> {
         let store = self.store.lock().await;
         let store = Arc::clone(store.as_ref().ok_or_else(stopping)?);
         let catalog = Arc::clone(&self);
-        if let Some(change) = offload(move || catalog.store_snapshot(&*store, snapshot)).await? {
+        if let Some(change) = offload(move || catalog.store_inventory(&*store, snapshot)).await? {
             self.expose(change).await;
         }
-        Ok(self.read().reply(Vec::new(), self.clock.now()))
+        Ok(self.reply())
     }
 
     /// Clears the copy, because the replicas now belong to another cluster, which was restored from a backup or newly
@@ -208,20 +207,17 @@ impl Catalog {
             return;
         }
         self.has_first_stocks.store(false, Ordering::Release);
-        let mut ledger = self.write();
-        let now = self.clock.now();
-        ledger.reset(new_incarnation(), cluster_id.to_owned(), now);
+        self.update(|ledger, now| ledger.reset(new_incarnation(), cluster_id.to_owned(), now));
         self.was_reset.notify_one();
     }
 
-    /// Stores an inventory, unless the copy is newer.
-    fn store_snapshot(&self, store: &dyn Store, snapshot: InventorySnapshot) -> Result<Option<Change>, ApiError> {
-        if !self.read().takes_snapshot(&snapshot)? {
+    /// Stores an inventory, if it is newer than the copy. Blocks.
+    fn store_inventory(&self, store: &dyn Store, snapshot: InventorySnapshot) -> Result<Option<Change>, ApiError> {
+        if !self.read().accepts_inventory(&snapshot)? {
             return Ok(None);
         }
-        let (index, stocks, heals) = (snapshot.index, snapshot.stocks.len(), snapshot.heals);
-        tracing::info!(index, stocks, heals, "inventory replaced");
-        let change = replaced_by(snapshot);
+        tracing::info!(index = snapshot.index, stocks = snapshot.stocks.len(), "inventory replaced");
+        let change = Change::from(snapshot);
         store.write(&change).map_err(|error| self.fail(error.into()))?;
         Ok(Some(change))
     }
@@ -230,30 +226,18 @@ impl Catalog {
     /// lease has expired, and exposes the change.
     async fn expose(&self, change: Change) {
         let started = std::time::Instant::now();
-        let sends = {
-            let mut ledger = self.write();
-            let now = self.clock.now();
-            ledger.begin(change, now)
-        };
+        let sends = self.update(|ledger, now| ledger.begin(change, now));
         let waits_for_acks = !sends.is_empty();
         let mut pushes: FuturesUnordered<_> = sends.into_iter().map(|send| push(self, send)).collect();
-        loop {
-            let advance = {
-                let mut ledger = self.write();
-                let now = self.clock.now();
-                ledger.advance(now)
-            };
-            let wake_at = match advance {
-                Advance::Exposed(_) => break,
-                Advance::Waits(wake_at) => self.clock.instant(wake_at),
-            };
+        while let Advance::Waits(until) = self.update(Ledger::advance) {
+            let wake_at = self.clock.instant(until);
+            // The wait for a frontend ends with its acknowledgement, with its session, or with its lease.
             tokio::select! {
                 Some(()) = pushes.next() => {}
                 () = self.ack_waived.notified() => {}
                 () = tokio::time::sleep_until(wake_at.into()) => {}
             }
         }
-        self.was_exposed.notify_one();
         metrics::EXPOSURE_SECONDS.histogram().record(started.elapsed());
         if waits_for_acks {
             metrics::ACK_WAIT_SECONDS.histogram().record(started.elapsed());
@@ -275,10 +259,10 @@ impl Catalog {
 
     /// Stops the catalog: [`crate::run`] returns the error.
     fn fail(&self, error: anyhow::Error) -> ApiError {
-        let answer = ApiError::new(ErrorKind::Internal, format!("the catalog failed and is stopping: {error:#}"));
+        let response = ApiError::new(ErrorKind::Internal, format!("the catalog failed and is stopping: {error:#}"));
         // The channel is full if an earlier error already stops the catalog.
         let _ = self.fatal.try_send(error);
-        answer
+        response
     }
 
     /// Waits for the changes in progress, and closes the store so that the data directory can be opened again.
@@ -322,7 +306,7 @@ mod tests {
         let (fatal, mut failure) = mpsc::channel(1);
         let catalog =
             Arc::new(Catalog::new(ledger, clock, Caller::new(), Arc::new(FullDisk), CancellationToken::new(), fatal));
-        let batch = PublishBatch { cluster_id: "c1".into(), previous: 0, through: 1, entries: Vec::new() };
+        let batch = PublishBatch { cluster_id: "c1".into(), previous: 0, through: 1, changes: Vec::new() };
         assert_eq!(catalog.publish(batch).await.unwrap_err().kind, ErrorKind::Internal);
         assert_eq!(catalog.read().applied(), 0);
         assert!(failure.recv().await.unwrap().to_string().contains("remove the catalog's data directory"));

@@ -21,12 +21,14 @@ pub(crate) async fn push(catalog: &Catalog, send: SendInvalidation) {
     let id = context.as_ref().map(|context| &context.id);
     while catalog.read().awaits_ack(&send) {
         let sent = catalog.caller.post::<_, InvalidationAck>(&url, &send.batch, ATTEMPT_TIMEOUT, id);
-        let answer = match &context {
+        let response = match &context {
             Some(context) => context.scope(sent).await,
             None => sent.await,
         };
-        match answer {
-            Ok(ack) if acknowledge(catalog, ack) => return,
+        match response {
+            Ok(ack) if catalog.update(|ledger, now| ledger.acknowledge(ack, now)) => return,
+            // The frontend has restarted or is in another session (R7). The wait ends when it subscribes with its next
+            // session, or when the recorded lease expires.
             Ok(ack) => tracing::debug!(address = send.address, ?ack, "ignored an outdated acknowledgement"),
             Err(error) if !is_logged => {
                 is_logged = true;
@@ -43,9 +45,4 @@ pub(crate) async fn push(catalog: &Catalog, send: SendInvalidation) {
         PUSH_RETRIES.counter().increment(1);
         tokio::time::sleep(RETRY_PAUSE).await;
     }
-}
-
-fn acknowledge(catalog: &Catalog, ack: InvalidationAck) -> bool {
-    let mut ledger = catalog.write();
-    ledger.acknowledge(ack, catalog.clock.now())
 }

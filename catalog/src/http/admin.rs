@@ -16,9 +16,9 @@ use bazaar_domain::{
 };
 use bazaar_service::{ApiFailure, Json, JsonAnswer, server::extract::idempotency_key};
 use serde::{Deserialize, Serialize};
-use uuid::Uuid;
 
 use super::AppState;
+use crate::leader::new_key;
 
 /// How long a change is retried, for example during an election.
 const SUBMIT_DEADLINE: Duration = Duration::from_secs(10);
@@ -82,7 +82,7 @@ pub(super) async fn change_listing(
     let key = request_key(&headers, body.key).map_err(|failure| failure.undecided(has_key))?;
     let returned_key = HeaderValue::from_str(key.as_str().trim()).expect("a key is printable ASCII");
     let listing = Listing { key, name: body.name, change };
-    let submitted = app.leader.submit_within(&[listing], SUBMIT_DEADLINE, &app.catalog.demand, &app.shutdown).await;
+    let submitted = app.leader.submit_within(&[listing], SUBMIT_DEADLINE, &app.shutdown).await;
     let decision =
         submitted.map_err(|error| error.undecided(has_key)).and_then(|submitted| {
             submitted.decisions.first().copied().ok_or_else(|| {
@@ -115,10 +115,6 @@ fn request_key(headers: &HeaderMap, in_body: Option<IdempotencyKey>) -> Result<I
         (Some(key), _) | (None, Some(key)) => Ok(key),
         (None, None) => Ok(new_key()),
     }
-}
-
-pub(crate) fn new_key() -> IdempotencyKey {
-    IdempotencyKey::new(&Uuid::now_v7().to_string()).expect("a UUID is a short ASCII text")
 }
 
 fn listing_answer(name: StockName, decision: Decision) -> (bool, Result<ListingReceipt, ApiError>) {

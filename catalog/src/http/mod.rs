@@ -17,7 +17,6 @@ use bazaar_service::{
     telemetry::process::note_disk,
 };
 
-pub(crate) use self::admin::new_key;
 use crate::{catalog::Catalog, leader::Leader};
 
 const FRONTEND_BODY_BYTES_MAX: usize = 4 * 1024;
@@ -85,10 +84,7 @@ async fn subscribe(
     if address.len() > ADDRESS_BYTES_MAX || !is_address {
         return Err(ApiFailure::invalid("invalid internal_address: expected host:port"));
     }
-    let reply = {
-        let mut ledger = app.catalog.write();
-        ledger.subscribe(&request, app.catalog.clock.now())
-    };
+    let reply = app.catalog.update(|ledger, now| ledger.subscribe(&request, now));
     app.catalog.recheck_acks();
     Ok(Postcard(reply))
 }
@@ -97,7 +93,7 @@ async fn unsubscribe(
     State(app): State<AppState>,
     Postcard(request): Postcard<UnsubscribeRequest, FRONTEND_BODY_BYTES_MAX>,
 ) -> Postcard<()> {
-    app.catalog.write().unsubscribe(request);
+    app.catalog.update(|ledger, _| ledger.unsubscribe(request));
     app.catalog.recheck_acks();
     Postcard(())
 }

@@ -64,7 +64,7 @@ pub(super) fn readyz() -> Operation {
 }
 
 pub(super) fn publish() -> Operation {
-    internal("publish", "Publish committed trades", "PublishBatch", "PublishReply").fails(&[
+    internal("publish", "Publish changed stocks", "PublishBatch", "PublishReply").fails(&[
         ErrorKind::WrongCluster,
         ErrorKind::Overloaded,
         ErrorKind::CatalogUnavailable,

@@ -55,8 +55,7 @@ pub(super) async fn lookup(
     Query(query): Query<ReadQuery>,
 ) -> Result<Response, ApiFailure> {
     let Path(name) = path.map_err(|error| ApiFailure::invalid(error.body_text()))?;
-    need_lease(&app, query.consistency).await;
-    answer_stock(&app, &name, query.consistency, |stock| {
+    stock_response(&app, &name, query.consistency, |stock| {
         JsonAnswer(Data { data: StockView::from(stock) }).into_response()
     })
 }
@@ -66,20 +65,13 @@ pub(super) async fn query(
     State(app): State<AppState>,
     Query(query): Query<LegacyQuery>,
 ) -> Result<Response, ApiFailure> {
-    need_lease(&app, query.consistency).await;
-    answer_stock(&app, &query.stock_name, query.consistency, |stock| {
+    stock_response(&app, &query.stock_name, query.consistency, |stock| {
         let Stock { name, price, trade_volume, quantity, .. } = *stock;
         axum::Json(Data { data: LegacyStock { stock_name: name, price, trade_volume, quantity } }).into_response()
     })
 }
 
-async fn need_lease(app: &AppState, consistency: Option<Consistency>) {
-    if consistency.is_none() {
-        app.catalog.demand.lease().await;
-    }
-}
-
-fn answer_stock(
+fn stock_response(
     app: &AppState,
     name: &str,
     consistency: Option<Consistency>,
@@ -87,8 +79,7 @@ fn answer_stock(
 ) -> Result<Response, ApiFailure> {
     let name = StockName::new(name)?;
     let (reading, cluster) = if consistency.is_none() {
-        let mut ledger = app.catalog.write();
-        (ledger.lookup(name, app.catalog.clock.now()), cluster_of(&ledger))
+        app.catalog.update(|ledger, now| (ledger.lookup(name, now), cluster_of(ledger)))
     } else {
         let ledger = app.catalog.read();
         (ledger.peek(name, app.catalog.clock.now()), cluster_of(&ledger))
@@ -117,7 +108,6 @@ fn stock_not_found() -> ApiFailure {
 
 /// `GET /stocks`.
 pub(super) async fn list(State(app): State<AppState>, Query(query): Query<ReadQuery>) -> Result<Response, ApiFailure> {
-    need_lease(&app, query.consistency).await;
     offload(move || {
         let (mut reading, cluster) = {
             let ledger = app.catalog.read();
@@ -133,13 +123,7 @@ pub(super) async fn list(State(app): State<AppState>, Query(query): Query<ReadQu
 
 /// `GET /readyz`.
 pub(super) async fn ready(State(app): State<AppState>) -> Result<(StatusCode, &'static str), ApiFailure> {
-    // With a lease, trades wait for the catalog. So during a pause, only check that a leader could grant one.
-    if !app.catalog.demand.pauses() {
-        let ledger = app.catalog.read();
-        refuse_unless_current(ledger.serving(app.catalog.clock.now()))?;
-    } else if !app.leader.find().await {
-        refuse_unless_current(Serving::NoLease)?;
-    }
+    refuse_unless_current(app.catalog.read().serving(app.catalog.clock.now()))?;
     if !app.catalog.has_first_stocks.load(Ordering::Acquire) {
         return Err(ApiFailure::new(ErrorKind::CatalogUnavailable, "the initial stocks are not listed yet"));
     }

@@ -21,6 +21,8 @@ pub(super) struct Grants(Vec<Grant>);
 impl Grants {
     /// Adds a lease, and removes those that have expired or that it replaces.
     pub(super) fn add(&mut self, floor: u64, end: MonotonicTime, now: MonotonicTime) {
+        // One lease replaces another only if it is usable as early and lasts as long. Under load, the floor of the newest
+        // lease is often not exposed yet, and lookups would fail after each renewal without the older ones.
         if end <= now || self.0.iter().any(|grant| grant.floor <= floor && grant.end >= end) {
             return;
         }
@@ -31,10 +33,11 @@ impl Grants {
         self.0.push(Grant { floor, end });
     }
 
-    /// The remaining time of the longest lease that is usable at this exposed index; zero without one.
-    pub(super) fn longest(&self, exposed: u64, now: MonotonicTime) -> Duration {
-        let usable = self.0.iter().filter(|grant| grant.floor <= exposed);
-        usable.map(|grant| grant.end.since(now)).max().unwrap_or(Duration::ZERO)
+    /// The remaining time of the longest lease that is usable at this exposed index; `None` without one.
+    pub(super) fn longest(&self, exposed: u64, now: MonotonicTime) -> Option<Duration> {
+        // The leader may have responded to trades up to the floor without the catalog, which must not contradict them.
+        let usable = self.0.iter().filter(|grant| grant.floor <= exposed && grant.end > now);
+        usable.map(|grant| grant.end.since(now)).max()
     }
 
     /// Removes expired leases and sorts the others, so that equivalent states are equal.
@@ -60,7 +63,7 @@ mod tests {
             grants.add(step, MonotonicTime::from_millis(10_000 + step), MonotonicTime::ZERO);
         }
         assert_eq!(grants.0.len(), GRANTS_MAX);
-        assert_eq!(grants.longest(999, MonotonicTime::ZERO), Duration::from_millis(10_999));
+        assert_eq!(grants.longest(999, MonotonicTime::ZERO), Some(Duration::from_millis(10_999)));
     }
 
     #[test]

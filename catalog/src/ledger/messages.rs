@@ -2,7 +2,10 @@
 
 use std::collections::HashMap;
 
-use bazaar_domain::{MonotonicTime, Stock, StockName, internal::InvalidationBatch};
+use bazaar_domain::{
+    MonotonicTime, Stock, StockChange, StockName,
+    internal::{InvalidationBatch, InventorySnapshot},
+};
 
 /// The inventory as stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -14,13 +17,29 @@ pub struct InventoryCopy {
     pub stocks: HashMap<StockName, Stock>,
 }
 
-/// A decided change of the copy, to store and then expose.
+/// The result of [`super::Ledger::check_batch`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum BatchVerdict {
+    /// Store and expose this change. It is empty if the batch does not start at the copy's log index.
+    Apply(Change),
+    /// This change is invalid, or does not continue the version in the copy. Ask the leader for the inventory.
+    NeedsInventory(StockChange),
+}
+
+/// A checked change of the copy, to store and then expose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     pub cluster_id: String,
     /// The log index of the copy after the change.
     pub through: u64,
     pub update: StockUpdate,
+}
+
+impl From<InventorySnapshot> for Change {
+    fn from(inventory: InventorySnapshot) -> Self {
+        let stocks = inventory.stocks.into_iter().map(|stock| (stock.name, stock)).collect();
+        Self { cluster_id: inventory.cluster_id, through: inventory.index, update: StockUpdate::All(stocks) }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,11 +1,12 @@
 //! The catalog's copy of the inventory: what is applied, what is exposed, and which frontends may still show older
 //! values. Without I/O; the caller passes the time.
 //!
-//! For each change, the caller checks that the ledger accepts it ([`Ledger::takes_batch`], [`Ledger::takes_snapshot`]),
-//! decides and stores it, calls [`Ledger::begin`], and sends the invalidations. It passes the acknowledgements to
-//! [`Ledger::acknowledge`], and calls [`Ledger::advance`] until the change is exposed.
+//! For each change, the caller checks it ([`Ledger::check_batch`], [`Ledger::accepts_inventory`]), stores it, calls
+//! [`Ledger::begin`], and sends the invalidations. It passes the acknowledgements to [`Ledger::acknowledge`], and calls
+//! [`Ledger::advance`] until the change is exposed. `docs/leases.md` explains the numbered rules.
 
 mod grants;
+mod incoming;
 mod messages;
 mod model_checking;
 mod subscriptions;
@@ -18,24 +19,23 @@ use std::{
 };
 
 use bazaar_domain::{
-    ApiError, ErrorKind, MonotonicTime, Stock, StockName,
+    MonotonicTime, Stock, StockName,
     config::LeaseConfig,
     internal::{
-        InvalidationAck, InvalidationBatch, InventorySnapshot, ItemStatus, PublishBatch, PublishReply, SubscribeReply,
+        FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, PublishReply, SubscribeReply,
         SubscribeRequest, UnsubscribeRequest,
     },
 };
 
-use crate::decide::{Base, check_batch, check_inventory};
-
 use grants::Grants;
-pub use messages::{Advance, Change, InventoryCopy, Reading, SendInvalidation, Serving, StockUpdate};
+pub use messages::{Advance, BatchVerdict, Change, InventoryCopy, Reading, SendInvalidation, Serving, StockUpdate};
 pub use subscriptions::FRONTENDS_MAX;
 use subscriptions::{SubscriptionState, Subscriptions};
 
 /// The change that is applied but not exposed yet.
 #[derive(Debug, Clone)]
 struct Pending {
+    /// Counts the changes of this incarnation. Invalidations and their acknowledgements carry it (R7).
     number: u64,
     update: StockUpdate,
     started: MonotonicTime,
@@ -90,13 +90,13 @@ impl Ledger {
         self.cluster_id.as_deref()
     }
 
-    /// Whether the copy belongs to a cluster other than `cluster_id`.
-    pub fn is_of_another_cluster(&self, cluster_id: &str) -> bool {
-        self.cluster_id.as_ref().is_some_and(|own| own != cluster_id)
-    }
-
-    /// Starts over with an empty copy for another cluster. Call it while no change is pending.
+    /// Starts over with an empty copy for another cluster.
+    ///
+    /// # Panics
+    /// If a change is pending.
     pub fn reset(&mut self, incarnation: u64, cluster_id: String, now: MonotonicTime) {
+        assert!(self.pending.is_none(), "a change is exposed before the copy is reset");
+        // This is a restart, with its silence (R6): caches may still hold stocks of the earlier cluster.
         let copy = InventoryCopy { cluster_id: Some(cluster_id), ..InventoryCopy::default() };
         *self = Self::new(incarnation, self.leases, copy, now);
     }
@@ -135,45 +135,17 @@ impl Ledger {
         self.frontends.suspended()
     }
 
-    /// Whether a published batch can be applied. If entries before it are missing, it cannot, and the reply tells the
-    /// leader from where to send.
-    ///
-    /// # Errors
-    /// If the batch belongs to another cluster, or is inconsistent.
-    pub fn takes_batch(&self, batch: &PublishBatch) -> Result<bool, ApiError> {
-        self.check_cluster(&batch.cluster_id)?;
-        check_batch(batch).map_err(ApiError::invalid)?;
-        Ok(batch.previous <= self.applied)
+    /// An exposed stock, even if it was removed.
+    pub fn record(&self, name: StockName) -> Option<&Stock> {
+        self.stocks.get(&name)
     }
 
-    /// Whether a snapshot of the inventory replaces the copy. An older one never does, and one at the same index only
-    /// if it repairs a divergence (R10).
-    ///
-    /// # Errors
-    /// If the snapshot belongs to another cluster, or contains impossible values.
-    pub fn takes_snapshot(&self, snapshot: &InventorySnapshot) -> Result<bool, ApiError> {
-        self.check_cluster(&snapshot.cluster_id)?;
-        check_inventory(snapshot).map_err(ApiError::invalid)?;
-        Ok(snapshot.index > self.applied || (snapshot.index == self.applied && snapshot.heals))
+    /// The number of exposed stocks, including removed ones.
+    pub fn record_count(&self) -> usize {
+        self.stocks.len()
     }
 
-    fn check_cluster(&self, cluster_id: &str) -> Result<(), ApiError> {
-        match &self.cluster_id {
-            Some(own) if own != cluster_id => Err(ApiError::new(
-                ErrorKind::WrongCluster,
-                format!("this catalog belongs to cluster {own}, but the request is for cluster {cluster_id}"),
-            )),
-            _ => Ok(()),
-        }
-    }
-
-    /// The stocks with these names, including removed ones. Call it while no change is pending.
-    pub fn base(&self, names: impl Iterator<Item = StockName>) -> Base {
-        let stocks = names.filter_map(|name| self.stocks.get(&name).map(|stock| (name, *stock))).collect();
-        Base { stocks, records: self.stocks.len() }
-    }
-
-    /// Applies a change that was decided and stored. A later [`Self::advance`] exposes it. Returns the invalidations to
+    /// Applies a change that was checked and stored. A later [`Self::advance`] exposes it. Returns the invalidations to
     /// send, none if no frontend can have cached the stocks. Frontends that subscribe after this need not acknowledge,
     /// because they cannot cache the pending stocks.
     ///
@@ -187,14 +159,17 @@ impl Ledger {
         self.batches += 1;
         self.forget_lapsed(now);
         let sends = match &change.update {
+            // Any stock may differ in a new inventory, or be missing from it (R10).
             StockUpdate::All(_) => {
                 self.cached.clear();
-                self.invalidations(&[])
+                self.invalidations(&InvalidatedStocks::All)
             }
+            // A stock that nobody has looked up since its last invalidation is in no cache (R12). The others can leave
+            // `cached` already, because they are not cacheable while the change is pending.
             StockUpdate::Changed(stocks) => {
                 let names = stocks.iter().map(|stock| stock.name);
                 let cached: Vec<StockName> = names.filter(|name| self.cached.remove(name)).collect();
-                if cached.is_empty() { Vec::new() } else { self.invalidations(&cached) }
+                if cached.is_empty() { Vec::new() } else { self.invalidations(&InvalidatedStocks::Named(cached)) }
             }
         };
         let waiting = sends.iter().map(|send| (send.frontend, send.batch.session)).collect();
@@ -202,8 +177,8 @@ impl Ledger {
         sends
     }
 
-    /// An empty list of names invalidates all stocks.
-    fn invalidations(&self, names: &[StockName]) -> Vec<SendInvalidation> {
+    /// One invalidation for each frontend with a lease, because the catalog does not know which of them has a stock.
+    fn invalidations(&self, stocks: &InvalidatedStocks) -> Vec<SendInvalidation> {
         let send = |(frontend, known): (u128, &subscriptions::Subscription)| SendInvalidation {
             frontend,
             address: known.internal_address.clone(),
@@ -212,7 +187,7 @@ impl Ledger {
                 session: known.session,
                 batch: self.batches,
                 index: self.applied,
-                names: names.to_vec(),
+                stocks: stocks.clone(),
             },
         };
         self.frontends.iter().map(send).collect()
@@ -222,6 +197,8 @@ impl Ledger {
     /// (R7). Returns whether it counts.
     pub fn acknowledge(&mut self, ack: InvalidationAck, now: MonotonicTime) -> bool {
         let Some(pending) = &mut self.pending else { return false };
+        // Batch numbers start again in each incarnation, so a late acknowledgement needs both to be told apart. A frontend
+        // that names another session has ignored the invalidation.
         let counts = ack.incarnation == self.incarnation
             && ack.batch == pending.number
             && pending.waiting.get(&ack.frontend) == Some(&ack.session);
@@ -242,8 +219,19 @@ impl Ledger {
     /// Exposes the pending change if no frontend can show the old values any more.
     pub fn advance(&mut self, now: MonotonicTime) -> Advance {
         self.forget_lapsed(now);
-        if now < self.silent_until || !self.pending.as_ref().is_some_and(|pending| pending.waiting.is_empty()) {
-            return if self.pending.is_some() { Advance::Waits(self.wake_at()) } else { Advance::Exposed(None) };
+        let Some(pending) = &self.pending else {
+            assert_eq!(self.exposed, self.applied, "only a pending change is applied but not exposed");
+            return Advance::Exposed(None);
+        };
+        if now < self.silent_until {
+            // Frontends that this incarnation has never heard of may still use leases from the previous one (R6).
+            return Advance::Waits(self.silent_until);
+        }
+        let lease_end =
+            |frontend: &u128| self.frontends.get(*frontend).expect("lapsed frontends were removed").lease_end;
+        if let Some(first_end) = pending.waiting.keys().map(lease_end).min() {
+            // If lookups returned the new value now, a client could see it and then the old one from such a cache.
+            return Advance::Waits(first_end);
         }
         let pending = self.pending.take().expect("a change is pending");
         self.exposed = self.applied;
@@ -254,13 +242,6 @@ impl Ledger {
             }
             StockUpdate::All(stocks) => Advance::Exposed(Some(std::mem::replace(&mut self.stocks, stocks))),
         }
-    }
-
-    /// When the pending change may be exposed without another acknowledgement.
-    fn wake_at(&self) -> MonotonicTime {
-        let waiting = self.pending.iter().flat_map(|pending| pending.waiting.keys());
-        let ends = waiting.filter_map(|frontend| self.frontends.get(*frontend)).map(|known| known.lease_end);
-        ends.min().unwrap_or(self.silent_until)
     }
 
     /// A frontend without a valid lease does not use its cache, so the change need not wait for it.
@@ -296,47 +277,50 @@ impl Ledger {
         floor: u64,
         now: MonotonicTime,
     ) {
-        if self.is_of_another_cluster(cluster_id) {
+        if self.cluster_id().is_some_and(|own| own != cluster_id) {
             return;
         }
+        // The leader counts from its grant, which was later than the request. Counting from the response instead would
+        // let a delayed response extend the lease beyond the time for which the leader waits.
         self.grants.add(floor, asked_at.plus(duration), now);
     }
 
     /// Grants or renews the lease of a frontend's session (R2).
     pub fn subscribe(&mut self, request: &SubscribeRequest, now: MonotonicTime) -> SubscribeReply {
-        let duration = self.frontend_lease(request, now);
-        SubscribeReply {
-            incarnation: self.incarnation,
-            session: request.session,
-            duration_micros: u64::try_from(duration.as_micros()).expect("a lease lasts seconds"),
-        }
+        let lease = self.frontend_lease(request, now);
+        SubscribeReply { incarnation: self.incarnation, session: request.session, lease }
     }
 
-    fn frontend_lease(&mut self, request: &SubscribeRequest, now: MonotonicTime) -> Duration {
+    fn frontend_lease(&mut self, request: &SubscribeRequest, now: MonotonicTime) -> FrontendLease {
         self.forget_lapsed(now);
         if self.frontends.is_suspended(request.frontend, now) {
-            return Duration::ZERO;
+            // This frontend has delayed trades recently. Without a lease it still works, but asks at every lookup.
+            return FrontendLease::Refused;
         }
         match self.frontends.state(request.frontend, request.session) {
-            SubscriptionState::Older => return Duration::ZERO,
+            // The request was delayed. If it replaced the current session, invalidations would name a session that the
+            // frontend ignores, and its next renewal would look like a new session with an empty cache (R8).
+            SubscriptionState::Older => return FrontendLease::Refused,
+            // The frontend reaches the catalog, but invalidations do not reach the frontend. The change can go on only
+            // if this lease expires. Without the suspension, each new session could delay changes for as long again.
             SubscriptionState::Same if self.ack_is_overdue(request.frontend, now) => {
-                // Otherwise each new session of the frontend could delay changes for as long again.
                 self.frontends.suspend(request.frontend, self.leases.ttl(), now);
-                return Duration::ZERO;
+                return FrontendLease::Refused;
             }
+            // The frontend cleared its cache when the recorded session ended, which is as good as an acknowledgement.
             SubscriptionState::Newer => self.forget(request.frontend),
             SubscriptionState::Same | SubscriptionState::Unknown => {}
         }
-        let backed = self.own_lease(now).min(self.leases.ttl());
-        // With empty caches, a lease needs no backing until the next cacheable answer.
-        let provisional = self.leases.ttl() / 2;
-        let is_provisional = backed < provisional && now >= self.silent_until && !self.may_be_cached();
-        let duration = if is_provisional { provisional } else { backed };
-        let end = now.plus(self.leases.granted(duration));
-        if duration.is_zero() || !self.frontends.record(request, end, is_provisional) {
-            return Duration::ZERO;
+        // The leader knows nothing of frontends, and waits only for the catalog's lease. So theirs must end first (R2).
+        let Some(remaining) = self.own_lease(now) else { return FrontendLease::Refused };
+        // After a crash, the next incarnation is silent for only one TTL (R6).
+        let duration = remaining.min(self.leases.ttl());
+        // The recorded end includes the margin, because the frontend's clock may be slower than this one.
+        if self.frontends.record(request, now.plus(self.leases.granted(duration))) {
+            FrontendLease::Granted(duration)
+        } else {
+            FrontendLease::Refused
         }
-        duration
     }
 
     /// After one TTL without an acknowledgement, a frontend's lease is not renewed. Otherwise it could block trades
@@ -355,20 +339,16 @@ impl Ledger {
         }
     }
 
-    /// Whether a frontend may have a stock in its cache.
-    pub fn may_be_cached(&self) -> bool {
-        !self.cached.is_empty() || self.pending.as_ref().is_some_and(|pending| !pending.waiting.is_empty())
+    /// How long the catalog may still serve reads and grant leases; `None` if it may not.
+    fn own_lease(&self, now: MonotonicTime) -> Option<Duration> {
+        if now < self.silent_until { None } else { self.grants.longest(self.exposed, now) }
     }
 
-    /// How long the catalog may still answer reads and grant leases.
-    fn own_lease(&self, now: MonotonicTime) -> Duration {
-        if now < self.silent_until { Duration::ZERO } else { self.grants.longest(self.exposed, now) }
-    }
-
+    /// Whether the exposed stocks are current at `now`.
     pub fn serving(&self, now: MonotonicTime) -> Serving {
         if now < self.silent_until {
             Serving::Silent
-        } else if !self.own_lease(now).is_zero() {
+        } else if self.own_lease(now).is_some() {
             Serving::Yes
         } else if self.grants.any(now) {
             Serving::Behind
@@ -386,10 +366,11 @@ impl Ledger {
     pub fn lookup(&mut self, name: StockName, now: MonotonicTime) -> Reading<Option<Stock>> {
         let is_changing = self.pending.as_ref().is_some_and(|pending| pending.update.contains(name));
         let Reading { value, serving, .. } = self.peek(name, now);
-        let is_backed = self.frontends.provisional_until() <= now.plus(self.own_lease(now));
-        let cacheable =
-            value.is_some() && !is_changing && serving == Serving::Yes && is_backed && self.frontends.len() > 0;
+        // The invalidation of a changing stock has been sent already, so nothing would remove the old value from a cache
+        // again (R9). And while no frontend has a lease, there is no cache to keep track of.
+        let cacheable = value.is_some() && !is_changing && serving == Serving::Yes && self.frontends.len() > 0;
         if cacheable {
+            // From now on, the next change of this stock needs an invalidation (R12).
             self.cached.insert(name);
         }
         Reading { value, index: self.exposed, cacheable, serving }
@@ -407,8 +388,8 @@ impl Ledger {
     }
 
     /// The reply to a publish request. While the catalog is silent after its start, it reports nothing as exposed (R6).
-    pub fn reply(&self, statuses: Vec<(u64, Vec<ItemStatus>)>, now: MonotonicTime) -> PublishReply {
+    pub fn reply(&self, now: MonotonicTime) -> PublishReply {
         let exposed = if now < self.silent_until { 0 } else { self.exposed };
-        PublishReply { incarnation: self.incarnation, applied: self.applied, exposed, statuses }
+        PublishReply { incarnation: self.incarnation, applied: self.applied, exposed, needs_inventory: false }
     }
 }

@@ -1,4 +1,4 @@
-//! The leases of the frontends. A frontend with a lease may cache the catalog's answers.
+//! The leases of the frontends. A frontend with a lease may cache the catalog's responses.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -23,9 +23,6 @@ pub(super) struct Subscription {
     pub(super) session: u64,
     /// With the margin for clock drift.
     pub(super) lease_end: MonotonicTime,
-    /// The end of the last provisional lease: one that the catalog's own lease does not back, granted while no stock was
-    /// cached (R2).
-    provisional_until: MonotonicTime,
     pub(super) internal_address: String,
     slowness: Slowness,
 }
@@ -81,17 +78,11 @@ impl Subscriptions {
     }
 
     /// Adds or extends a lease, but never shortens one. Returns false if there are too many frontends.
-    pub(super) fn record(
-        &mut self,
-        request: &SubscribeRequest,
-        lease_end: MonotonicTime,
-        is_provisional: bool,
-    ) -> bool {
-        let provisional_until = if is_provisional { lease_end } else { MonotonicTime::ZERO };
+    pub(super) fn record(&mut self, request: &SubscribeRequest, lease_end: MonotonicTime) -> bool {
         if let Some(known) = self.leases.get_mut(&request.frontend) {
             known.session = request.session;
+            // The frontend keeps the longest of its leases, and may never receive this one.
             known.lease_end = known.lease_end.max(lease_end);
-            known.provisional_until = known.provisional_until.max(provisional_until);
             known.internal_address.clone_from(&request.internal_address);
             return true;
         }
@@ -101,13 +92,7 @@ impl Subscriptions {
         let internal_address = request.internal_address.clone();
         self.leases.insert(
             request.frontend,
-            Subscription {
-                session: request.session,
-                lease_end,
-                provisional_until,
-                internal_address,
-                slowness: Slowness::default(),
-            },
+            Subscription { session: request.session, lease_end, internal_address, slowness: Slowness::default() },
         );
         true
     }
@@ -139,12 +124,7 @@ impl Subscriptions {
     }
 
     pub(super) fn forget_lapsed(&mut self, now: MonotonicTime) {
-        self.leases.retain(|_, known| {
-            if known.provisional_until <= now {
-                known.provisional_until = MonotonicTime::ZERO;
-            }
-            known.lease_end > now
-        });
+        self.leases.retain(|_, known| known.lease_end > now);
         self.suspended.retain(|_, until| *until > now);
     }
 
@@ -154,11 +134,6 @@ impl Subscriptions {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (u128, &Subscription)> {
         self.leases.iter().map(|(frontend, known)| (*frontend, known))
-    }
-
-    /// When no provisional lease is valid any more.
-    pub(super) fn provisional_until(&self) -> MonotonicTime {
-        self.leases.values().map(|known| known.provisional_until).max().unwrap_or(MonotonicTime::ZERO)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -6,23 +6,14 @@ use std::{
 };
 
 use bazaar_domain::{
-    IdempotencyKey, Quantity, Side, StockName, Trade,
-    internal::{PublishBatch, PublishedItem, SubscribeReply, SubscribeRequest},
+    StockName,
+    internal::{FrontendLease, InvalidatedStocks, PublishBatch, SubscribeReply, SubscribeRequest},
 };
 use bazaar_service::{CallError, Caller};
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::support::{Cluster, FakeFrontend, RunningCatalog, TTL_MS, eventually};
-
-fn buy(name: &str, quantity: u64) -> PublishedItem {
-    PublishedItem::Trade(Trade::new(
-        IdempotencyKey::new("k").unwrap(),
-        StockName::new(name).unwrap(),
-        Side::Buy,
-        Quantity::new(quantity).unwrap(),
-    ))
-}
 
 fn header<'a>(response: &'a reqwest::Response, name: &str) -> &'a str {
     response.headers().get(name).unwrap_or_else(|| panic!("no {name}")).to_str().unwrap()
@@ -42,9 +33,7 @@ async fn the_first_start_lists_the_stocks_and_lookups_show_published_trades() {
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
 
-    let reply = cluster.leader.publish(vec![buy("GameStart", 30), buy("GameStart", 100), buy("nope", 1)]).await;
-    let statuses: Vec<_> = reply.statuses[0].1.iter().map(|item| (item.status, item.stock_version)).collect();
-    assert_eq!(statuses, [(200, 2), (409, 2), (404, 0)]);
+    let reply = cluster.leader.buy("GameStart", 30).await;
     assert_eq!((reply.applied, reply.exposed), (2, 2));
 
     let response = catalog.get("/stocks/GameStart").await;
@@ -85,9 +74,9 @@ async fn invalid_requests_get_an_error() {
     }
     assert_eq!(catalog.post_json("/orders", "{}").await.status(), 415);
 
-    let gap = PublishBatch { cluster_id: "c1".into(), previous: 50, through: 51, entries: Vec::new() };
+    let gap = PublishBatch { cluster_id: "c1".into(), previous: 50, through: 51, changes: Vec::new() };
     let reply = cluster.leader.send(&gap).await.unwrap();
-    assert_eq!((reply.applied, reply.statuses), (1, Vec::new()));
+    assert_eq!((reply.applied, reply.needs_inventory), (1, false));
     let foreign = PublishBatch { cluster_id: "c2".into(), ..gap };
     let refused = cluster.leader.send(&foreign).await;
     assert!(matches!(refused, Err(CallError::Answered(error)) if error.code == 421));
@@ -107,10 +96,10 @@ async fn a_trade_is_exposed_only_after_the_subscribed_frontend_has_acknowledged(
     assert_eq!(header(&catalog.get("/stocks/GameStart").await, "x-cacheable"), "yes");
 
     let leader = Arc::clone(&cluster.leader);
-    let publish = tokio::spawn(async move { leader.publish(vec![buy("GameStart", 30)]).await });
+    let publish = tokio::spawn(async move { leader.buy("GameStart", 30).await });
     let pushed = frontend.invalidated.wait_for(|all| !all.is_empty()).await.unwrap().clone();
     assert_eq!((pushed[0].session, pushed[0].index), (1, 2));
-    assert_eq!(pushed[0].names, [StockName::new("GameStart").unwrap()]);
+    assert_eq!(pushed[0].stocks, InvalidatedStocks::Named(vec![StockName::new("GameStart").unwrap()]));
     let before = catalog.get("/stocks/GameStart?consistency=stale").await;
     assert_eq!((header(&before, "x-cacheable"), header(&before, "x-log-index")), ("no", "1"));
     assert_eq!(body(before).await["data"]["quantity"], 100);
@@ -131,7 +120,7 @@ async fn keep_subscribed(url: String, frontend: u128, internal_address: String, 
     loop {
         ticks.tick().await;
         let reply: Result<SubscribeReply, _> = caller.post(&url, &request, Duration::from_secs(1), None).await;
-        leased.send_replace(reply.is_ok_and(|reply| reply.duration_micros > 0));
+        leased.send_replace(reply.is_ok_and(|reply| reply.lease != FrontendLease::Refused));
     }
 }
 
@@ -156,34 +145,17 @@ async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
 }
 
 #[tokio::test]
-async fn readiness_probes_do_not_renew_the_lease() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
-    let catalog = cluster.catalog(folder.path()).await;
-    catalog.until_listed().await;
-    let probe_twice = || async {
-        let before = cluster.leader.granted.load(Ordering::SeqCst);
-        for _ in 0..2 {
-            assert_eq!(catalog.get("/readyz").await.status(), 200);
-            tokio::time::sleep(Duration::from_millis(TTL_MS)).await;
-        }
-        (cluster.leader.granted.load(Ordering::SeqCst) == before).then_some(())
-    };
-    eventually("the lease is not renewed any more", probe_twice).await;
-    catalog.stop().await;
-}
-
-#[tokio::test]
 async fn after_a_restart_the_copy_is_served_as_current_only_after_the_silence() {
     let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
-    let first = cluster.leader.publish(vec![buy("GameStart", 1)]).await;
+    let first = cluster.leader.buy("GameStart", 1).await;
     catalog.stop().await;
 
     let catalog = cluster.catalog(folder.path()).await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 99);
     // A repeated batch is also answered, but only after the silence.
-    let repeat = PublishBatch { cluster_id: "c1".into(), previous: 0, through: 2, entries: Vec::new() };
+    let repeat = PublishBatch { cluster_id: "c1".into(), previous: 0, through: 2, changes: Vec::new() };
     let reply = cluster.leader.send(&repeat).await.unwrap();
     assert_eq!((reply.applied, reply.exposed), (2, 2));
     assert_ne!(reply.incarnation, first.incarnation);
@@ -198,7 +170,7 @@ async fn the_catalog_switches_to_the_cluster_of_its_replicas() {
     let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
-    cluster.leader.publish(vec![buy("GameStart", 30)]).await;
+    cluster.leader.buy("GameStart", 30).await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart").await, 70);
     cluster.leader.switch_cluster("c2");
     let is_listed = || async { (quantity(&catalog, "/stocks/GameStart").await == 100).then_some(()) };

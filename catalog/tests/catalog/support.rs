@@ -1,6 +1,7 @@
 //! Starts a catalog in this process, with a fake leader and fake frontends.
 
 use std::{
+    collections::HashMap,
     future::Future,
     path::Path,
     sync::{
@@ -17,13 +18,11 @@ use axum::{
 };
 use bazaar_catalog::{Options, run};
 use bazaar_domain::{
-    ApiError, ErrorKind, Listing, Outcome,
+    ApiError, ErrorKind, Listing, Outcome, Rejection, Stock, StockChange, StockName,
     api::{Data, Health, Role},
     config::{ClusterConfig, stocks_file::parse_stocks},
-    internal::{
-        InvalidationAck, InvalidationBatch, LeaseGrant, LeaseRequest, PublishBatch, PublishReply, PublishedEntry,
-        PublishedItem, Submitted,
-    },
+    internal::{InvalidationAck, InvalidationBatch, LeaseGrant, LeaseRequest, PublishBatch, PublishReply, Submitted},
+    inventory::decide_listing,
     order::Decision,
 };
 use bazaar_service::{ApiFailure, Caller, Postcard};
@@ -69,25 +68,47 @@ async fn serve(routes: Router) -> String {
 pub(crate) struct FakeLeader {
     cluster_id: Mutex<String>,
     pub(crate) grants: AtomicBool,
-    /// The number of leases granted.
-    pub(crate) granted: AtomicU64,
+    stocks: Mutex<HashMap<StockName, Stock>>,
     pub(crate) committed: AtomicU64,
     catalog: watch::Sender<String>,
     caller: Caller,
 }
 
 impl FakeLeader {
-    /// Commits items as one entry and publishes it.
-    pub(crate) async fn publish(&self, items: Vec<PublishedItem>) -> PublishReply {
+    /// Changes a stock of the leader, unless `rule` rejects that.
+    fn change(
+        &self,
+        name: StockName,
+        rule: impl FnOnce(Option<&Stock>) -> Result<Stock, Rejection>,
+    ) -> Result<StockChange, Rejection> {
+        let mut stocks = self.stocks.lock();
+        let stock = rule(stocks.get(&name))?;
+        Ok(StockChange { previous_version: stocks.insert(name, stock).map(|before| before.version), stock })
+    }
+
+    /// Commits and publishes a purchase.
+    pub(crate) async fn buy(&self, name: &str, quantity: u64) -> PublishReply {
+        let change = self.change(name.parse().unwrap(), |stock| {
+            let mut stock = *stock.unwrap();
+            stock.quantity -= quantity;
+            stock.trade_volume += quantity;
+            stock.version += 1;
+            Ok(stock)
+        });
+        self.publish(vec![change.unwrap()]).await
+    }
+
+    /// Commits changes as one entry and publishes it.
+    async fn publish(&self, changes: Vec<StockChange>) -> PublishReply {
         let index = self.committed.fetch_add(1, Ordering::SeqCst) + 1;
-        let entries = vec![PublishedEntry { index, items }];
         let cluster_id = self.cluster_id.lock().clone();
-        self.send(&PublishBatch { cluster_id, previous: index - 1, through: index, entries }).await.unwrap()
+        self.send(&PublishBatch { cluster_id, previous: index - 1, through: index, changes }).await.unwrap()
     }
 
     /// From now on, acts as the leader of another cluster with an empty log.
     pub(crate) fn switch_cluster(&self, cluster_id: &str) {
         cluster_id.clone_into(&mut self.cluster_id.lock());
+        self.stocks.lock().clear();
         self.committed.store(0, Ordering::SeqCst);
     }
 
@@ -104,7 +125,6 @@ async fn grant(
     if !leader.grants.load(Ordering::SeqCst) {
         return Err(ApiFailure::new(ErrorKind::NoLeader, "no leader"));
     }
-    leader.granted.fetch_add(1, Ordering::SeqCst);
     let floor = leader.committed.load(Ordering::SeqCst);
     Ok(Postcard(LeaseGrant {
         cluster_id: leader.cluster_id.lock().clone(),
@@ -145,12 +165,12 @@ async fn take_listings(
     State(leader): State<Arc<FakeLeader>>,
     Postcard(listings): Postcard<Vec<Listing>>,
 ) -> Postcard<Submitted> {
-    let reply = leader.publish(listings.into_iter().map(PublishedItem::Listing).collect()).await;
-    let statuses = reply.statuses.into_iter().flat_map(|(_, statuses)| statuses);
-    let decisions = statuses.map(|status| match status.status {
-        200 => Decision::Fresh(Outcome::Listed { stock_version: status.stock_version }),
-        404 => Decision::Fresh(Outcome::Rejected(bazaar_domain::Rejection::StockNotFound)),
-        _ => Decision::Fresh(Outcome::Rejected(bazaar_domain::Rejection::AlreadyListed)),
+    let decide = |listing: &Listing| leader.change(listing.name, |stock| decide_listing(stock, 0, listing));
+    let results: Vec<_> = listings.iter().map(decide).collect();
+    let reply = leader.publish(StockChange::merge(results.iter().flatten().copied())).await;
+    let decisions = results.into_iter().map(|result| match result {
+        Ok(change) => Decision::Fresh(Outcome::Listed { stock_version: change.stock.version }),
+        Err(rejection) => Decision::Fresh(Outcome::Rejected(rejection)),
     });
     Postcard(Submitted { log_index: reply.applied, decisions: decisions.collect() })
 }
@@ -204,7 +224,7 @@ impl Cluster {
         let leader = Arc::new(FakeLeader {
             cluster_id: Mutex::new("c1".into()),
             grants: AtomicBool::new(true),
-            granted: AtomicU64::new(0),
+            stocks: Mutex::default(),
             committed: AtomicU64::new(0),
             catalog,
             caller: Caller::new(),

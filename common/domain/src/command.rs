@@ -74,12 +74,6 @@ impl Trade {
         self.has_terms().then(|| (self.limit_price, self.stock_version, self.reference.clone()))
     }
 
-    /// The part that decides the quantity of the stock, if the trade is accepted.
-    #[must_use]
-    pub fn without_terms(self) -> Self {
-        Self::new(self.key, self.name, self.side, self.quantity)
-    }
-
     /// Tells a retry from another trade with the same key: the first eight bytes of a BLAKE3 hash of the request.
     pub fn fingerprint(&self) -> u64 {
         let (name, side, quantity) = (self.name.as_bytes(), self.side.as_str().as_bytes(), self.quantity.get());

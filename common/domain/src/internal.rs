@@ -1,20 +1,19 @@
 //! Messages between the processes. They are sent as records (see [`crate::codec`]) in HTTP bodies.
 //!
-//! `docs/leases.md` explains the lease rules R1 to R11.
+//! `docs/leases.md` explains the numbered lease rules (R1, R2 and so on).
 
-use std::ops::Bound;
+use std::{ops::Bound, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     api::ServiceAddress,
-    command::{Listing, Trade},
-    inventory::{Rejection, Stock},
+    inventory::{Stock, StockChange},
     order::{Decision, Order, StoredOutcome},
     values::{IdempotencyKey, ReplicaId, StockName},
 };
 
-/// The leader's answer to a list of trades ([`ORDERS_PATH`]) or [`Listing`]s (`POST /listings`), after their entry is
+/// The leader's answer to a list of trades ([`ORDERS_PATH`]) or listings (`POST /listings`), after their entry is
 /// committed, applied and released. The leader decides them in order.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submitted {
@@ -97,53 +96,23 @@ impl OrderReadAnswer {
     }
 }
 
-/// An item of a published entry: a trade without its terms, or a listing change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum PublishedItem {
-    Trade(Trade),
-    Listing(Listing),
-}
-
-/// The result of one item, which the leader and the catalog compare.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ItemStatus {
-    /// 200, 404 or 409.
-    pub status: u16,
-    /// The stock's version after the item, or 0 if the stock does not exist.
-    pub stock_version: u64,
-    /// The stock's [`Stock::checksum`] after the item, or 0 if the stock does not exist.
-    pub stock_checksum: u32,
-}
-
-impl ItemStatus {
-    /// `stock` is the state after the item.
-    pub fn new(rejection: Option<Rejection>, stock: Option<&Stock>) -> Self {
-        Self {
-            status: rejection.map_or(200, |rejection| rejection.kind().status()),
-            stock_version: stock.map_or(0, |stock| stock.version),
-            stock_checksum: stock.map_or(0, Stock::checksum),
-        }
-    }
-}
-
-/// The items of one log entry that changed a stock. Rejections and replays are left out.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PublishedEntry {
-    /// The log index of the entry.
-    pub index: u64,
-    pub items: Vec<PublishedItem>,
-}
-
-/// Leader to catalog, `POST /orders`: the entries committed in `(previous, through]`.
+/// Leader to catalog, `POST /orders`: the stocks that the committed entries in `(previous, through]` have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishBatch {
     pub cluster_id: String,
-    /// The catalog must have applied the log up to this index already.
+    /// The catalog applies the batch only if its copy is at exactly this log index (R13).
     pub previous: u64,
-    /// After the batch, the catalog has applied the log up to this index.
+    /// The log index of the copy after the batch.
     pub through: u64,
-    /// Sorted by index. Entries without items are left out.
-    pub entries: Vec<PublishedEntry>,
+    /// One for each changed stock, sorted by name.
+    pub changes: Vec<StockChange>,
+}
+
+impl PublishBatch {
+    /// A batch that covers no entry. The leader sends it to learn the catalog's log position from the reply.
+    pub fn empty(cluster_id: &str) -> Self {
+        Self { cluster_id: cluster_id.to_owned(), previous: 0, through: 0, changes: Vec::new() }
+    }
 }
 
 /// Leader to catalog, `POST /inventory`: all stocks at one log index (R10).
@@ -153,22 +122,20 @@ pub struct InventorySnapshot {
     /// The log index of the snapshot.
     pub index: u64,
     pub stocks: Vec<Stock>,
-    /// Whether the snapshot repairs a divergence. The catalog then accepts it even at the index that it has applied.
-    pub heals: bool,
 }
 
-/// The catalog's answer to [`PublishBatch`] and [`InventorySnapshot`].
+/// The catalog's response to [`PublishBatch`] and [`InventorySnapshot`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishReply {
     /// The incarnation of the catalog.
     pub incarnation: u64,
-    /// The last log index applied. If it is below the batch's `previous`, the catalog did not apply the batch, and the
-    /// leader must continue from here.
+    /// The log index of the catalog's copy, whether the request changed it or not. The next batch must start here.
     pub applied: u64,
     /// The last log index visible to readers (R7).
     pub exposed: u64,
-    /// The index of each entry applied by this request, with the results of its items.
-    pub statuses: Vec<(u64, Vec<ItemStatus>)>,
+    /// The batch started at the right log index, but a change was invalid or did not continue the version in the copy.
+    /// The catalog applied nothing, and cannot get past that change without an [`InventorySnapshot`] (R13).
+    pub needs_inventory: bool,
 }
 
 /// Catalog to replicas, `POST /lease`. The catalog's lease starts when it sends this request.
@@ -238,14 +205,22 @@ pub struct SubscribeRequest {
     pub internal_address: String,
 }
 
-/// The catalog's answer to [`SubscribeRequest`]. The frontend's lease starts when it sends the request.
+/// The catalog's response to [`SubscribeRequest`]. The frontend's lease starts when it sends the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SubscribeReply {
     /// The incarnation of the catalog.
     pub incarnation: u64,
     pub session: u64,
-    /// 0 if the catalog cannot grant a lease right now.
-    pub duration_micros: u64,
+    pub lease: FrontendLease,
+}
+
+/// The catalog's decision about a [`SubscribeRequest`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum FrontendLease {
+    /// The frontend may use its cache for this long, counted from when it sent the request. At most one TTL.
+    Granted(Duration),
+    /// The frontend gets no new lease right now. An earlier one stays valid until it expires.
+    Refused,
 }
 
 /// Frontend to catalog, `POST /unsubscribe`: the frontend stops, so the catalog need not wait for its acks.
@@ -266,11 +241,18 @@ pub struct InvalidationBatch {
     pub batch: u64,
     /// The log index of the change. From now on, the frontend must not cache older answers (R9).
     pub index: u64,
-    /// Empty means all stocks.
-    pub names: Vec<StockName>,
+    pub stocks: InvalidatedStocks,
 }
 
-/// The frontend's answer to [`InvalidationBatch`] (R7).
+/// The stocks that a frontend must drop from its cache.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum InvalidatedStocks {
+    Named(Vec<StockName>),
+    /// The catalog replaces its whole inventory (R10).
+    All,
+}
+
+/// The frontend's response to [`InvalidationBatch`] (R7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct InvalidationAck {
     /// The frontend's incarnation.

@@ -2,6 +2,8 @@
 //!
 //! Invariant: for every stock, `listed + sold - bought == quantity >= 0`, where clients sell and buy.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -31,16 +33,25 @@ impl Stock {
     pub fn is_listed(&self) -> bool {
         self.max_quantity != Some(0)
     }
+}
 
-    /// A checksum of all fields except the name. The leader and the catalog compare it to detect diverged copies. Stocks
-    /// that differ in one field have different 64-bit states, because each step is a bijection, and almost certainly
-    /// different checksums. The step is the one of Firefox's hash (FxHash). It does not protect against attackers.
-    pub fn checksum(&self) -> u32 {
-        const MULTIPLIER: u64 = 0x517c_c1b7_2722_0a95;
-        let max_quantity = self.max_quantity.unwrap_or(u64::MAX);
-        let words = [self.price.get(), self.quantity, self.trade_volume, self.version, max_quantity];
-        let sum = words.into_iter().fold(0_u64, |sum, word| (sum.rotate_left(5) ^ word).wrapping_mul(MULTIPLIER));
-        (sum >> 32) as u32
+/// The new state of a stock after one or more operations. The leader publishes these to the catalog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StockChange {
+    /// The stock's version before the operations; `None` if it had never been listed.
+    pub previous_version: Option<u64>,
+    pub stock: Stock,
+}
+
+impl StockChange {
+    /// Combines changes that are in log order into one for each stock, sorted by name.
+    pub fn merge(changes: impl IntoIterator<Item = Self>) -> Vec<Self> {
+        let mut merged = BTreeMap::new();
+        for change in changes {
+            // The first change of a stock gives the previous version, and the last one the new state.
+            merged.entry(change.stock.name).or_insert(change).stock = change.stock;
+        }
+        merged.into_values().collect()
     }
 }
 

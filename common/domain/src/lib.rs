@@ -1,8 +1,7 @@
 //! Types, configuration and the trade rule, without I/O.
 //!
 //! All processes share these types. Constructors validate names, keys and quantities, so every existing value is valid.
-//! Money is whole cents. The order replicas and the catalog decide trades with the same pure function,
-//! [`inventory::decide`].
+//! Money is whole cents. Every order replica decides trades with the same pure function, [`inventory::decide`].
 
 pub mod api;
 pub mod codec;
@@ -20,7 +19,7 @@ pub mod values;
 pub use crate::{api::position::Position, config::address::Address};
 pub use command::{Command, Listing, ListingChange, Trade};
 pub use error::{ApiError, CommitStatus, ErrorKind};
-pub use inventory::{Rejection, Stock};
+pub use inventory::{Rejection, Stock, StockChange};
 pub use monotonic_time::MonotonicTime;
 pub use order::{Order, Outcome};
 pub use values::{Cents, IdempotencyKey, KeyScope, Quantity, Reference, ReplicaId, Side, StockName, Timestamp};

@@ -50,7 +50,7 @@ pub(crate) async fn flat_stock(
     let Ok(name) = StockName::new(name) else { return Ok(flat_not_found()) };
     match look_up(app, name, consistency, id).await {
         Ok(found) => {
-            let stock = &found.answer.stock;
+            let stock = &found.response.stock;
             let flat = FlatStock {
                 stock_name: &stock.name,
                 price: stock.price,

@@ -13,7 +13,7 @@ use bazaar_service::{ApiFailure, Query, RequestId, server::extract::name_cluster
 use serde::Deserialize;
 
 use super::{App, Timer, json_bytes, legacy, mark_if_stale, path_stock, request_id};
-use crate::lookup::{Found, catalog_client::Consistency, fallback};
+use crate::lookup::{LookupResult, catalog_client::Consistency, fallback};
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct ConsistencyQuery {
@@ -47,7 +47,7 @@ pub(crate) async fn answer_stock(
     headers: &HeaderMap,
 ) -> Result<Response, ApiFailure> {
     match look_up(app, name, consistency, id).await {
-        Ok(found) => Ok(stock_response(&found, headers, found.answer.body.clone())),
+        Ok(found) => Ok(stock_response(&found, headers, found.response.body.clone())),
         // Mark this error, too: a stock can be listed although an old copy lacks it.
         Err(error) if consistency == Consistency::Stale && error.kind == ErrorKind::StockNotFound => {
             let mut response = ApiFailure(error).into_response();
@@ -65,7 +65,7 @@ pub(crate) async fn look_up(
     name: StockName,
     consistency: Consistency,
     id: &RequestId,
-) -> Result<Found, ApiError> {
+) -> Result<LookupResult, ApiError> {
     let _timer = Timer::start(&app.timings.lookup);
     let catalog = async {
         match consistency {
@@ -78,10 +78,11 @@ pub(crate) async fn look_up(
 }
 
 /// The answer to a lookup: `body`, or 304 if the client already has this version.
-pub(crate) fn stock_response(found: &Found, headers: &HeaderMap, body: impl Into<Body>) -> Response {
-    let has_version = headers.get_all(header::IF_NONE_MATCH).iter().any(|tags| matches_etag(tags, &found.answer.etag));
+pub(crate) fn stock_response(found: &LookupResult, headers: &HeaderMap, body: impl Into<Body>) -> Response {
+    let has_version =
+        headers.get_all(header::IF_NONE_MATCH).iter().any(|tags| matches_etag(tags, &found.response.etag));
     // A tag without a cluster can stand for another value before a restore.
-    let mut response = if has_version && found.answer.cluster.is_some() {
+    let mut response = if has_version && found.response.cluster.is_some() {
         let mut not_modified = Response::new(Body::empty());
         *not_modified.status_mut() = StatusCode::NOT_MODIFIED;
         not_modified
@@ -89,8 +90,8 @@ pub(crate) fn stock_response(found: &Found, headers: &HeaderMap, body: impl Into
         json_bytes(StatusCode::OK, body)
     };
     let response_headers = response.headers_mut();
-    response_headers.insert(header::ETAG, found.answer.etag.clone());
-    if let Some(cluster) = &found.answer.cluster {
+    response_headers.insert(header::ETAG, found.response.etag.clone());
+    if let Some(cluster) = &found.response.cluster {
         response_headers.insert(headers::CLUSTER_ID, cluster.clone());
     }
     response_headers.insert(headers::CACHE, HeaderValue::from_static(found.cache_status.as_str()));

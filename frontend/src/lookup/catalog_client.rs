@@ -1,4 +1,4 @@
-//! Client for the catalog, which answers lookups that the cache cannot.
+//! Client for the catalog, which serves lookups that the cache cannot.
 
 use std::{
     sync::Arc,
@@ -21,7 +21,7 @@ use bazaar_service::{
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use crate::lookup::cache::StockAnswer;
+use crate::lookup::cache::StockResponse;
 
 /// The catalog's path for all stocks.
 const STOCKS: &str = "/stocks";
@@ -48,14 +48,14 @@ pub(crate) enum Consistency {
 
 #[derive(Debug, Clone)]
 pub(crate) struct FetchedStock {
-    pub(crate) answer: StockAnswer,
+    pub(crate) response: StockResponse,
     /// Whether it can enter the cache (R9).
     pub(crate) cacheable: bool,
     /// Whether the catalog marked it as possibly old.
     pub(crate) stale: bool,
 }
 
-/// The catalog's answer to `GET /stocks`.
+/// The catalog's response to `GET /stocks`.
 #[derive(Debug)]
 pub(crate) struct StockList {
     pub(crate) body: Bytes,
@@ -72,7 +72,7 @@ pub(crate) struct Catalog {
     address: Address,
     requests: Pool,
     retries: Arc<Semaphore>,
-    /// The configured answer to lookups while the catalog has no lease.
+    /// The configured response to lookups while the catalog has no lease.
     fallback: ReadConsistency,
 }
 
@@ -99,7 +99,7 @@ impl Catalog {
         let stale = is_stale(&head);
         let marked_cacheable = head.get(headers::CACHEABLE).is_some_and(|value| value == "yes");
         Ok(FetchedStock {
-            answer: StockAnswer::new(stock.data, log_index.unwrap_or(0), named_cluster(&head).unwrap_or(None)),
+            response: StockResponse::new(stock.data, log_index.unwrap_or(0), named_cluster(&head).unwrap_or(None)),
             cacheable: marked_cacheable && log_index.is_some() && !stale,
             stale,
         })
@@ -111,7 +111,7 @@ impl Catalog {
         Ok(StockList { body, cluster, log_index: head.get(headers::LOG_INDEX).cloned(), stale: is_stale(&head) })
     }
 
-    /// Fails with the reason if the catalog cannot answer lookups with [`Consistency::Current`].
+    /// Fails with the reason if the catalog cannot serve lookups with [`Consistency::Current`].
     pub(crate) async fn check_ready(&self, id: &RequestId) -> Result<(), ApiError> {
         match self.ask("/readyz", Consistency::Current, id).await {
             Ok(_) => Ok(()),
@@ -129,7 +129,7 @@ impl Catalog {
             }
             Err(AskError::Temporary(error)) => error,
             Err(AskError::Final(error)) => return Err(error),
-            Ok(answer) => return Ok(answer),
+            Ok(response) => return Ok(response),
         };
         loop {
             // A failed retry keeps its permit during the pause. This limits the rate of all retries together.
@@ -139,7 +139,7 @@ impl Catalog {
             match self.ask(path, consistency, id).await {
                 Err(AskError::Temporary(error)) => last_error = error,
                 Err(AskError::Final(error)) => return Err(error),
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
             }
             tokio::time::sleep(RETRY_PAUSE).await;
             if Instant::now() >= deadline {
@@ -173,7 +173,7 @@ impl Catalog {
         Err(match serde_json::from_slice::<ErrorBody>(&body) {
             Ok(ErrorBody { error }) if status == StatusCode::SERVICE_UNAVAILABLE => AskError::Temporary(error),
             Ok(ErrorBody { error }) => AskError::Final(error),
-            Err(_) => AskError::Final(unavailable(&format_args!("unexpected answer with status {status}"))),
+            Err(_) => AskError::Final(unavailable(&format_args!("unexpected response with status {status}"))),
         })
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::{
     leader_client::Gateway,
-    lookup::{CacheStatus, Found, cache::StockAnswer, catalog_client::StockList},
+    lookup::{CacheStatus, LookupResult, cache::StockResponse, catalog_client::StockList},
 };
 
 /// After this time without an answer from the catalog, the leader is asked for the stock, too. A healthy catalog needs a
@@ -68,12 +68,12 @@ fn no_answer() -> ApiError {
     ApiError::new(ErrorKind::NoLeader, "the order leader does not answer")
 }
 
-pub(crate) async fn stock(gateway: &Gateway, name: StockName) -> Result<Found, ApiError> {
+pub(crate) async fn stock(gateway: &Gateway, name: StockName) -> Result<LookupResult, ApiError> {
     let (stocks, log_index, cluster) = read(gateway, Bound::Included(name), 1).await?;
     let missing = || ApiError { outcome: None, ..Rejection::StockNotFound.into() };
     let stock = stocks.first().filter(|stock| stock.name == name).ok_or_else(missing)?;
-    let answer = Arc::new(StockAnswer::new(StockView::from(stock), log_index, cluster));
-    Ok(Found { answer, cache_status: CacheStatus::Bypass, stale: false })
+    let response = Arc::new(StockResponse::new(StockView::from(stock), log_index, cluster));
+    Ok(LookupResult { response, cache_status: CacheStatus::Bypass, stale: false })
 }
 
 /// All stocks. Each one is current, but with more than one page, not all at the same log index.

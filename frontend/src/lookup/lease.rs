@@ -48,17 +48,17 @@ impl LeaseRenewer {
         let url = self.caller.url(&self.config.catalog.service, "/subscribe");
         let mut was_leased = false;
         loop {
-            let session = self.lookups.lease_request();
+            let session = self.lookups.session();
             let request = SubscribeRequest {
                 frontend: self.lookups.frontend(),
                 session,
                 internal_address: self.internal_address.clone(),
             };
-            // The lease starts before the request is sent (R8).
+            // The lease counts from before the request is sent, so it ends here before it ends for the catalog.
             let asked_at = clock.now();
             let timeout = self.config.leases.ttl() / 2;
             match self.caller.post::<_, SubscribeReply>(&url, &request, timeout, None).await {
-                Ok(reply) => self.lookups.lease_answer(&reply, asked_at),
+                Ok(reply) => self.lookups.lease_reply(&reply, asked_at),
                 Err(error) => tracing::debug!(%error, "cannot renew the cache's lease"),
             }
             let lease_end = self.lookups.leased_until();
@@ -70,11 +70,12 @@ impl LeaseRenewer {
                     if was_leased { "the cache's lease began" } else { "the cache's lease ended" }
                 );
             }
-            if self.lookups.lease_request() != session {
+            if self.lookups.session() != session {
                 // The lease lapsed meanwhile. Request one for the new session immediately.
                 continue;
             }
             let renew_at = asked_at.plus(self.config.leases.renew_every());
+            // A lease is shorter than the interval if the catalog's own lease is about to end (R2).
             let wake = lease_end.map_or(renew_at, |end| end.min(renew_at));
             tokio::time::sleep_until(clock.instant(wake).into()).await;
         }

@@ -1,4 +1,4 @@
-//! Answers lookups from the cache or the catalog. Concurrent lookups of the same uncached stock share one fetch.
+//! Serves lookups from the cache or the catalog. Concurrent lookups of the same uncached stock share one fetch.
 
 pub mod cache;
 pub(crate) mod cache_log;
@@ -17,15 +17,15 @@ use std::{
 use ::metrics::Counter;
 use bazaar_domain::{
     ApiError, MonotonicTime, StockName,
-    internal::{InvalidationAck, InvalidationBatch, SubscribeReply},
+    internal::{FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, SubscribeReply},
 };
-use bazaar_service::{Clock, RequestId};
+use bazaar_service::{Clock, RequestId, process::supervise::AbortOnPanic};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::{
     lookup::{
-        cache::{Cache, CacheCounts, Lookup, Sharing, StockAnswer, Ticket},
+        cache::{Cache, CacheCounts, Lookup, Sharing, StockResponse, Ticket},
         cache_log::CacheLog,
         catalog_client::{Catalog, Consistency, FetchedStock},
     },
@@ -51,14 +51,14 @@ impl CacheStatus {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Found {
-    pub(crate) answer: Arc<StockAnswer>,
+pub(crate) struct LookupResult {
+    pub(crate) response: Arc<StockResponse>,
     pub(crate) cache_status: CacheStatus,
     /// Whether the catalog marked it as possibly old.
     pub(crate) stale: bool,
 }
 
-type FetchResult = Result<Found, ApiError>;
+type FetchResult = Result<LookupResult, ApiError>;
 type FetchReceiver = watch::Receiver<Option<FetchResult>>;
 
 #[derive(Debug)]
@@ -95,7 +95,7 @@ struct Counters {
 
 /// The next step of a lookup.
 enum NextStep {
-    Answer(Arc<StockAnswer>),
+    Respond(Arc<StockResponse>),
     Join(FetchReceiver),
     Fetch(Ticket, watch::Sender<Option<FetchResult>>),
     Bypass,
@@ -155,14 +155,14 @@ impl Lookups {
     ///
     /// # Errors
     /// The catalog's error, or `catalog_unavailable`.
-    pub(crate) async fn stock(&self, name: StockName, id: &RequestId) -> Result<Found, ApiError> {
+    pub(crate) async fn stock(&self, name: StockName, id: &RequestId) -> Result<LookupResult, ApiError> {
         let mut sharing = Sharing::default();
         loop {
             match self.next(name) {
-                NextStep::Answer(answer) => {
-                    // A lookup that waited for a fetch is a miss, even if it then finds the answer in the cache.
+                NextStep::Respond(response) => {
+                    // A lookup that waited for a fetch is a miss, even if it then finds the response in the cache.
                     let cache_status = if sharing.has_waited() { CacheStatus::Miss } else { CacheStatus::Hit };
-                    return self.count(Ok(Found { answer, cache_status, stale: false }));
+                    return self.count(Ok(LookupResult { response, cache_status, stale: false }));
                 }
                 NextStep::Bypass => return self.fetch_uncached(name, Consistency::Current, id).await,
                 NextStep::Fetch(ticket, sender) => {
@@ -171,7 +171,11 @@ impl Lookups {
                 }
                 NextStep::Join(mut receiver) => {
                     let shared = receiver.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
-                    if let Some(result) = shared.filter(|_| sharing.is_allowed()) {
+                    // The first fetch may have read the stock before a trade that this client has seen (R11). And there is no
+                    // result if the fetching client disconnected. In both cases the lookup starts over.
+                    if let Some(result) = shared
+                        && sharing.is_allowed()
+                    {
                         return self.count(result);
                     }
                     sharing.waited();
@@ -181,7 +185,7 @@ impl Lookups {
     }
 
     /// Returns a possibly old stock from the catalog, without using the cache.
-    pub(crate) async fn stale_stock(&self, name: StockName, id: &RequestId) -> Result<Found, ApiError> {
+    pub(crate) async fn stale_stock(&self, name: StockName, id: &RequestId) -> Result<LookupResult, ApiError> {
         self.fetch_uncached(name, Consistency::Stale, id).await
     }
 
@@ -189,10 +193,14 @@ impl Lookups {
     pub(crate) fn invalidate(&self, batch: &InvalidationBatch) -> InvalidationAck {
         self.counters.invalidations.increment(1);
         let id = RequestId::current();
+        let stocks = match &batch.stocks {
+            InvalidatedStocks::Named(names) => Some(names.len()),
+            InvalidatedStocks::All => None,
+        };
         tracing::debug!(
             request = id.as_ref().map(RequestId::as_str),
             index = batch.index,
-            stocks = batch.names.len(),
+            stocks,
             "invalidating stocks"
         );
         self.change(|state, now| state.cache.invalidate(self.frontend, batch, now))
@@ -204,14 +212,14 @@ impl Lookups {
         self.change(|state, now| state.cache.drop_stock(name, now))
     }
 
-    pub(crate) fn lease_request(&self) -> u64 {
-        self.change(|state, now| state.cache.lease_request(now))
+    pub(crate) fn session(&self) -> u64 {
+        self.change(|state, now| state.cache.session(now))
     }
 
-    /// Handles the answer to a lease request that was sent at `asked_at`.
-    pub(crate) fn lease_answer(&self, reply: &SubscribeReply, asked_at: MonotonicTime) {
-        self.is_refused.store(reply.duration_micros == 0, Ordering::Relaxed);
-        self.change(|state, now| state.cache.lease_answer(reply, asked_at, now));
+    /// Handles the response to a lease request that was sent at `asked_at`.
+    pub(crate) fn lease_reply(&self, reply: &SubscribeReply, asked_at: MonotonicTime) {
+        self.is_refused.store(reply.lease == FrontendLease::Refused, Ordering::Relaxed);
+        self.change(|state, now| state.cache.lease_reply(reply, asked_at, now));
     }
 
     /// Stops using the lease, and returns the session that it belonged to.
@@ -221,7 +229,7 @@ impl Lookups {
 
     fn next(&self, name: StockName) -> NextStep {
         self.change(|state, now| match state.cache.lookup(&name, now) {
-            Lookup::Hit(answer) => NextStep::Answer(answer),
+            Lookup::Hit(response) => NextStep::Respond(response),
             Lookup::Bypass(_) => NextStep::Bypass,
             Lookup::Miss(ticket) => match state.fetches.get(&name) {
                 Some(receiver) => NextStep::Join(receiver.clone()),
@@ -239,13 +247,13 @@ impl Lookups {
         name: StockName,
         consistency: Consistency,
         id: &RequestId,
-    ) -> Result<Found, ApiError> {
-        let FetchedStock { answer, stale, .. } = self.catalog.stock(&name, consistency, id).await?;
-        self.count(Ok(Found { answer: Arc::new(answer), cache_status: CacheStatus::Bypass, stale }))
+    ) -> Result<LookupResult, ApiError> {
+        let FetchedStock { response, stale, .. } = self.catalog.stock(&name, consistency, id).await?;
+        self.count(Ok(LookupResult { response: Arc::new(response), cache_status: CacheStatus::Bypass, stale }))
     }
 
-    /// Counts an answer by its cache status.
-    pub(crate) fn count(&self, found: Result<Found, ApiError>) -> Result<Found, ApiError> {
+    /// Counts a response by its cache status.
+    pub(crate) fn count(&self, found: Result<LookupResult, ApiError>) -> Result<LookupResult, ApiError> {
         match found.as_ref().map(|found| found.cache_status) {
             Ok(CacheStatus::Hit) => self.counters.hits.increment(1),
             Ok(CacheStatus::Miss) => self.counters.misses.increment(1),
@@ -258,6 +266,8 @@ impl Lookups {
     /// Locks the state, then reads the clock and runs `act` (R11).
     fn change<R>(&self, act: impl FnOnce(&mut CacheState, MonotonicTime) -> R) -> R {
         let mut state = self.state();
+        // After half an invalidation, the cache would go on returning old values under a valid lease.
+        let _guard = AbortOnPanic;
         let before = state.cache.counts();
         let result = act(&mut state, self.clock.now());
         let after = state.cache.counts();
@@ -270,7 +280,9 @@ impl Lookups {
     /// Called with the state locked, so that the cache log has the changes in order.
     fn report(&self, cache: &Cache, before: CacheCounts, after: CacheCounts) {
         self.counters.lease_lapses.increment(after.lapses - before.lapses);
-        if let Some(log) = self.log.as_ref().filter(|_| after.changes != before.changes) {
+        if let Some(log) = &self.log
+            && after.changes != before.changes
+        {
             log.append(cache.names());
         }
     }
@@ -290,13 +302,13 @@ struct InFlightFetch<'a> {
 impl InFlightFetch<'_> {
     async fn run(self, ticket: Ticket, id: &RequestId) -> FetchResult {
         let fetched = self.lookups.catalog.stock(&self.name, Consistency::Current, id).await;
-        let result = fetched.map(|FetchedStock { answer, cacheable, stale }| {
-            let answer = Arc::new(answer);
-            let is_cached = self.lookups.change(|state, now| state.cache.fill(ticket, &answer, cacheable, now));
+        let result = fetched.map(|FetchedStock { response, cacheable, stale }| {
+            let response = Arc::new(response);
+            let is_cached = self.lookups.change(|state, now| state.cache.fill(ticket, &response, cacheable, now));
             if !is_cached {
                 self.lookups.counters.refused_fills.increment(1);
             }
-            Found { answer, cache_status: CacheStatus::Miss, stale }
+            LookupResult { response, cache_status: CacheStatus::Miss, stale }
         });
         // Remove the fetch first: a waiting lookup that misses again must not find it a second time.
         self.remove();
@@ -306,6 +318,7 @@ impl InFlightFetch<'_> {
 
     fn remove(&self) {
         let mut state = self.lookups.state();
+        // This runs again on drop. By then, another lookup may have started the next fetch of the stock.
         let is_own =
             state.fetches.get(&self.name).is_some_and(|receiver| receiver.same_channel(&self.sender.subscribe()));
         if is_own {

@@ -23,7 +23,10 @@ use bazaar_domain::{
     Trade,
     api::{Data, Health, Role, StockView},
     config::ClusterConfig,
-    internal::{OrderRead, OrderReadAnswer, Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest, headers},
+    internal::{
+        FrontendLease, OrderRead, OrderReadAnswer, Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest,
+        headers,
+    },
     inventory::decide,
     order::{Decision, StoredOutcome},
 };
@@ -331,8 +334,11 @@ async fn subscribe(
     Postcard(request): Postcard<SubscribeRequest>,
 ) -> Postcard<SubscribeReply> {
     let mut world = shared.world();
-    let reply =
-        SubscribeReply { incarnation: 1, session: request.session, duration_micros: world.lease_millis * 1_000 };
+    let lease = match world.lease_millis {
+        0 => FrontendLease::Refused,
+        millis => FrontendLease::Granted(Duration::from_millis(millis)),
+    };
+    let reply = SubscribeReply { incarnation: 1, session: request.session, lease };
     world.subscribed = Some(request);
     Postcard(reply)
 }

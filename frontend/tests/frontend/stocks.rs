@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bazaar_domain::internal::InvalidationBatch;
+use bazaar_domain::internal::{InvalidatedStocks, InvalidationBatch};
 use bazaar_service::Caller;
 use tokio::sync::Notify;
 
@@ -208,8 +208,13 @@ async fn an_answer_older_than_an_invalidation_is_returned_but_not_cached() {
     *bazaar.shared.gate.lock() = Some(Arc::clone(&gate));
     let tasks = lookups(&bazaar, 1).await;
     let index = bazaar.shared.world().log_index + 1;
-    let batch =
-        InvalidationBatch { incarnation: 1, session: 1, batch: 1, index, names: vec!["GameStart".parse().unwrap()] };
+    let batch = InvalidationBatch {
+        incarnation: 1,
+        session: 1,
+        batch: 1,
+        index,
+        stocks: InvalidatedStocks::Named(vec!["GameStart".parse().unwrap()]),
+    };
     let url = format!("http://{}/invalidation", bazaar.internal);
     let ack: bazaar_domain::internal::InvalidationAck =
         Caller::new().post(&url, &batch, std::time::Duration::from_secs(5), None).await.unwrap();

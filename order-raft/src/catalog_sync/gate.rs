@@ -1,4 +1,4 @@
-//! The release gate: every answer waits here until it is released (R5). The rules are in [`Release`].
+//! The release gate: every response waits here until it is released (R5). The rules are in [`Release`].
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub struct Gate {
     release: Mutex<Release>,
     state: Arc<State>,
     clock: Clock,
-    /// The term in which this replica leads. Sent again after each grant, and whenever something may have been released.
+    /// The term in which this replica leads. Sent again whenever the catalog reports what it has exposed.
     changed: watch::Sender<Option<u64>>,
 }
 
@@ -56,26 +56,18 @@ impl Gate {
         self.changed.subscribe()
     }
 
-    /// Grants the catalog a lease (R1) if this replica still leads in `term`, the term of the quorum's answer.
+    /// Grants the catalog a lease (R1) if this replica still leads in `term`, the term of the quorum's response.
     ///
     /// The floor is read under the lock. So it is not below any index that was released before, because an index is
     /// applied before it is released.
     pub fn grant(&self, term: u64, quorum_ack_sent_at: std::time::Instant, committed: u64) -> Option<Granted> {
         let mut release = self.lock();
         if release.term() != Some(term) {
+            // A quorum in one term says nothing about who leads in another.
             return None;
         }
         let floor = committed.max(self.state.applied_index());
-        let granted = release.grant(self.clock.at(quorum_ack_sent_at), floor, self.clock.now());
-        drop(release);
-        // From now on, answers wait for the catalog.
-        self.changed.send_modify(|_| {});
-        granted
-    }
-
-    /// Whether answers wait for the catalog.
-    pub fn needs_catalog(&self) -> bool {
-        self.lock().needs_catalog(self.clock.now())
+        release.grant(self.clock.at(quorum_ack_sent_at), floor, self.clock.now())
     }
 
     /// Records that the catalog has exposed everything up to `index`.
@@ -89,11 +81,11 @@ impl Gate {
         self.lock().catalog_exposed()
     }
 
-    /// The index up to which answers may be sent, now and later. It is at most the applied index, and so never above
+    /// The index up to which responses may be sent, now and later. It is at most the applied index, and so never above
     /// the floor of a later grant.
     pub fn released(&self) -> u64 {
         let release = self.lock();
-        release.released(self.clock.now()).min(self.state.applied_index())
+        release.released(self.state.applied_index(), self.clock.now())
     }
 
     /// When [`Self::released`] may grow without an acknowledgement from the catalog.
@@ -111,16 +103,19 @@ impl Gate {
     /// # Errors
     /// If this replica does not lead, or stops leading while waiting.
     pub async fn pass(&self, index: u64) -> Result<(), LeadershipLost> {
+        // Subscribe before the first check, or a release between the check and the wait would be missed.
         let mut changed = self.watch();
         let mut applied = self.state.watch_applied();
         let term = self.term().ok_or(LeadershipLost)?;
         loop {
             if self.term() != Some(term) {
+                // A replica that no longer leads does not publish, so the release might never come.
                 return Err(LeadershipLost);
             }
             if read_may_be_answered(index, self.released()) {
                 return Ok(());
             }
+            // Three things release an index: a report from the catalog, applying it here, and the end of a lease.
             let next = self.next_change().map(|time| self.instant(time));
             tokio::select! {
                 _ = changed.changed() => {}

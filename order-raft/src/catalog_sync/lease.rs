@@ -2,6 +2,9 @@
 //!
 //! A trade is answered only when no frontend can show the old quantity any more: the catalog has reported the entry as
 //! exposed, or every lease that allows the old value has expired.
+//!
+//! This is the rule for writes in Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File
+//! Cache Consistency" (1989), section 2. `docs/leases.md` lists our rules.
 
 use std::time::Duration;
 
@@ -48,6 +51,9 @@ impl Release {
     /// This replica won the election for `term`. The wait for earlier leases starts now, not at its candidacy (R4).
     pub fn lead(&mut self, term: u64, now: MonotonicTime) {
         self.term = Some(term);
+        // The quorum that elected this replica overlaps every quorum of an earlier leader, and rejects that leader from
+        // now on (Raft, sections 5.1 and 5.2). By R1, its leases therefore end within one TTL. The wait also covers this
+        // replica's own grants from earlier terms.
         let wait = self.config.granted(self.config.ttl());
         self.predecessors_until = now.plus(wait);
         self.grants.clear();
@@ -65,10 +71,16 @@ impl Release {
 
     /// Grants a lease (R1). `quorum_ack_sent_at` is when the leader *sent* the newest message that a quorum has
     /// answered in this term. `floor` must be applied here, and not below any released index. The grant is recorded
-    /// before it is sent (R3).
+    /// before it is sent (R3). Returns `None` if this replica does not lead, or that message is at least one TTL old.
     pub fn grant(&mut self, quorum_ack_sent_at: MonotonicTime, floor: u64, now: MonotonicTime) -> Option<Granted> {
         self.term?;
-        let duration = self.config.ttl().checked_sub(now.since(quorum_ack_sent_at)).filter(|left| !left.is_zero())?;
+        // A successor may have been elected right after the quorum responded, and it waits for only one TTL (R4). A full
+        // TTL from now could outlast that wait. Ongaro's dissertation uses the same bound for reads (section 6.4.1).
+        let duration = self.config.ttl().saturating_sub(now.since(quorum_ack_sent_at));
+        if duration.is_zero() {
+            return None;
+        }
+        // The new grant does not replace valid older ones: the catalog keeps using those until it reaches the new floor.
         self.grants.retain(|grant| grant.end > now);
         self.grants.push(Grant { floor, end: now.plus(self.config.granted(duration)) });
         Some(Granted { duration, floor })
@@ -76,6 +88,8 @@ impl Release {
 
     /// Records that the catalog has exposed everything up to `index` (R7).
     pub fn exposed(&mut self, index: u64) {
+        // A catalog that lost writes in a crash reports less than before. The earlier report still holds, because that
+        // catalog is silent at first (R6), and must then catch up to the floor of a new lease (R2).
         self.exposed = self.exposed.max(index);
     }
 
@@ -84,21 +98,22 @@ impl Release {
         self.exposed
     }
 
-    /// The highest released index at `now` (R3, R4).
-    pub fn released(&self, now: MonotonicTime) -> u64 {
-        let without_ack = match self.term {
-            Some(_) if now >= self.predecessors_until => {
-                let valid = self.grants.iter().filter(|grant| grant.end > now);
-                valid.map(|grant| grant.floor).min().unwrap_or(u64::MAX)
-            }
-            Some(_) | None => 0,
-        };
-        without_ack.max(self.exposed)
-    }
-
-    /// Whether answers wait for the catalog, because a lease may be valid.
-    pub fn needs_catalog(&self, now: MonotonicTime) -> bool {
-        self.released(now) < u64::MAX
+    /// The highest index for which responses may be sent (R3, R4). It is at most `applied`, the last index that this
+    /// replica has applied. Later grants have at least that floor, so they cannot take a release back.
+    pub fn released(&self, applied: u64, now: MonotonicTime) -> u64 {
+        // The catalog exposes an index only when no cache has older values. That holds no matter who leads.
+        let confirmed = self.exposed.min(applied);
+        if self.term.is_none() || now < self.predecessors_until {
+            // The catalog may hold a lease from another leader, whose floor this replica does not know (R4).
+            return confirmed;
+        }
+        match self.grants.iter().filter(|grant| grant.end > now).map(|grant| grant.floor).min() {
+            // The catalog cannot use any of its leases before it has exposed the lowest floor (R2). Until that lease
+            // expires, it may show that state, so newer entries need its confirmation.
+            Some(floor) => confirmed.max(floor.min(applied)),
+            // Without a lease, neither the catalog nor a cache serves lookups. So trades go on while the catalog is down.
+            None => applied,
+        }
     }
 
     /// When [`Self::released`] may next grow without an acknowledgement from the catalog, if ever.
@@ -132,6 +147,8 @@ mod tests {
 
     use super::Release;
 
+    const APPLIED: u64 = 100;
+
     fn at(millis: u64) -> MonotonicTime {
         MonotonicTime::from_millis(millis)
     }
@@ -145,10 +162,10 @@ mod tests {
     #[test]
     fn a_new_leader_needs_acks_until_the_leases_of_earlier_leaders_have_expired() {
         let mut release = leader();
-        assert_eq!(release.released(at(1_099)), 0);
+        assert_eq!(release.released(APPLIED, at(1_099)), 0);
         release.exposed(7);
-        assert_eq!(release.released(at(1_099)), 7);
-        assert_eq!(release.released(at(1_100)), u64::MAX);
+        assert_eq!(release.released(APPLIED, at(1_099)), 7);
+        assert_eq!(release.released(APPLIED, at(1_100)), APPLIED);
         assert_eq!(release.next_change(at(0)), Some(at(1_100)));
     }
 
@@ -157,9 +174,9 @@ mod tests {
         let mut release = leader();
         let granted = release.grant(at(2_000), 40, at(2_000)).unwrap();
         assert_eq!(granted.duration, Duration::from_millis(1_000));
-        assert_eq!(release.released(at(2_500)), 40);
-        assert_eq!(release.released(at(3_099)), 40, "the leader adds the margin for clock drift");
-        assert_eq!(release.released(at(3_100)), u64::MAX);
+        assert_eq!(release.released(APPLIED, at(2_500)), 40);
+        assert_eq!(release.released(APPLIED, at(3_099)), 40, "the leader adds the margin for clock drift");
+        assert_eq!(release.released(APPLIED, at(3_100)), APPLIED);
     }
 
     #[test]
@@ -167,8 +184,8 @@ mod tests {
         let mut release = leader();
         release.grant(at(2_000), 40, at(2_000)).unwrap();
         release.grant(at(2_200), 90, at(2_200)).unwrap();
-        assert_eq!(release.released(at(2_300)), 40);
-        assert_eq!(release.released(at(3_200)), 90);
+        assert_eq!(release.released(APPLIED, at(2_300)), 40);
+        assert_eq!(release.released(APPLIED, at(3_200)), 90);
     }
 
     #[test]
@@ -184,7 +201,7 @@ mod tests {
         let mut release = leader();
         release.follow();
         assert_eq!(release.grant(at(5_000), 1, at(5_000)), None);
-        assert_eq!(release.released(at(9_000)), 0);
+        assert_eq!(release.released(APPLIED, at(9_000)), 0);
         assert_eq!(release.next_change(at(0)), None);
     }
 }

@@ -1,13 +1,14 @@
-//! Runs the [`Publisher`]: sends committed entries to the catalog, and tells the gate what the catalog has exposed.
+//! Runs the [`Publisher`]: sends changed stocks to the catalog, and tells the gate what the catalog has exposed.
 
 use std::{
+    collections::VecDeque,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bazaar_domain::{
     Address, ErrorKind, codec,
-    internal::{ItemStatus, PublishBatch, PublishReply},
+    internal::{PublishBatch, PublishReply},
 };
 use bazaar_service::{
     CallError, Caller, Clock, RequestContext, offload,
@@ -20,14 +21,14 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     catalog_sync::{
         gate::{Gate, sleep_until},
-        publisher::{Effect, Event, Publisher, first_divergence},
+        publisher::{Effect, Event, Publisher},
     },
     metrics,
-    state_machine::{State, apply::StoreFault, index_of, recent::RecentEntry},
+    state_machine::{State, apply::StoreFault, index_of, recent::RecentRange},
 };
 
-/// Most items in one call, approximately.
-const PUBLISH_ITEMS_MAX: usize = 16_384;
+/// Most changes that are merged into one call, approximately.
+const PUBLISH_CHANGES_MAX: usize = 16_384;
 
 pub struct PublishTask {
     pub state: Arc<State>,
@@ -37,19 +38,13 @@ pub struct PublishTask {
     pub cluster_id: String,
     pub caller: Caller,
     pub catalog: Address,
-    /// Time for one call. The catalog answers after it has exposed the batch, which may take two leases.
+    /// Time for one call. The catalog responds after it has exposed the batch, which may take two leases.
     pub timeout: Duration,
     pub clock: Clock,
 }
 
-/// A call in flight: the entries that were sent, for the comparison of the results, and the answer.
-type Call = BoxFuture<'static, (Vec<Arc<RecentEntry>>, Result<PublishReply, CallError>)>;
-
-enum Started {
-    Call(Call),
-    Missing,
-    Nothing,
-}
+/// A call in flight.
+type Call = BoxFuture<'static, Result<PublishReply, CallError>>;
 
 impl PublishTask {
     /// Publishes until `shutdown`.
@@ -68,99 +63,93 @@ impl PublishTask {
                 _ = term.changed() => {
                     let now = *term.borrow_and_update();
                     if now == leads {
-                        vec![Event::Tick]
-                    } else {
-                        leads = now;
-                        // The applied index comes first: the publisher needs it for the catalog's first answer.
-                        vec![Event::Applied(self.state.applied_index()), Event::Leading(now.is_some())]
+                        // The gate also notifies of each release.
+                        continue;
                     }
+                    leads = now;
+                    // The applied index comes first: the publisher needs it for the catalog's first reply.
+                    vec![Event::Applied(self.state.applied_index()), Event::Leading(now.is_some())]
                 }
                 _ = applied.changed() => vec![Event::Applied(index_of(*applied.borrow_and_update()))],
                 Ok(()) = self.catalog_incarnation.changed() => {
                     vec![Event::CatalogSeen { incarnation: *self.catalog_incarnation.borrow_and_update() }]
                 }
-                Some((sent, result)) = &mut call => {
+                Some(result) = &mut call => {
                     call = None.into();
-                    vec![handle_answer(&sent, result)]
+                    vec![event_for(result)]
                 }
                 () = sleep_until(wake) => vec![Event::Tick],
             };
-            publisher.set_urgent(self.gate.needs_catalog());
-            for event in events {
-                let mut effects = publisher.step(event, self.clock.now());
-                while !effects.is_empty() {
-                    let mut follow_up = Vec::new();
-                    for effect in effects {
-                        match self.start(effect) {
-                            Started::Call(started) => call = Some(started).into(),
-                            Started::Missing => follow_up = publisher.step(Event::Missing, self.clock.now()),
-                            Started::Nothing => {}
+            let mut events = VecDeque::from(events);
+            while let Some(event) = events.pop_front() {
+                for effect in publisher.step(event, self.clock.now()) {
+                    match effect {
+                        Effect::Exposed(index) => self.gate.exposed(index),
+                        Effect::AskPosition => {
+                            call = Some(self.send_batch(PublishBatch::empty(&self.cluster_id), &[])).into()
                         }
+                        Effect::SendAfter { previous } => match self.send_after(previous) {
+                            Some(started) => call = Some(started).into(),
+                            None => events.push_front(Event::Missing),
+                        },
+                        Effect::SendInventory => call = Some(self.send_inventory()).into(),
                     }
-                    effects = follow_up;
                 }
             }
         }
     }
 
-    fn start(&self, effect: Effect) -> Started {
+    /// Returns `None` if the entries after `previous` are no longer in memory.
+    fn send_after(&self, previous: u64) -> Option<Call> {
+        let RecentRange { through, changes, contexts } = self.state.recent_after(previous, PUBLISH_CHANGES_MAX)?;
+        Some(
+            self.send_batch(
+                PublishBatch { cluster_id: self.cluster_id.clone(), previous, through, changes },
+                &contexts,
+            ),
+        )
+    }
+
+    /// `contexts` are the requests that wait for the batch. The call appears in their traces.
+    fn send_batch(&self, batch: PublishBatch, contexts: &[Arc<RequestContext>]) -> Call {
         let (caller, timeout) = (self.caller.clone(), self.timeout);
-        match effect {
-            Effect::Exposed(index) => {
-                self.gate.exposed(index);
-                Started::Nothing
+        let url = caller.url(&self.catalog, "/orders");
+        let span = Span::call("publish", contexts.iter().filter_map(|context| context.trace.clone()));
+        let shared = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
+        Box::pin(async move {
+            let started = Instant::now();
+            let posted = caller.post(&url, &batch, timeout, shared.as_ref().map(|context| &context.id));
+            let result = match &shared {
+                Some(context) => context.scope(posted).await,
+                None => posted.await,
+            };
+            metrics::PUBLISH_SECONDS.histogram().record(started.elapsed());
+            log_slow_or_failed(shared.as_ref(), &batch, &result, started.elapsed());
+            if let (Some(mut span), Err(error)) = (span, &result) {
+                span.fail(error.to_string());
             }
-            Effect::SendInventory { heals } => {
-                let (state, cluster_id) = (Arc::clone(&self.state), self.cluster_id.clone());
-                let url = caller.url(&self.catalog, "/inventory");
-                let encoded = offload(move || -> Result<_, StoreFault> {
-                    let inventory = state.inventory_snapshot(&cluster_id, heals)?;
-                    let (index, stocks) = (inventory.index, inventory.stocks.len());
-                    tracing::info!(index, stocks, heals, "sending the inventory to the catalog");
-                    Ok(codec::encode(&inventory))
-                });
-                Started::Call(Box::pin(async move {
-                    let result = match encoded.await {
-                        Ok(body) => caller.post_encoded(&url, body, timeout, None).await,
-                        // A storage failure also stops the replica.
-                        Err(StoreFault(fault)) => Err(CallError::Broken(fault)),
-                    };
-                    (Vec::new(), result)
-                }))
+            result
+        })
+    }
+
+    fn send_inventory(&self) -> Call {
+        let (caller, timeout) = (self.caller.clone(), self.timeout);
+        let (state, cluster_id) = (Arc::clone(&self.state), self.cluster_id.clone());
+        let url = caller.url(&self.catalog, "/inventory");
+        // On this thread, reading and encoding a large inventory would delay the leader's heartbeats.
+        let encoded = offload(move || -> Result<_, StoreFault> {
+            let inventory = state.inventory_snapshot(&cluster_id)?;
+            let (index, stocks) = (inventory.index, inventory.stocks.len());
+            tracing::info!(index, stocks, "sending the inventory to the catalog");
+            Ok(codec::encode(&inventory))
+        });
+        Box::pin(async move {
+            match encoded.await {
+                Ok(body) => caller.post_encoded(&url, body, timeout, None).await,
+                // A storage failure also stops the replica.
+                Err(StoreFault(fault)) => Err(CallError::Broken(fault)),
             }
-            Effect::SendAfter { previous } => {
-                let (through, sent) = match previous {
-                    None => (0, Vec::new()),
-                    Some(previous) => match self.state.recent_after(previous, PUBLISH_ITEMS_MAX) {
-                        None => return Started::Missing,
-                        Some(range) => (range.through, range.entries),
-                    },
-                };
-                let batch = PublishBatch {
-                    cluster_id: self.cluster_id.clone(),
-                    previous: previous.unwrap_or(0),
-                    through,
-                    entries: sent.iter().map(|entry| entry.published.clone()).collect(),
-                };
-                let url = caller.url(&self.catalog, "/orders");
-                let contexts: Vec<&RequestContext> = sent.iter().filter_map(|entry| entry.context.as_deref()).collect();
-                let span = Span::call("publish", contexts.iter().filter_map(|context| context.trace.clone()));
-                let shared =
-                    contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
-                Started::Call(Box::pin(async move {
-                    let started = Instant::now();
-                    let posted = caller.post(&url, &batch, timeout, shared.as_ref().map(|context| &context.id));
-                    let result = match &shared {
-                        Some(context) => context.scope(posted).await,
-                        None => posted.await,
-                    };
-                    metrics::PUBLISH_SECONDS.histogram().record(started.elapsed());
-                    log_slow_or_failed(shared.as_ref(), &batch, &result, started.elapsed());
-                    end_publish(span, &result);
-                    (sent, result)
-                }))
-            }
-        }
+        })
     }
 }
 
@@ -171,7 +160,7 @@ fn log_slow_or_failed(
     result: &Result<PublishReply, CallError>,
     took: Duration,
 ) {
-    if batch.entries.is_empty() || (result.is_ok() && !request_log::is_slow(took)) || !request_log::may_log() {
+    if batch.changes.is_empty() || (result.is_ok() && !request_log::is_slow(took)) || !request_log::may_log() {
         return;
     }
     tracing::warn!(
@@ -184,32 +173,21 @@ fn log_slow_or_failed(
     );
 }
 
-fn end_publish(span: Option<Span>, result: &Result<PublishReply, CallError>) {
-    if let Some(mut span) = span
-        && let Err(error) = result
-    {
-        span.fail(error.to_string());
-    }
-}
-
-fn handle_answer(sent: &[Arc<RecentEntry>], result: Result<PublishReply, CallError>) -> Event {
-    let reply = match result {
-        Ok(reply) => reply,
+/// Counts the result of a call, and translates it for the publisher.
+fn event_for(result: Result<PublishReply, CallError>) -> Event {
+    match result {
+        Ok(reply) => {
+            // The catalog logs which stock differs.
+            metrics::DIVERGENCES.counter().increment(u64::from(reply.needs_inventory));
+            Event::Replied(reply)
+        }
         Err(error) => {
             metrics::PUBLISH_FAILURES.counter().increment(1);
             tracing::debug!(%error, "cannot publish to the catalog");
-            return match error {
+            match error {
                 CallError::Answered(refusal) if refusal.kind == ErrorKind::WrongCluster => Event::Foreign,
                 _ => Event::Failed,
-            };
+            }
         }
-    };
-    let ours: Vec<(u64, &[ItemStatus])> =
-        sent.iter().map(|entry| (entry.published.index, &entry.statuses[..])).collect();
-    let diverged = first_divergence(&ours, &reply.statuses);
-    if let Some((index, ours, theirs)) = diverged {
-        metrics::DIVERGENCES.counter().increment(1);
-        tracing::error!(index, ?ours, ?theirs, "the catalog's result differs; replacing its copy of the inventory");
     }
-    Event::Replied { reply, diverged: diverged.is_some() }
 }

@@ -9,8 +9,7 @@ use std::{
 };
 
 use bazaar_domain::{
-    Command, IdempotencyKey, Listing, Order, Outcome, Stock, StockName, Timestamp, Trade, codec,
-    internal::{ItemStatus, PublishedEntry, PublishedItem},
+    Command, IdempotencyKey, Listing, Order, Outcome, Stock, StockChange, StockName, Timestamp, Trade, codec,
     inventory::{decide, decide_listing, decide_with_volume_limit},
     order::{Decision, StoredOutcome, digest::Digest},
 };
@@ -99,10 +98,8 @@ pub struct Changes {
 pub struct AppliedEntry {
     /// One decision for each item, for the proposer.
     pub decisions: Vec<Decision>,
-    /// The items that changed a stock, for the catalog.
-    pub published: PublishedEntry,
-    /// The status of each published item, to compare with the catalog's.
-    pub statuses: Vec<ItemStatus>,
+    /// One change for each stock that the entry changed, for the catalog.
+    pub changed: Vec<StockChange>,
 }
 
 /// Applies entries to the state in memory and collects the changes for the store.
@@ -135,11 +132,7 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
             self.state.has_times = true;
             self.changes.has_first_time = true;
         }
-        let mut entry = AppliedEntry {
-            decisions: Vec::new(),
-            published: PublishedEntry { index, items: Vec::new() },
-            statuses: Vec::new(),
-        };
+        let mut entry = AppliedEntry { decisions: Vec::new(), changed: Vec::new() };
         match command {
             Command::Trades(trades) => {
                 let stored = self.stored.outcomes(trades.iter().map(|trade| &trade.key))?;
@@ -148,7 +141,7 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
                     let fingerprint = trade.fingerprint();
                     let decision =
                         self.decide_once(index, &trade.key, fingerprint, stored, |this| this.trade(index, &trade));
-                    self.record(&mut entry, decision, trade.name, PublishedItem::Trade(trade.without_terms()));
+                    self.record(&mut entry, decision, trade.name);
                 }
             }
             Command::Listings(listings) => {
@@ -158,10 +151,11 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
                     let fingerprint = listing.fingerprint();
                     let decision =
                         self.decide_once(index, &listing.key, fingerprint, stored, |this| this.listing(&listing));
-                    self.record(&mut entry, decision, listing.name, PublishedItem::Listing(listing));
+                    self.record(&mut entry, decision, listing.name);
                 }
             }
         }
+        entry.changed = StockChange::merge(entry.changed);
         Ok(entry)
     }
 
@@ -238,12 +232,12 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
         }
     }
 
-    /// Adds the decision to the entry, and the item if it changed the stock.
-    fn record(&self, entry: &mut AppliedEntry, decision: Decision, name: StockName, item: PublishedItem) {
+    /// Adds the decision to the entry, and the stock if it changed.
+    fn record(&self, entry: &mut AppliedEntry, decision: Decision, name: StockName) {
         let decision = match (decision, self.state.stocks.get(&name)) {
             (Decision::Fresh(Outcome::Accepted { .. } | Outcome::Listed { .. }), Some(StockRecord { stock, .. })) => {
-                entry.statuses.push(ItemStatus::new(None, Some(stock)));
-                entry.published.items.push(item);
+                let previous_version = if stock.version > 1 { Some(stock.version - 1) } else { None };
+                entry.changed.push(StockChange { previous_version, stock: *stock });
                 decision.with_details(stock.price, self.time)
             }
             _ => decision,

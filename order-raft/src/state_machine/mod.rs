@@ -260,15 +260,15 @@ impl State {
     }
 
     /// The inventory in the form for the catalog. Blocks.
-    pub fn inventory_snapshot(&self, cluster_id: &str, heals: bool) -> Result<InventorySnapshot, StoreFault> {
+    pub fn inventory_snapshot(&self, cluster_id: &str) -> Result<InventorySnapshot, StoreFault> {
         let (index, records) = self.inventory()?;
         let stocks: Vec<Stock> = records.into_iter().map(|record| record.stock).collect();
-        Ok(InventorySnapshot { cluster_id: cluster_id.to_owned(), index, stocks, heals })
+        Ok(InventorySnapshot { cluster_id: cluster_id.to_owned(), index, stocks })
     }
 
-    /// The applied entries after `previous`, or `None` if they are no longer in memory.
-    pub fn recent_after(&self, previous: u64, items_max: usize) -> Option<RecentRange> {
-        self.recent.lock().after(previous, items_max)
+    /// The changes after the log index `previous`, or `None` if they are no longer in memory.
+    pub fn recent_after(&self, previous: u64, changes_max: usize) -> Option<RecentRange> {
+        self.recent.lock().after(previous, changes_max)
     }
 
     /// Answers an order read from the applied state. Also returns the highest log index on which the answer depends.
@@ -416,8 +416,8 @@ pub fn apply_entry(
             if command.lifts_volume_limit() {
                 applier.lift_volume_limit();
             }
-            let AppliedEntry { decisions, published, statuses } = applier.apply(index, time, decoded)?;
-            Ok((decisions, Some(RecentEntry { published, statuses, context: command.context.clone() })))
+            let AppliedEntry { decisions, changed } = applier.apply(index, time, decoded)?;
+            Ok((decisions, Some(RecentEntry { index, changed, context: command.context.clone() })))
         }
     }
 }

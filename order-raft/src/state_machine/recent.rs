@@ -1,128 +1,139 @@
-//! Keeps the newest applied entries in memory for the catalog. A new leader can continue to publish where the old one
-//! stopped. A catalog that needs older entries gets the inventory instead.
+//! Keeps the stock changes of the newest applied entries in memory for the catalog. Every replica does, so a new leader
+//! can continue to publish where the old one stopped. A catalog that needs older entries gets the inventory instead.
 
 use std::{collections::VecDeque, sync::Arc};
 
-use bazaar_domain::internal::{ItemStatus, PublishedEntry};
+use bazaar_domain::StockChange;
 use bazaar_service::RequestContext;
 
-/// Trades and listing changes.
-const RECENT_ITEMS_MAX: usize = 131_072;
+/// In all kept entries together.
+const RECENT_CHANGES_MAX: usize = 131_072;
 
 #[derive(Debug)]
 pub struct RecentEntry {
-    pub published: PublishedEntry,
-    /// The status of each item on this replica, to compare with the catalog's.
-    pub statuses: Vec<ItemStatus>,
+    /// The log index of the entry.
+    pub index: u64,
+    pub changed: Vec<StockChange>,
     /// `None` if another replica proposed the entry.
     pub context: Option<Arc<RequestContext>>,
 }
 
-/// The newest applied entries that have items.
+/// The newest applied entries that changed a stock.
 #[derive(Debug)]
 pub struct RecentEntries {
-    entries: VecDeque<Arc<RecentEntry>>,
-    items: usize,
-    /// Invariant: `entries` has every entry with items in `(covers_after, applied]`.
+    entries: VecDeque<RecentEntry>,
+    /// The number of changes in `entries`.
+    changes: usize,
+    /// Invariant: `entries` has every entry in `(covers_after, applied]` that changed a stock.
     covers_after: u64,
     applied: u64,
 }
 
-/// All entries with items in `(previous, through]`.
+/// What the entries in `(previous, through]` have changed.
 #[derive(Debug)]
 pub struct RecentRange {
     pub through: u64,
-    pub entries: Vec<Arc<RecentEntry>>,
+    /// One for each changed stock, sorted by name.
+    pub changes: Vec<StockChange>,
+    /// The requests that led to the entries, for logs and traces.
+    pub contexts: Vec<Arc<RequestContext>>,
 }
 
 impl RecentEntries {
     /// Starts empty at an applied index.
     pub fn starting_at(applied: u64) -> Self {
-        Self { entries: VecDeque::new(), items: 0, covers_after: applied, applied }
+        Self { entries: VecDeque::new(), changes: 0, covers_after: applied, applied }
     }
 
-    /// Adds the next entries, up to the index `applied`.
+    /// Adds the next entries, up to the index `applied`, and forgets the oldest ones if there are too many.
     pub fn extend(&mut self, entries: impl IntoIterator<Item = RecentEntry>, applied: u64) {
-        for entry in entries {
-            if !entry.published.items.is_empty() {
-                self.items += entry.published.items.len();
-                self.entries.push_back(Arc::new(entry));
-            }
+        for mut entry in entries.into_iter().filter(|entry| !entry.changed.is_empty()) {
+            // The limit counts changes, so it bounds the memory only without spare capacity.
+            entry.changed.shrink_to_fit();
+            self.changes += entry.changed.len();
+            self.entries.push_back(entry);
         }
         self.applied = applied;
-        while self.items > RECENT_ITEMS_MAX && self.entries.len() > 1 {
+        while self.changes > RECENT_CHANGES_MAX && self.entries.len() > 1 {
             let oldest = self.entries.pop_front().expect("there is more than one");
-            self.items -= oldest.published.items.len();
-            self.covers_after = oldest.published.index;
+            self.changes -= oldest.changed.len();
+            self.covers_after = oldest.index;
         }
     }
 
-    /// The entries after `previous`, up to about `items_max` items; `None` if some of them were removed.
-    pub fn after(&self, previous: u64, items_max: usize) -> Option<RecentRange> {
+    /// Merges the entries after the index `previous`, and stops after the entry with which it has read `changes_max`
+    /// changes. Returns `None` if some of the entries are no longer in memory.
+    pub fn after(&self, previous: u64, changes_max: usize) -> Option<RecentRange> {
         if previous < self.covers_after {
             return None;
         }
-        let first = self.entries.partition_point(|entry| entry.published.index <= previous);
-        let mut range = RecentRange { through: self.applied.max(previous), entries: Vec::new() };
-        let mut items = 0;
+        // The range also covers entries that changed no stock. The catalog must learn their indexes, because responses
+        // wait for them (R5), and they can be the floor of a lease (R2).
+        let mut through = self.applied.max(previous);
+        let (mut changes, mut contexts) = (Vec::new(), Vec::new());
+        let first = self.entries.partition_point(|entry| entry.index <= previous);
         for entry in self.entries.range(first..) {
-            if items >= items_max {
-                range.through = range.entries.last().map_or(previous, |last: &Arc<RecentEntry>| last.published.index);
+            if changes.len() >= changes_max {
+                // An entry is never split: the catalog's copy is always the inventory at one log index.
+                through = entry.index - 1;
                 break;
             }
-            items += entry.published.items.len();
-            range.entries.push(Arc::clone(entry));
+            changes.extend_from_slice(&entry.changed);
+            contexts.extend(entry.context.clone());
         }
-        Some(range)
+        Some(RecentRange { through, changes: StockChange::merge(changes), contexts })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::{
-        Listing, ListingChange,
-        internal::{PublishedEntry, PublishedItem},
-    };
+    use bazaar_domain::{Cents, Stock};
 
-    use super::{RECENT_ITEMS_MAX, RecentEntries, RecentEntry};
+    use super::*;
 
-    fn entry(index: u64, items: usize) -> RecentEntry {
-        let listing = Listing {
-            key: "k".parse().unwrap(),
-            name: "S".parse().unwrap(),
-            change: ListingChange::Restock { quantity: 1 },
-        };
-        let items = vec![PublishedItem::Listing(listing); items];
-        RecentEntry { published: PublishedEntry { index, items }, statuses: Vec::new(), context: None }
+    fn change(stock: u64, previous_version: u64, version: u64) -> StockChange {
+        let (name, price) = (format!("S{stock}").parse().unwrap(), Cents::new(1).unwrap());
+        let stock = Stock { name, price, quantity: 1, trade_volume: 0, version, max_quantity: None };
+        StockChange { previous_version: Some(previous_version), stock }
     }
 
-    fn indexes(recent: &RecentEntries, previous: u64, items_max: usize) -> Option<(Vec<u64>, u64)> {
-        let range = recent.after(previous, items_max)?;
-        Some((range.entries.iter().map(|entry| entry.published.index).collect(), range.through))
+    fn entry(index: u64, changed: &[StockChange]) -> RecentEntry {
+        RecentEntry { index, changed: changed.to_vec(), context: None }
+    }
+
+    fn after(recent: &RecentEntries, previous: u64, changes_max: usize) -> Option<(Vec<StockChange>, u64)> {
+        recent.after(previous, changes_max).map(|range| (range.changes, range.through))
     }
 
     #[test]
-    fn a_range_also_covers_entries_without_items() {
-        let mut recent = RecentEntries::starting_at(4);
-        recent.extend([entry(5, 1), entry(6, 0), entry(7, 2)], 9);
-        assert_eq!(indexes(&recent, 4, 100), Some((vec![5, 7], 9)));
-        assert_eq!(indexes(&recent, 5, 100), Some((vec![7], 9)));
-        assert_eq!(indexes(&recent, 9, 100), Some((vec![], 9)));
-    }
-
-    #[test]
-    fn a_range_limited_by_size_ends_at_its_last_entry() {
+    fn a_thousand_trades_on_ten_stocks_become_ten_changes() {
         let mut recent = RecentEntries::starting_at(0);
-        recent.extend([entry(1, 2), entry(2, 2), entry(3, 2)], 3);
-        assert_eq!(indexes(&recent, 0, 3), Some((vec![1, 2], 2)));
+        recent.extend((0..1_000).map(|n| entry(n + 1, &[change(9 - n % 10, n / 10 + 1, n / 10 + 2)])), 1_000);
+        assert_eq!(after(&recent, 0, 1_000), Some(((0..10).map(|stock| change(stock, 1, 101)).collect(), 1_000)));
+    }
+
+    #[test]
+    fn a_range_also_covers_entries_without_changes() {
+        let mut recent = RecentEntries::starting_at(4);
+        recent.extend([entry(5, &[change(0, 1, 2)]), entry(6, &[]), entry(7, &[change(0, 2, 4)])], 9);
+        assert_eq!(after(&recent, 4, 100), Some((vec![change(0, 1, 4)], 9)));
+        assert_eq!(after(&recent, 5, 100), Some((vec![change(0, 2, 4)], 9)));
+        assert_eq!(after(&recent, 9, 100), Some((vec![], 9)));
+    }
+
+    #[test]
+    fn a_range_limited_by_size_ends_between_two_entries() {
+        let mut recent = RecentEntries::starting_at(0);
+        recent.extend((1..=3).map(|n| entry(n, &[change(0, n, n + 1), change(1, n, n + 1)])), 3);
+        assert_eq!(after(&recent, 0, 3), Some((vec![change(0, 1, 3), change(1, 1, 3)], 2)));
     }
 
     #[test]
     fn removed_entries_are_never_skipped() {
         let mut recent = RecentEntries::starting_at(10);
-        assert_eq!(indexes(&recent, 9, 100), None);
-        recent.extend([entry(11, RECENT_ITEMS_MAX), entry(12, 1)], 12);
-        assert_eq!(indexes(&recent, 10, 100), None);
-        assert_eq!(indexes(&recent, 11, 100), Some((vec![12], 12)));
+        assert_eq!(after(&recent, 9, 100), None);
+        recent.extend([entry(11, &vec![change(0, 1, 2); RECENT_CHANGES_MAX]), entry(12, &[change(0, 2, 3)])], 12);
+        assert_eq!(after(&recent, 10, 100), None);
+        assert_eq!(after(&recent, 11, 100), Some((vec![change(0, 2, 3)], 12)));
     }
 }

@@ -3,15 +3,13 @@
 use std::{collections::HashMap, fmt::Debug};
 
 use bazaar_catalog::{
-    decide::entries_after,
-    incoming::{TakenBatch, replaced_by},
-    ledger::{Advance, Change, InventoryCopy, Ledger, StockUpdate},
+    ledger::{Advance, BatchVerdict, Change, InventoryCopy, Ledger, StockUpdate},
     store::Position,
 };
 use bazaar_domain::{
-    Cents, Listing, ListingChange, MonotonicTime, Quantity, Side, Stock, Trade, codec,
+    Cents, MonotonicTime, Stock, StockChange, codec,
     config::LeaseConfig,
-    internal::{InventorySnapshot, PublishBatch, PublishedEntry, PublishedItem},
+    internal::{InventorySnapshot, PublishBatch},
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -54,18 +52,16 @@ fn messages(mut bytes: &[u8]) -> bool {
 fn batch(ledger: &mut Ledger, record: &[u8]) -> bool {
     let Some(batch) = round_trip::<PublishBatch>(record) else { return false };
     let before = ledger.applied();
-    let Ok(Some(taken)) = TakenBatch::of(ledger, &batch) else { return false };
-    let (change, statuses) = taken.decide();
-    let statuses: Vec<(u64, usize)> = statuses.iter().map(|(index, items)| (*index, items.len())).collect();
-    let new_entries = entries_after(&batch.entries, before);
-    let items: Vec<(u64, usize)> = new_entries.iter().map(|entry| (entry.index, entry.items.len())).collect();
-    assert_eq!(statuses, items, "every item gets a status");
-    assert_eq!(change.through, batch.through.max(before), "the copy never moves back");
+    let Ok(BatchVerdict::Apply(change)) = ledger.check_batch(&batch) else { return false };
+    assert_eq!(change.through, if batch.previous == before { batch.through } else { before }, "no entry is skipped");
     let StockUpdate::Changed(changed) = change.update.clone() else { panic!("a batch replaces the inventory") };
+    for stock in &changed {
+        assert!(ledger.record(stock.name).is_none_or(|own| own.version < stock.version), "versions only grow");
+    }
     expose(ledger, change);
     for stock in changed {
         let shown = Some(stock).filter(|stock| stock.is_listed());
-        assert_eq!(ledger.stock(stock.name).copied(), shown, "lookups return the decided values");
+        assert_eq!(ledger.stock(stock.name).copied(), shown, "lookups return the published values");
     }
     true
 }
@@ -73,13 +69,13 @@ fn batch(ledger: &mut Ledger, record: &[u8]) -> bool {
 /// Replaces the inventory as the catalog does.
 fn inventory(ledger: &mut Ledger, record: &[u8]) -> bool {
     let Some(inventory) = round_trip::<InventorySnapshot>(record) else { return false };
-    if !ledger.takes_snapshot(&inventory).unwrap_or(false) {
+    if !ledger.accepts_inventory(&inventory).unwrap_or(false) {
         return false;
     }
     let stocks: HashMap<_, _> = inventory.stocks.iter().map(|stock| (stock.name, *stock)).collect();
     let listed = stocks.values().filter(|stock| stock.is_listed()).count();
     let index = inventory.index;
-    expose(ledger, replaced_by(inventory));
+    expose(ledger, inventory.into());
     assert_eq!((ledger.applied(), ledger.stock_count()), (index, listed));
     true
 }
@@ -92,27 +88,15 @@ fn expose(ledger: &mut Ledger, change: Change) {
     assert_eq!((ledger.applied(), ledger.exposed()), (through, through));
 }
 
-/// One record of each kind, and a sequence of messages: an inventory, then trades.
+/// One record of each kind, and a sequence of messages: an inventory, then the same batch twice.
 pub(crate) fn catalog_message_seeds() -> Vec<Vec<u8>> {
     let cluster_id = || "bazaar-0123456789abcdef".to_owned();
     let (name, price) = ("GameStart".parse().expect("a name"), Cents::new(1_599).expect("a small price"));
     let stock = Stock { name, price, quantity: 97, trade_volume: 3, version: 2, max_quantity: Some(200) };
-    let key = |text: &str| text.parse().expect("a key");
-    let quantity = Quantity::new(3).expect("not 0");
-    let trade = |text, side| PublishedItem::Trade(Trade::new(key(text), name, side, quantity));
-    let listing = |text, change| PublishedItem::Listing(Listing { key: key(text), name, change });
-    let items = vec![
-        trade("k-1", Side::Buy),
-        trade("k-2", Side::Sell),
-        listing("l-1", ListingChange::Restock { quantity: 50 }),
-        listing("l-2", ListingChange::Reprice { price }),
-        listing("l-3", ListingChange::List { price, quantity: 5, max_quantity: None }),
-        listing("l-4", ListingChange::Remove),
-    ];
-    let entries = vec![PublishedEntry { index: 8, items }];
-    let batch = codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: 7, through: 9, entries });
+    let changes = vec![StockChange { previous_version: Some(2), stock: Stock { quantity: 90, version: 5, ..stock } }];
+    let batch = codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: 7, through: 9, changes });
     let stocks = vec![stock];
-    let inventory = codec::encode(&InventorySnapshot { cluster_id: cluster_id(), index: 7, stocks, heals: false });
+    let inventory = codec::encode(&InventorySnapshot { cluster_id: cluster_id(), index: 7, stocks });
     let message = |kind: u8, record: &[u8]| {
         let length = u16::try_from(record.len()).expect("small");
         [&[kind][..], &length.to_be_bytes(), record].concat()

@@ -3,12 +3,12 @@
 use std::ops::Bound;
 
 use bazaar_domain::{
-    Listing, Rejection, Stock, Trade,
+    Listing, Rejection, Stock, StockChange, Trade,
     api::ServiceAddress,
     codec,
     internal::{
-        InvalidationAck, InvalidationBatch, InventorySnapshot, ItemStatus, JoinReply, JoinRequest, LeaseGrant,
-        LeaseRequest, OrderRead, OrderReadAnswer, PublishBatch, PublishReply, PublishedEntry, PublishedItem, Submitted,
+        FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, InventorySnapshot, JoinReply,
+        JoinRequest, LeaseGrant, LeaseRequest, OrderRead, OrderReadAnswer, PublishBatch, PublishReply, Submitted,
         SubscribeReply, SubscribeRequest, UnsubscribeRequest,
     },
     order::{Decision, Outcome},
@@ -66,23 +66,21 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
         OrderReadAnswer::Stocks { stocks: vec![stock()], log_index: 7 },
     ];
     let listed = samples::changes().map(listing).to_vec();
-    let items = (1..4).map(|number| PublishedItem::Trade(trade(number)));
-    let items = items.chain(listed.iter().cloned().map(PublishedItem::Listing)).collect();
-    let entries = vec![PublishedEntry { index: 8, items }];
-    let statuses = vec![(8, vec![ItemStatus::new(None, Some(&stock())), ItemStatus::new(None, None)])];
+    let changes = vec![StockChange { previous_version: Some(1), stock: stock() }];
     let stocks: Vec<Stock> = vec![stock(); 2];
     let voters = vec![ServiceAddress { id: 1, service: address() }];
     let frontend = 0x0123_4567_89ab_cdef_u128;
-    let names = vec![stock().name];
+    let names = InvalidatedStocks::Named(vec![stock().name]);
+    let lease = FrontendLease::Granted(std::time::Duration::from_secs(1));
     let messages = [
         codec::encode(&(1..4).map(trade).collect::<Vec<_>>()),
         codec::encode(&listed),
         codec::encode(&Submitted { log_index: 7, decisions }),
         codec::encode(&reads),
         codec::encode(&answers),
-        codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: 7, through: 9, entries }),
-        codec::encode(&InventorySnapshot { cluster_id: cluster_id(), index: 9, stocks, heals: false }),
-        codec::encode(&PublishReply { incarnation: 5, applied: 9, exposed: 8, statuses }),
+        codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: 7, through: 9, changes }),
+        codec::encode(&InventorySnapshot { cluster_id: cluster_id(), index: 9, stocks }),
+        codec::encode(&PublishReply { incarnation: 5, applied: 9, exposed: 8, needs_inventory: false }),
         codec::encode(&LeaseRequest { incarnation: 5 }),
         codec::encode(&LeaseGrant {
             cluster_id: cluster_id(),
@@ -94,9 +92,9 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
         }),
         codec::encode(&JoinRequest { cluster_id: cluster_id() }),
         codec::encode(&SubscribeRequest { frontend, session: 2, internal_address: address() }),
-        codec::encode(&SubscribeReply { incarnation: 5, session: 2, duration_micros: 1_000_000 }),
+        codec::encode(&SubscribeReply { incarnation: 5, session: 2, lease }),
         codec::encode(&UnsubscribeRequest { frontend, session: 2 }),
-        codec::encode(&InvalidationBatch { incarnation: 5, session: 2, batch: 1, index: 9, names }),
+        codec::encode(&InvalidationBatch { incarnation: 5, session: 2, batch: 1, index: 9, stocks: names }),
         codec::encode(&InvalidationAck { frontend, incarnation: 5, session: 2, batch: 1 }),
     ];
     messages.iter().zip(0..).map(|(body, kind)| with_selector(kind, body)).collect()

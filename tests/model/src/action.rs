@@ -22,20 +22,10 @@ pub enum Action {
     Elect(usize),
     /// The catalog requests a lease from a replica, which grants it.
     Grant(usize),
-    /// The catalog accepts a published batch.
-    Publish {
-        /// Last log index of the batch.
-        through: u64,
-        /// The catalog decides differently from the leader.
-        diverges: bool,
-    },
-    /// The catalog accepts an inventory snapshot.
-    Inventory {
-        /// Log index of the snapshot.
-        index: u64,
-        /// Whether it repairs a divergence.
-        heals: bool,
-    },
+    /// The catalog receives the changes of the log indexes `(previous, through]`.
+    Publish { previous: u64, through: u64 },
+    /// The catalog accepts the inventory at a log index.
+    Inventory { index: u64 },
     /// The catalog exposes the pending change.
     Expose,
     /// The catalog restarts after a crash.
@@ -116,17 +106,12 @@ fn add_changes(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
     }
     let applied = state.catalog.ledger.applied();
     let newest = state.replicas.iter().map(|replica| replica.applied).max().unwrap_or(0);
-    for through in applied + 1..=newest {
-        actions.push(Action::Publish { through, diverges: false });
-        if state.spent.divergences < bounds.divergences {
-            actions.push(Action::Publish { through, diverges: true });
-        }
+    let starts = if bounds.has_misplaced_batches { FIRST_INDEX..=newest } else { applied..=applied };
+    for previous in starts {
+        actions.extend((previous + 1..=newest).map(|through| Action::Publish { previous, through }));
     }
     if bounds.has_snapshots {
-        actions.extend((FIRST_INDEX..=newest).map(|index| Action::Inventory { index, heals: false }));
-    }
-    if state.catalog.is_diverged {
-        actions.extend((applied..=newest).map(|index| Action::Inventory { index, heals: true }));
+        actions.extend((FIRST_INDEX..=newest).map(|index| Action::Inventory { index }));
     }
 }
 

@@ -32,8 +32,10 @@ pub struct Bounds {
     pub has_stale_messages: bool,
     /// Whether the catalog also receives inventory snapshots.
     pub has_snapshots: bool,
-    /// Number of trades that the catalog decides differently from the leader.
-    pub divergences: u32,
+    /// Whether batches also start before or after the catalog's log position.
+    pub has_misplaced_batches: bool,
+    /// Whether the catalog starts with stocks that are one version older than its log position says.
+    pub has_wrong_copy: bool,
     /// Whether grants reach the catalog late.
     pub has_late_grants: bool,
     /// Whether fetches reach the catalog late.
@@ -63,7 +65,8 @@ impl Bounds {
             repeats: 0,
             has_stale_messages: false,
             has_snapshots: false,
-            divergences: 0,
+            has_misplaced_batches: false,
+            has_wrong_copy: false,
             has_late_grants: false,
             has_slow_fetches: false,
             has_joins: false,

@@ -54,8 +54,8 @@ goals! {
     Shared,
     /// an inventory snapshot was exposed
     InventoryExposed,
-    /// a divergence was repaired
-    Healed,
+    /// the catalog found that its copy was wrong, and asked for the inventory
+    InventoryRequested,
     /// a deposed leader that did not know it yet granted a lease
     DeposedGranted,
 }

@@ -1,22 +1,14 @@
 //! An abstract Raft log with committed entries only.
 
-use std::collections::HashMap;
-
-use bazaar_catalog::{
-    decide::{Base, decide_entries},
-    ledger::InventoryCopy,
-};
+use bazaar_catalog::ledger::InventoryCopy;
 use bazaar_domain::{
-    Cents, IdempotencyKey, Quantity, Side, Stock, StockName, Trade,
-    internal::{InventorySnapshot, PublishBatch, PublishedEntry, PublishedItem},
+    Cents, Stock, StockChange, StockName,
+    internal::{InventorySnapshot, PublishBatch},
 };
 
 pub const CLUSTER: &str = "model";
 /// At the start, everything up to this index is applied and exposed.
 pub const FIRST_INDEX: u64 = 1;
-/// Initial quantity of each stock: enough that no trade is rejected.
-const QUANTITY: u64 = 100;
-const PRICE_CENTS: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Content {
@@ -70,57 +62,35 @@ impl Log {
 
     /// The batch that a leader publishes for `(previous, through]`.
     pub fn batch(&self, previous: u64, through: u64) -> PublishBatch {
-        PublishBatch { cluster_id: CLUSTER.into(), previous, through, entries: self.published(previous, through) }
+        let changes = self.range(previous, through).filter_map(|(index, entry)| match entry.content {
+            Content::Blank => None,
+            Content::Trade(stock) => Some(StockChange {
+                previous_version: Some(self.version(stock, index - 1)),
+                stock: self.stock(stock, index),
+            }),
+        });
+        PublishBatch { cluster_id: CLUSTER.into(), previous, through, changes: StockChange::merge(changes) }
     }
 
     /// The leader's inventory at an index.
-    pub fn snapshot(&self, stocks: usize, index: u64, heals: bool) -> InventorySnapshot {
-        let copy = self.copy(stocks, index);
-        let stocks = copy.stocks.into_values().collect();
-        InventorySnapshot { cluster_id: CLUSTER.into(), index, stocks, heals }
+    pub fn snapshot(&self, stocks: usize, index: u64) -> InventorySnapshot {
+        let stocks = (0..stocks).map(|stock| self.stock(stock, index)).collect();
+        InventorySnapshot { cluster_id: CLUSTER.into(), index, stocks }
     }
 
     /// The copy of a catalog that applied everything up to an index.
     pub fn copy(&self, stocks: usize, index: u64) -> InventoryCopy {
-        let mut all: HashMap<StockName, Stock> = (0..stocks).map(|stock| (name(stock), listed(stock))).collect();
-        let base = Base { stocks: all.clone(), records: stocks };
-        let decided = decide_entries(base, &self.published(0, index));
-        all.extend(decided.changed.into_iter().map(|stock| (stock.name, stock)));
-        InventoryCopy { cluster_id: Some(CLUSTER.into()), applied: index, stocks: all }
+        let stocks = (0..stocks).map(|stock| (name(stock), self.stock(stock, index))).collect();
+        InventoryCopy { cluster_id: Some(CLUSTER.into()), applied: index, stocks }
     }
 
-    fn published(&self, after: u64, through: u64) -> Vec<PublishedEntry> {
-        let trade = |(index, entry): (u64, Entry)| match entry.content {
-            Content::Blank => None,
-            Content::Trade(stock) => Some(PublishedEntry { index, items: vec![trade(stock, index)] }),
-        };
-        self.range(after, through).filter_map(trade).collect()
+    /// A stock after an index. Only its version matters to the model.
+    fn stock(&self, stock: usize, index: u64) -> Stock {
+        let (price, version) = (Cents::new(100).expect("a small price"), self.version(stock, index));
+        Stock { name: name(stock), price, quantity: 100, trade_volume: 0, version, max_quantity: None }
     }
 }
 
 pub fn name(stock: usize) -> StockName {
     StockName::new(["S", "U"][stock]).expect("a letter is a name")
-}
-
-/// The price in the leader's inventory.
-pub fn price() -> Cents {
-    Cents::new(PRICE_CENTS).expect("a small price")
-}
-
-/// The price that the catalog has after a divergence.
-pub fn wrong_price() -> Cents {
-    Cents::new(PRICE_CENTS + 1).expect("a small price")
-}
-
-fn listed(stock: usize) -> Stock {
-    Stock { name: name(stock), price: price(), quantity: QUANTITY, trade_volume: 0, version: 1, max_quantity: None }
-}
-
-fn trade(stock: usize, index: u64) -> PublishedItem {
-    PublishedItem::Trade(Trade::new(
-        IdempotencyKey::new(&index.to_string()).expect("digits are a key"),
-        name(stock),
-        Side::Buy,
-        Quantity::new(1).expect("one is a quantity"),
-    ))
 }

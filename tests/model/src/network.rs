@@ -1,10 +1,13 @@
 //! Messages in flight. A message that is never delivered is lost.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    time::Duration,
+};
 
 use bazaar_domain::{
     MonotonicTime,
-    internal::{InvalidationAck, InvalidationBatch, SubscribeReply},
+    internal::{FrontendLease, InvalidationAck, InvalidationBatch, SubscribeReply},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -13,7 +16,7 @@ pub enum Message {
     Grant {
         /// When the catalog sent its request, by its clock.
         asked_at: MonotonicTime,
-        duration_micros: u64,
+        duration: Duration,
         floor: u64,
     },
     /// A frontend's lease request to the catalog.
@@ -89,19 +92,18 @@ impl Network {
     /// Drops responses that have expired, and forgets the exact age of expired requests. `clock` reads the clock of the
     /// requester; `None` is the catalog.
     pub fn forget_past(&mut self, ttl_ticks: u64, clock: impl Fn(Option<usize>) -> MonotonicTime) {
-        let is_over = |asked_at: MonotonicTime, micros: u64, now: MonotonicTime| {
-            now.since(asked_at) >= std::time::Duration::from_micros(micros)
-        };
+        let is_over = |asked_at: MonotonicTime, duration: Duration, now: MonotonicTime| now.since(asked_at) >= duration;
         self.0.retain(|message| match message {
-            Message::Grant { asked_at, duration_micros, .. } => !is_over(*asked_at, *duration_micros, clock(None)),
-            Message::Reply { frontend, asked_at, reply } => {
-                !is_over(*asked_at, reply.duration_micros, clock(Some(*frontend)))
-            }
+            Message::Grant { asked_at, duration, .. } => !is_over(*asked_at, *duration, clock(None)),
+            Message::Reply { frontend, asked_at, reply } => match reply.lease {
+                FrontendLease::Granted(duration) => !is_over(*asked_at, duration, clock(Some(*frontend))),
+                FrontendLease::Refused => false,
+            },
             Message::Request { .. } | Message::Invalidation { .. } | Message::Ack(_) => true,
         });
         for message in &mut self.0 {
             if let Message::Request { frontend, asked_at, .. } = message
-                && is_over(*asked_at, 1_000 * ttl_ticks, clock(Some(*frontend)))
+                && is_over(*asked_at, Duration::from_millis(ttl_ticks), clock(Some(*frontend)))
             {
                 *asked_at = MonotonicTime::ZERO;
             }

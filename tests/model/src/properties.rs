@@ -6,12 +6,12 @@
 use std::fmt;
 
 use bazaar_catalog::ledger::Serving;
-use bazaar_domain::{Cents, MonotonicTime};
+use bazaar_domain::MonotonicTime;
 use bazaar_frontend::lookup::cache::Lookup;
 
 use crate::{
     goals::{Goal, Goals},
-    log::{Content, name, wrong_price},
+    log::{Content, name},
     state::{Owner, State},
     trace::{frontend_name, replica_name, stock_name},
 };
@@ -31,8 +31,8 @@ pub enum Violation {
     MissingOrder { by: String },
     /// The catalog's exposed index decreased within one incarnation.
     ExposureWentBack { from: u64, to: u64 },
-    /// A diverged value was shown after the repair.
-    Diverged { by: String, stock: usize },
+    /// The catalog took its correct copy for a wrong one.
+    FalseAlarm,
 }
 
 impl fmt::Display for Violation {
@@ -49,9 +49,7 @@ impl fmt::Display for Violation {
             Self::ExposureWentBack { from, to } => {
                 write!(f, "the catalog's exposed index decreases from {from} to {to}")
             }
-            Self::Diverged { by, stock } => {
-                write!(f, "{by} shows the diverged value of {} after the repair", stock_name(*stock))
-            }
+            Self::FalseAlarm => f.write_str("the catalog asks for the inventory although its copy is correct"),
         }
     }
 }
@@ -123,7 +121,7 @@ fn check_exposure(state: &mut State, before: &State, record: &mut Record) {
 
 /// Every leader learns at once what the catalog has exposed. Learning it later would only delay answers.
 fn learn_exposure(state: &mut State, record: &mut Record) {
-    let exposed = state.catalog.ledger.reply(Vec::new(), state.now(Owner::Catalog)).exposed;
+    let exposed = state.catalog.ledger.reply(state.now(Owner::Catalog)).exposed;
     for replica in 0..state.replicas.len() {
         let known = &state.replicas[replica];
         if known.believes_it_leads() && exposed > known.release.catalog_exposed() {
@@ -165,7 +163,10 @@ fn show_order(state: &mut State, replica: usize, index: u64, by_ack: u64, record
     for (index, stock) in log.range(state.shown.order_index, index).filter_map(trade) {
         state.shown.order_index = index;
         let version = log.version(stock, index);
-        state.shown.versions[stock] = state.shown.versions[stock].max(version);
+        // This includes the other stocks: the trade must have repaired all of a wrong copy.
+        for (stock, shown) in state.shown.versions.iter_mut().enumerate() {
+            *shown = log.version(stock, index).max(*shown);
+        }
         let is_acked = index <= by_ack;
         record.goals.add(if is_acked { Goal::AnsweredByAck } else { Goal::AnsweredWithoutAck });
         if replica > 0 {
@@ -195,7 +196,7 @@ fn answer_at_catalog(state: &mut State, record: &mut Record) {
         if read.version > 1 {
             record.goals.add(Goal::ServedNewValue);
         }
-        show_stock(state, "the catalog", stock, read.version, read.price, record);
+        show_stock(state, "the catalog", stock, read.version, record);
     }
 }
 
@@ -206,11 +207,11 @@ fn answer_from_cache(state: &mut State, frontend: usize, record: &mut Record) {
         let Lookup::Hit(answer) = state.frontend(frontend).cache.lookup(&name(stock), now) else { continue };
         let version = answer.stock.version;
         record.goals.add(if version > 1 { Goal::HitNewValue } else { Goal::Hit });
-        show_stock(state, &frontend_name(frontend), stock, version, answer.stock.price, record);
+        show_stock(state, &frontend_name(frontend), stock, version, record);
     }
 }
 
-fn show_stock(state: &mut State, by: &str, stock: usize, version: u64, price: Cents, record: &mut Record) {
+fn show_stock(state: &mut State, by: &str, stock: usize, version: u64, record: &mut Record) {
     let shown = &mut state.shown.versions[stock];
     if version < *shown {
         return record.fail(Violation::StaleLookup { by: by.to_owned(), stock, version, shown: *shown });
@@ -218,9 +219,6 @@ fn show_stock(state: &mut State, by: &str, stock: usize, version: u64, price: Ce
     if version > *shown {
         *shown = version;
         record.note(|| format!("{by} answers a lookup of {} with version {version}", stock_name(stock)));
-    }
-    if state.shown.is_healed && price == wrong_price() {
-        record.fail(Violation::Diverged { by: by.to_owned(), stock });
     }
 }
 

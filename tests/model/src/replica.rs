@@ -98,7 +98,7 @@ impl Replica {
 
     /// Like `Gate::released`.
     pub fn released(&self, now: MonotonicTime) -> u64 {
-        self.release.released(now).min(self.applied)
+        self.release.released(self.applied, now)
     }
 
     /// The highest index that a waiting order read may show now.

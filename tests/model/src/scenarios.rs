@@ -36,10 +36,18 @@ pub fn all() -> Vec<Scenario> {
             goals: CACHED,
         },
         Scenario {
-            name: "longer-leases",
-            about: "provisional leases can end after the catalog's lease",
-            bounds: Bounds { ttl_ticks: 3, ticks: 4, ..base() },
-            goals: CACHED,
+            name: "misplaced-batches",
+            about: "batches are repeated, overlap, or leave gaps, and the catalog may lose its newest copies; no cache",
+            bounds: Bounds {
+                has_misplaced_batches: true,
+                stocks: 2,
+                trades: vec![0, 1, 0],
+                crashes: 1,
+                has_older_copies: true,
+                frontends: 0,
+                ..base()
+            },
+            goals: BASE,
         },
         Scenario {
             name: "late-messages",
@@ -104,10 +112,10 @@ pub fn all() -> Vec<Scenario> {
             goals: &[Goal::InventoryExposed, Goal::HitNewValue],
         },
         Scenario {
-            name: "divergence",
-            about: "the catalog decides a trade differently, and is repaired",
-            bounds: Bounds { divergences: 1, ticks: 2, ..base() },
-            goals: &[Goal::InventoryExposed, Goal::Healed, Goal::HitNewValue],
+            name: "wrong-copy",
+            about: "two stocks are wrong in the catalog's copy, and a trade of one repairs both",
+            bounds: Bounds { has_wrong_copy: true, stocks: 2, ticks: 2, ..base() },
+            goals: &[Goal::InventoryExposed, Goal::InventoryRequested, Goal::HitNewValue],
         },
         Scenario {
             name: "shared-fetches",

@@ -8,7 +8,7 @@ use std::{
 
 use bazaar_catalog::ledger::{InventoryCopy, Ledger};
 use bazaar_domain::MonotonicTime;
-use bazaar_frontend::lookup::cache::{Cache, Sharing, StockAnswer, Ticket};
+use bazaar_frontend::lookup::cache::{Cache, Sharing, StockResponse, Ticket};
 
 use crate::{
     bounds::Bounds,
@@ -37,14 +37,12 @@ pub struct CatalogProcess {
     pub disk: Rc<InventoryCopy>,
     /// The highest index exposed in this incarnation.
     pub exposed: u64,
-    /// Whether it still has a trade that it decided differently from the leader.
-    pub is_diverged: bool,
 }
 
 impl Hash for CatalogProcess {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        // `applied` and `is_diverged` determine the content of the disk.
-        (self.disk.applied, self.exposed, self.is_diverged).hash(state);
+        // `applied` determines the content of the disk.
+        (self.disk.applied, self.exposed).hash(state);
         self.ledger.hash(state);
     }
 }
@@ -58,13 +56,13 @@ pub struct InFlightFetch {
     /// The lowest version that the lookup may return.
     pub must_see: u64,
     /// The catalog's answer, and whether it may be cached.
-    pub answer: Option<(Arc<StockAnswer>, bool)>,
+    pub answer: Option<(Arc<StockResponse>, bool)>,
 }
 
 impl Hash for InFlightFetch {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.stock, self.ticket, self.must_see).hash(state);
-        let seen = |answer: &StockAnswer| (answer.log_index, answer.stock.version, answer.stock.price);
+        let seen = |answer: &StockResponse| (answer.log_index, answer.stock.version);
         self.answer.as_ref().map(|(answer, cacheable)| (seen(answer), cacheable)).hash(state);
     }
 }
@@ -96,8 +94,6 @@ pub struct Shown {
     pub versions: [u64; STOCKS_MAX],
     /// Log index of the newest order.
     pub order_index: u64,
-    /// A divergence was repaired, so diverged values must not appear any more.
-    pub is_healed: bool,
 }
 
 /// How much of the bounds is used up.
@@ -108,7 +104,6 @@ pub struct Spent {
     pub crashes: u32,
     /// Messages delivered twice.
     pub repeats: u32,
-    pub divergences: u32,
     pub missed_ticks: u32,
 }
 
@@ -136,7 +131,10 @@ impl State {
         let leader = Part::new(Replica::leading(leases));
         let follower = Part::new(Replica::following(leases));
         let log = Log::default();
-        let disk = log.copy(bounds.stocks, FIRST_INDEX);
+        let mut disk = log.copy(bounds.stocks, FIRST_INDEX);
+        // Nobody can notice a wrong copy before the first trade, so clients may see it until then.
+        let first_version = if bounds.has_wrong_copy { 0 } else { 1 };
+        disk.stocks.values_mut().for_each(|stock| stock.version = first_version);
         let mut ledger = Ledger::new(1, leases, disk.clone(), MonotonicTime::ZERO);
         ledger.forget_past(MonotonicTime::from_millis(START_MILLIS));
         let frontend = Frontend { cache: Cache::new(bounds.cache_size), flights: Vec::new(), waiters: Vec::new() };
@@ -147,15 +145,10 @@ impl State {
             term: 1,
             elected_replica: 0,
             replicas,
-            catalog: Part::new(CatalogProcess {
-                ledger,
-                disk: Rc::new(disk),
-                exposed: FIRST_INDEX,
-                is_diverged: false,
-            }),
+            catalog: Part::new(CatalogProcess { ledger, disk: Rc::new(disk), exposed: FIRST_INDEX }),
             frontends: vec![Part::new(frontend); bounds.frontends],
             network: Part::new(Network::default()),
-            shown: Shown { versions: [1; STOCKS_MAX], order_index: 0, is_healed: false },
+            shown: Shown { versions: [first_version; STOCKS_MAX], order_index: 0 },
             spent: Spent::default(),
             slow: None,
         }

@@ -2,24 +2,21 @@
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
-use bazaar_catalog::{
-    decide::{decide_entries, entries_after, names},
-    ledger::{Advance, Change, InventoryCopy, Ledger, Serving, StockUpdate},
-};
+use bazaar_catalog::ledger::{Advance, BatchVerdict, Change, InventoryCopy, Ledger, Serving, StockUpdate};
 use bazaar_domain::{
     api::StockView,
-    internal::{InvalidationAck, SubscribeReply, SubscribeRequest},
+    internal::{FrontendLease, InvalidationAck, SubscribeReply, SubscribeRequest},
 };
-use bazaar_frontend::lookup::cache::{Lookup, Sharing, StockAnswer};
+use bazaar_frontend::lookup::cache::{Lookup, Sharing, StockResponse};
 
 use crate::{
     action::Action,
     bounds::Bounds,
     goals::Goal,
-    log::{CLUSTER, Content, name, wrong_price},
+    log::{CLUSTER, Content, name},
     network::Message,
     part::Part,
-    properties::{Record, end_lookup, observe},
+    properties::{Record, Violation, end_lookup, observe},
     replica::Deposed,
     state::{CatalogProcess, InFlightFetch, Owner, State, Waiter},
     trace::frontend_name,
@@ -47,8 +44,8 @@ impl State {
             Action::Apply(replica) => self.apply(replica),
             Action::Elect(replica) => self.elect(replica),
             Action::Grant(replica) => self.grant(replica, bounds, record),
-            Action::Publish { through, diverges } => self.publish(through, diverges),
-            Action::Inventory { index, heals } => self.take_inventory(index, heals, bounds),
+            Action::Publish { previous, through } => self.publish(previous, through, bounds, record),
+            Action::Inventory { index } => self.take_inventory(index, bounds),
             Action::Expose => self.expose(record),
             Action::Restart { copy } => self.restart(copy, bounds),
             Action::RequestLease(frontend) => self.request_lease(frontend, bounds),
@@ -144,8 +141,7 @@ impl State {
         }
         let asked_at = self.now(Owner::Catalog);
         record.note(|| format!("it lasts {:?} and has floor {}", granted.duration, granted.floor));
-        let duration_micros = u64::try_from(granted.duration.as_micros()).ok()?;
-        let message = Message::Grant { asked_at, duration_micros, floor: granted.floor };
+        let message = Message::Grant { asked_at, duration: granted.duration, floor: granted.floor };
         if bounds.has_late_grants {
             self.network().send(message);
             return Some(());
@@ -153,31 +149,33 @@ impl State {
         self.take_message(message, record)
     }
 
-    fn publish(&mut self, through: u64, diverges: bool) -> Option<()> {
-        let now = self.now(Owner::Catalog);
+    fn publish(&mut self, previous: u64, through: u64, bounds: &Bounds, record: &mut Record) -> Option<()> {
         let ledger = &self.catalog.ledger;
-        let batch = self.log.batch(ledger.applied(), through);
-        ledger.takes_batch(&batch).ok().filter(|is_taken| *is_taken)?;
-        let fresh = entries_after(&batch.entries, ledger.applied());
-        let mut changed = decide_entries(ledger.base(names(fresh)), fresh).changed;
-        if diverges {
-            changed.iter_mut().for_each(|stock| stock.price = wrong_price());
-            self.spent.divergences += 1;
-            self.catalog().is_diverged |= !changed.is_empty();
+        match ledger.check_batch(&self.log.batch(previous, through)).expect("the batch is well-formed") {
+            BatchVerdict::Apply(change) if change == ledger.empty_change(CLUSTER) => None,
+            BatchVerdict::Apply(change) => self.begin(change),
+            BatchVerdict::NeedsInventory(_) => {
+                if !bounds.has_wrong_copy {
+                    record.fail(Violation::FalseAlarm);
+                }
+                record.goals.add(Goal::InventoryRequested);
+                // The request changes no state, so a late or lost inventory is the same as a late or lost batch.
+                self.take_inventory(through, bounds)
+            }
         }
-        self.begin(Change { cluster_id: batch.cluster_id, through, update: StockUpdate::Changed(changed) }, now)
     }
 
-    fn take_inventory(&mut self, index: u64, heals: bool, bounds: &Bounds) -> Option<()> {
-        let now = self.now(Owner::Catalog);
-        let snapshot = self.log.snapshot(bounds.stocks, index, heals);
-        self.catalog.ledger.takes_snapshot(&snapshot).ok().filter(|is_taken| *is_taken)?;
-        let stocks = snapshot.stocks.into_iter().map(|stock| (stock.name, stock)).collect();
-        self.begin(Change { cluster_id: snapshot.cluster_id, through: index, update: StockUpdate::All(stocks) }, now)
+    fn take_inventory(&mut self, index: u64, bounds: &Bounds) -> Option<()> {
+        let snapshot = self.log.snapshot(bounds.stocks, index);
+        if !self.catalog.ledger.accepts_inventory(&snapshot).expect("the inventory is valid") {
+            return None;
+        }
+        self.begin(snapshot.into())
     }
 
     /// Stores a change, begins its exposure, and sends the invalidations.
-    fn begin(&mut self, change: Change, now: bazaar_domain::MonotonicTime) -> Option<()> {
+    fn begin(&mut self, change: Change) -> Option<()> {
+        let now = self.now(Owner::Catalog);
         let catalog = self.catalog();
         store(Rc::make_mut(&mut catalog.disk), &change);
         let sends = catalog.ledger.begin(change, now);
@@ -193,11 +191,6 @@ impl State {
         let Advance::Exposed(replaced) = self.catalog().ledger.advance(now) else { return None };
         if replaced.is_some() {
             record.goals.add(Goal::InventoryExposed);
-            if self.catalog.is_diverged {
-                self.catalog().is_diverged = false;
-                self.shown.is_healed = true;
-                record.goals.add(Goal::Healed);
-            }
         }
         Some(())
     }
@@ -205,12 +198,11 @@ impl State {
     fn restart(&mut self, copy: Option<u64>, bounds: &Bounds) -> Option<()> {
         self.spent.crashes += 1;
         let disk = copy.map(|index| Rc::new(self.log.copy(bounds.stocks, index)));
-        let is_diverged = self.catalog.is_diverged && disk.is_none();
         let disk = disk.unwrap_or_else(|| Rc::clone(&self.catalog.disk));
         let incarnation = self.catalog.ledger.incarnation() + 1;
         let ledger = Ledger::new(incarnation, bounds.leases(), (*disk).clone(), self.now(Owner::Catalog));
         let exposed = ledger.exposed();
-        self.catalog = Part::new(CatalogProcess { ledger, disk, exposed, is_diverged });
+        self.catalog = Part::new(CatalogProcess { ledger, disk, exposed });
         self.network().drop_grants();
         Some(())
     }
@@ -223,7 +215,7 @@ impl State {
         if cache.leased_until(asked_at).is_some_and(|end| end >= best) {
             return None;
         }
-        let session = cache.lease_request(asked_at);
+        let session = cache.session(asked_at);
         self.network().send(Message::Request { frontend, session, asked_at });
         Some(())
     }
@@ -236,8 +228,8 @@ impl State {
 
     fn take_message(&mut self, message: Message, record: &mut Record) -> Option<()> {
         match message {
-            Message::Grant { asked_at, duration_micros, floor } => {
-                let (duration, now) = (Duration::from_micros(duration_micros), self.now(Owner::Catalog));
+            Message::Grant { asked_at, duration, floor } => {
+                let now = self.now(Owner::Catalog);
                 let ledger = &mut self.catalog().ledger;
                 ledger.lease_granted(CLUSTER, asked_at, duration, floor, now);
                 ledger.forget_past(now);
@@ -264,8 +256,8 @@ impl State {
         let now = self.now(Owner::Catalog);
         let request = SubscribeRequest { frontend: frontend as u128, session, internal_address: ADDRESS.into() };
         let reply = self.catalog().ledger.subscribe(&request, now);
-        record.note(|| format!("the catalog grants {} µs", reply.duration_micros));
-        if reply.duration_micros > 0 {
+        record.note(|| format!("the catalog replies {:?}", reply.lease));
+        if reply.lease != FrontendLease::Refused {
             self.network().send(Message::Reply { frontend, asked_at, reply });
         }
     }
@@ -279,8 +271,8 @@ impl State {
     ) {
         let now = self.now(Owner::Frontend(frontend));
         let cache = &mut self.frontend(frontend).cache;
-        cache.lease_answer(reply, asked_at, now);
-        if cache.lease_request(now) > 1 && cache.leased_until(now).is_some() {
+        cache.lease_reply(reply, asked_at, now);
+        if cache.session(now) > 1 && cache.leased_until(now).is_some() {
             record.goals.add(Goal::LeasedAgain);
         }
     }
@@ -318,7 +310,7 @@ impl State {
         let stock = self.frontends[frontend].flights[flight].stock;
         let reading = self.catalog().ledger.lookup(name(stock), now);
         let read = reading.value.filter(|_| reading.serving == Serving::Yes)?;
-        let answer = StockAnswer::new(StockView::from(&read), reading.index, None);
+        let answer = StockResponse::new(StockView::from(&read), reading.index, None);
         let flight = &mut self.frontend(frontend).flights[flight];
         if read.version >= flight.must_see {
             // The answer satisfies the lookup that sent the fetch.

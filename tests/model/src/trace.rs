@@ -83,14 +83,10 @@ fn describe(state: &State, action: Action) -> String {
             replica_name(state.elected_replica)
         ),
         Action::Grant(replica) => format!("{} grants the catalog a lease", replica_name(replica)),
-        Action::Publish { through, diverges } => {
-            let how = if diverges { ", and decides it differently from the leader" } else { "" };
-            format!("the catalog accepts the log through index {through}{how}")
+        Action::Publish { previous, through } => {
+            format!("the catalog receives the changes after index {previous} through {through}")
         }
-        Action::Inventory { index, heals } => {
-            let why = if heals { ", which repairs a divergence" } else { "" };
-            format!("the catalog accepts the inventory of index {index}{why}")
-        }
+        Action::Inventory { index } => format!("the catalog accepts the inventory of index {index}"),
         Action::Expose => "the catalog exposes the pending change".into(),
         Action::Restart { copy: None } => "the catalog crashes and restarts".into(),
         Action::Restart { copy: Some(index) } => {

@@ -1,5 +1,4 @@
-//! The catalog: the real ledger and decision code, called in the same order as in the real `catalog.rs`, `push.rs` and
-//! `lease.rs`.
+//! The catalog: the real ledger, called in the same order as in the real `catalog/` and `lease.rs`.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -7,9 +6,8 @@ use std::{
     time::Duration,
 };
 
-use bazaar_catalog::{
-    incoming::{Statuses, TakenBatch, replaced_by},
-    ledger::{Advance, Change, InventoryCopy, Ledger, SendInvalidation, Serving, StockUpdate},
+use bazaar_catalog::ledger::{
+    Advance, BatchVerdict, Change, InventoryCopy, Ledger, SendInvalidation, Serving, StockUpdate,
 };
 use bazaar_domain::{
     ApiError, ErrorKind, MonotonicTime,
@@ -21,7 +19,7 @@ use rand::{RngExt, rngs::SmallRng};
 
 use crate::{
     counters::{Counter, Counters},
-    message::{CallId, CallIds, Effects, Message, Process, Request, Response, StockReply, Timer},
+    message::{CallId, CallIds, Effect, Effects, Message, Process, Request, Response, StockReply, Timer},
     raft::REPLICAS,
     slot::StartContext,
 };
@@ -56,7 +54,6 @@ enum Content {
 struct Exposing {
     from: Process,
     call: CallId,
-    statuses: Statuses,
     pushes: BTreeMap<u128, SendInvalidation>,
 }
 
@@ -71,10 +68,6 @@ pub struct Catalog {
     pushes: BTreeMap<CallId, u128>,
     frontends: BTreeMap<u128, Process>,
     known_leader: Option<usize>,
-    /// Whether a lookup has arrived since the last lease request.
-    needs_lease: bool,
-    /// Whether the lease is not renewed, because nobody needs it.
-    pauses: bool,
     /// Lease requests in flight: the replica, and when the request was sent.
     asked: BTreeMap<CallId, (usize, MonotonicTime)>,
     calls: CallIds,
@@ -94,8 +87,6 @@ impl Catalog {
             pushes: BTreeMap::new(),
             frontends: BTreeMap::new(),
             known_leader: None,
-            needs_lease: false,
-            pauses: false,
             asked: BTreeMap::new(),
             calls: CallIds::of(Process::Catalog, incarnation),
         }
@@ -133,10 +124,6 @@ impl Catalog {
         match timer {
             Timer::Tick => {}
             Timer::Renew if !self.asked.is_empty() => {}
-            Timer::Renew if self.known_leader.is_some() && !self.needs_lease && !self.ledger.may_be_cached() => {
-                self.pauses = true;
-                out.count(Counter::LeasePaused);
-            }
             Timer::Renew => self.request_lease(now, out),
             Timer::RetryPush(frontend) => self.push(frontend, now, out),
             Timer::CallTimeout(call) => self.answered(call, Err(CallError::Timeout), now, out),
@@ -148,10 +135,6 @@ impl Catalog {
     fn handle_call(&mut self, from: Process, call: CallId, request: Request, now: MonotonicTime, out: &mut Effects) {
         let content = match request {
             Request::Stock(name) => {
-                self.needs_lease = true;
-                if std::mem::take(&mut self.pauses) {
-                    self.request_lease(now, out);
-                }
                 let reading = self.ledger.lookup(name, now);
                 let reply = StockReply { stock: reading.value, index: reading.index, cacheable: reading.cacheable };
                 let result = match reading.serving {
@@ -181,7 +164,7 @@ impl Catalog {
             if let Some(exposing) = self.exposing.take() {
                 match self.ledger.advance(now) {
                     Advance::Exposed(_) => {
-                        let reply = self.ledger.reply(exposing.statuses, now);
+                        let reply = self.ledger.reply(now);
                         out.answer(exposing.from, exposing.call, Ok(Response::Published(reply)));
                     }
                     Advance::Waits(at) => {
@@ -198,33 +181,40 @@ impl Catalog {
 
     fn begin(&mut self, publish: Publish, now: MonotonicTime, out: &mut Effects) {
         let Publish { from, call, content } = publish;
-        let (change, statuses) = match self.decided(&content) {
+        let change = match self.check(&content, out) {
             Err(error) => return out.answer(from, call, Err(error)),
             Ok(None) => {
-                let reply = self.ledger.reply(Vec::new(), now);
+                let reply = self.ledger.reply(now);
                 return out.answer(from, call, Ok(Response::Published(reply)));
             }
-            Ok(Some(decided)) => decided,
+            Ok(Some(change)) => change,
         };
         self.write(&change, self.ledger.applied());
         let sends = self.ledger.begin(change, now);
         let pushes: BTreeMap<u128, SendInvalidation> = sends.into_iter().map(|send| (send.frontend, send)).collect();
         let frontends: Vec<u128> = pushes.keys().copied().collect();
-        self.exposing = Some(Exposing { from, call, statuses, pushes });
+        self.exposing = Some(Exposing { from, call, pushes });
         for frontend in frontends {
             self.push(frontend, now, out);
         }
     }
 
-    /// Decides the content. Returns `None` if the ledger already has it.
-    fn decided(&self, content: &Content) -> Result<Option<(Change, Statuses)>, ApiError> {
-        match content {
-            Content::Batch(batch) => Ok(TakenBatch::of(&self.ledger, batch)?.map(TakenBatch::decide)),
-            Content::Inventory(snapshot) => {
-                let is_taken = self.ledger.takes_snapshot(snapshot)?;
-                Ok(is_taken.then(|| (replaced_by(InventorySnapshot::clone(snapshot)), Vec::new())))
+    /// Returns `None` if the ledger does not accept the content.
+    fn check(&self, content: &Content, out: &mut Effects) -> Result<Option<Change>, ApiError> {
+        Ok(match content {
+            Content::Batch(batch) => match self.ledger.check_batch(batch)? {
+                BatchVerdict::Apply(change) => Some(change),
+                // No simulated fault damages the copy, so this would be a false alarm, or hide a bug.
+                BatchVerdict::NeedsInventory(change) => {
+                    out.list.push(Effect::Violation(format!("the catalog's copy does not fit {change:?}")));
+                    None
+                }
+            },
+            Content::Inventory(snapshot) if self.ledger.accepts_inventory(snapshot)? => {
+                Some(InventorySnapshot::clone(snapshot).into())
             }
-        }
+            Content::Inventory(_) => None,
+        })
     }
 
     /// Writes a change to the disk atomically, like the real store.
@@ -267,14 +257,15 @@ impl Catalog {
             Ok(Response::Acknowledged(ack)) => self.ledger.acknowledge(ack, now),
             _ => false,
         };
-        if let Some(frontend) = self.pushes.remove(&call).filter(|_| !counts) {
+        if let Some(frontend) = self.pushes.remove(&call)
+            && !counts
+        {
             out.wake(now.plus(PUSH_PAUSE), Timer::RetryPush(frontend));
         }
     }
 
     /// Asks the known leader for a lease, or all replicas if none is known.
     fn request_lease(&mut self, now: MonotonicTime, out: &mut Effects) {
-        self.needs_lease = false;
         let asked: Vec<usize> = match self.known_leader {
             Some(leader) => vec![leader],
             None => (0..REPLICAS).rev().collect(),

@@ -47,8 +47,6 @@ counters! {
     InventorySent = "inventories sent to the catalog",
     /// The lease of a cache ended.
     Lapse = "leases of caches that lapsed",
-    /// Nobody needed it.
-    LeasePaused = "pauses of the catalog's lease",
     /// A replica died.
     ReplicaDied = "crashes of replicas",
     /// It lost entries that were not synced.

@@ -10,7 +10,7 @@ use bazaar_frontend::{
         state,
         state::{Answer, Effect as GatewayEffect, Event, Machine, Settings, Work, WorkId},
     },
-    lookup::cache::{Cache, Lookup, Sharing, StockAnswer, Ticket},
+    lookup::cache::{Cache, Lookup, Sharing, StockResponse, Ticket},
 };
 use bazaar_service::CallError;
 
@@ -149,7 +149,7 @@ impl Frontend {
     fn answered(&mut self, call: CallId, result: Result<Response, CallError>, now: MonotonicTime, out: &mut Effects) {
         if let (Ok(Response::Subscribed(reply)), Some(asked_at)) = (&result, self.lease_calls.get(&call)) {
             // Also pass late and repeated answers to the cache, which must handle them.
-            self.cache.lease_answer(reply, *asked_at, now);
+            self.cache.lease_reply(reply, *asked_at, now);
         }
         match self.purposes.remove(&call) {
             Some(Purpose::Probe(probe)) => {
@@ -243,7 +243,7 @@ impl Frontend {
         };
         let fetch = self.fetches.remove(&op).expect("it was there just now");
         let answer = reply.map(|StockReply { stock, index, cacheable }| {
-            let answer = stock.map(|stock| Arc::new(StockAnswer::new(StockView::from(&stock), index, None)));
+            let answer = stock.map(|stock| Arc::new(StockResponse::new(StockView::from(&stock), index, None)));
             if let (Some(answer), Some(ticket)) = (&answer, fetch.ticket) {
                 self.cache.fill(ticket, answer, cacheable, now);
             }
@@ -269,7 +269,7 @@ impl Frontend {
         if self.purposes.values().any(|purpose| matches!(purpose, Purpose::Lease { .. })) {
             return;
         }
-        let session = self.cache.lease_request(now);
+        let session = self.cache.session(now);
         let request = SubscribeRequest { frontend: self.incarnation, session, internal_address: String::new() };
         let timeout = self.leases.ttl() / 2;
         let call =
@@ -280,7 +280,7 @@ impl Frontend {
     /// Schedules the next lease request.
     fn schedule_renewal(&mut self, call: CallId, session: u64, now: MonotonicTime, out: &mut Effects) {
         let renew_at = self.lease_calls[&call].plus(self.leases.renew_every());
-        let at = if self.cache.lease_request(now) == session { renew_at } else { now };
+        let at = if self.cache.session(now) == session { renew_at } else { now };
         out.wake(self.cache.leased_until(now).map_or(at, |end| end.min(at)).max(now), Timer::Renew);
     }
 }

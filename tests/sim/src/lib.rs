@@ -7,10 +7,10 @@
 //!
 //! | service | simulation |
 //! |---|---|
-//! | `order-raft/src`: `node.rs`, `intake_task.rs`, `publish_task.rs`, `gate.rs` | `replica.rs` |
+//! | `order-raft/src`: `node/mod.rs`, `proposer/task.rs`, `catalog_sync/{task,gate}.rs` | `replica.rs` |
 //! | the state database and its snapshots | `state.rs` |
-//! | `catalog/src`: `catalog.rs`, `push.rs`, `lease.rs` | `catalog.rs` |
-//! | `frontend/src`: `lookup.rs`, `lease.rs`, the I/O of the gateway | `frontend.rs` |
+//! | `catalog/src`: `catalog/`, `lease.rs` | `catalog.rs` |
+//! | `frontend/src`: `lookup/{mod,lease}.rs`, `leader_client/task.rs` | `frontend.rs` |
 //! | openraft and the log store | `raft.rs`, an abstract Raft |
 //!
 //! `script.rs` draws a run from its seed: clients, network conditions and faults. `faults.rs` carries the faults out,

@@ -163,6 +163,8 @@ pub enum Effect {
     Applied(Box<AppliedEntry>),
     /// Increase a counter.
     Count(Counter),
+    /// The process has noticed a broken rule. This ends the run.
+    Violation(String),
 }
 
 /// What a client gets.

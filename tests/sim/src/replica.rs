@@ -1,25 +1,25 @@
 //! An order replica: the real intake, state machine, publisher and release gate over an abstract Raft. The code around
-//! them follows the tasks of the real replica (`node.rs`, `intake_task.rs`, `publish_task.rs`).
+//! them follows the tasks of the real replica (`node/mod.rs`, `proposer/task.rs`, `catalog_sync/task.rs`).
 
 use std::{
     collections::BTreeMap,
     rc::Rc,
-    sync::{Arc, LazyLock},
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
 use bazaar_domain::{
     ApiError, Command, CommitStatus, ErrorKind, MonotonicTime, Trade, api,
-    internal::{ItemStatus, LeaseGrant, OrderRead, PublishBatch, PublishReply, Submitted},
+    internal::{LeaseGrant, OrderRead, PublishBatch, Submitted},
 };
 use bazaar_order_raft::{
     catalog_sync::{
         lease::{Release, read_may_be_answered},
-        publisher::{Effect as PublishEffect, Event as PublishEvent, Publisher, first_divergence},
+        publisher::{Effect as PublishEffect, Event as PublishEvent, Publisher},
     },
     proposer::{Effect as IntakeEffect, Event as IntakeEvent, Intake, ItemKind, ProposalKey, RequestKey},
     raft::status::ReplicaStatus,
-    state_machine::recent::{RecentEntries, RecentEntry},
+    state_machine::recent::{RecentEntries, RecentRange},
 };
 use bazaar_service::CallError;
 use rand::{RngExt, rngs::SmallRng};
@@ -41,8 +41,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const APPLY_MICROS_MAX: u64 = 400;
 /// Few, so that short runs purge the log and send snapshots.
 const KEPT_ENTRIES_MAX: u64 = 12;
-/// Items published in one call.
-const PUBLISH_ITEMS_MAX: usize = 32;
+/// Few, so that a catalog that is behind needs several calls.
+const PUBLISH_CHANGES_MAX: usize = 16;
 
 /// Converts [`MonotonicTime`] to the `Instant`s of [`ReplicaStatus`].
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -107,7 +107,7 @@ pub struct Replica {
     proposals: BTreeMap<u64, (u64, ProposalKey)>,
     readings: Vec<Reading>,
     publisher: Publisher,
-    publishing: Option<(CallId, Vec<Arc<RecentEntry>>)>,
+    publishing: Option<CallId>,
     catalog_seen: u64,
     is_applying: bool,
     calls: CallIds,
@@ -318,7 +318,6 @@ impl Replica {
         let ack = self.raft.quorum_ack().ok_or_else(refuse)?;
         let floor = self.raft.committed.max(self.state.last.index);
         let granted = self.release.grant(ack, floor, now).ok_or_else(refuse)?;
-        self.publish(PublishEvent::Tick, now, out);
         Ok(LeaseGrant {
             cluster_id: CLUSTER.into(),
             leader: id_of(self.own),
@@ -413,7 +412,7 @@ impl Replica {
     }
 
     fn released(&self, now: MonotonicTime) -> u64 {
-        self.release.released(now).min(self.state.last.index)
+        self.release.released(self.state.last.index, now)
     }
 
     fn apply(&mut self, now: MonotonicTime, out: &mut Effects) {
@@ -439,59 +438,44 @@ impl Replica {
     }
 
     fn publish(&mut self, event: PublishEvent, now: MonotonicTime, out: &mut Effects) {
-        self.publisher.set_urgent(self.release.needs_catalog(now));
         let mut events = vec![event];
         while let Some(event) = events.pop() {
             for effect in self.publisher.step(event, now) {
                 match effect {
                     PublishEffect::Exposed(index) => self.release.exposed(index),
-                    PublishEffect::SendInventory { heals } => {
-                        out.count(Counter::InventorySent);
-                        let request = Request::Inventory(Rc::new(self.state.inventory(heals)));
-                        self.send_to_catalog(request, Vec::new(), now, out);
+                    PublishEffect::AskPosition => {
+                        self.send_to_catalog(Request::Publish(Rc::new(PublishBatch::empty(CLUSTER))), now, out)
                     }
-                    PublishEffect::SendAfter { previous } => {
-                        let range = match previous {
-                            None => None,
-                            Some(previous) => match self.recent.after(previous, PUBLISH_ITEMS_MAX) {
-                                Some(range) => Some(range),
-                                None => {
-                                    events.push(PublishEvent::Missing);
-                                    continue;
-                                }
-                            },
-                        };
-                        let (through, sent) = range.map_or((0, Vec::new()), |range| (range.through, range.entries));
-                        let batch = PublishBatch {
-                            cluster_id: CLUSTER.into(),
-                            previous: previous.unwrap_or(0),
-                            through,
-                            entries: sent.iter().map(|entry| entry.published.clone()).collect(),
-                        };
-                        self.send_to_catalog(Request::Publish(Rc::new(batch)), sent, now, out);
+                    PublishEffect::SendAfter { previous } => match self.recent.after(previous, PUBLISH_CHANGES_MAX) {
+                        Some(RecentRange { through, changes, .. }) => {
+                            let batch = PublishBatch { cluster_id: CLUSTER.into(), previous, through, changes };
+                            self.send_to_catalog(Request::Publish(Rc::new(batch)), now, out);
+                        }
+                        None => events.push(PublishEvent::Missing),
+                    },
+                    PublishEffect::SendInventory => {
+                        out.count(Counter::InventorySent);
+                        self.send_to_catalog(Request::Inventory(Rc::new(self.state.inventory())), now, out);
                     }
                 }
             }
         }
     }
 
-    fn send_to_catalog(
-        &mut self,
-        request: Request,
-        sent: Vec<Arc<RecentEntry>>,
-        now: MonotonicTime,
-        out: &mut Effects,
-    ) {
+    fn send_to_catalog(&mut self, request: Request, now: MonotonicTime, out: &mut Effects) {
         let call = self.calls.next_id();
-        self.publishing = Some((call, sent));
+        self.publishing = Some(call);
         out.send(Process::Catalog, Message::Call(call, request));
         out.wake(now.plus(self.publish_timeout), Timer::CallTimeout(call));
     }
 
     fn answered(&mut self, call: CallId, result: Result<Response, CallError>, now: MonotonicTime, out: &mut Effects) {
-        let Some((_, sent)) = self.publishing.take_if(|(publishing, _)| *publishing == call) else { return };
+        if self.publishing != Some(call) {
+            return;
+        }
+        self.publishing = None;
         let event = match result {
-            Ok(Response::Published(reply)) => published(&sent, reply),
+            Ok(Response::Published(reply)) => PublishEvent::Replied(reply),
             _ => PublishEvent::Failed,
         };
         self.publish(event, now, out);
@@ -552,13 +536,6 @@ impl Replica {
             }
         }
     }
-}
-
-fn published(sent: &[Arc<RecentEntry>], reply: PublishReply) -> PublishEvent {
-    let ours: Vec<(u64, &[ItemStatus])> =
-        sent.iter().map(|entry| (entry.published.index, &entry.statuses[..])).collect();
-    let diverged = first_divergence(&ours, &reply.statuses).is_some();
-    PublishEvent::Replied { reply, diverged }
 }
 
 /// The replica's id, from 1.

@@ -85,7 +85,7 @@ impl Applied {
             self.store.orders.extend(changes.orders.into_iter().map(|(_, record)| Rc::from(record)));
             self.store.outcomes.extend(changes.outcomes);
             decisions = applied.decisions;
-            published.push(RecentEntry { published: applied.published, statuses: applied.statuses, context: None });
+            published.push(RecentEntry { index: position.index, changed: applied.changed, context: None });
         }
         recent.extend(published, position.index);
         note.digest = self.state.totals.digest;
@@ -139,8 +139,8 @@ impl Applied {
         Some(codec::decode(record).expect("it was encoded here"))
     }
 
-    pub fn inventory(&self, heals: bool) -> InventorySnapshot {
+    pub fn inventory(&self) -> InventorySnapshot {
         let stocks = self.state.stocks.values().map(|record| record.stock).collect();
-        InventorySnapshot { cluster_id: CLUSTER.into(), index: self.last.index, stocks, heals }
+        InventorySnapshot { cluster_id: CLUSTER.into(), index: self.last.index, stocks }
     }
 }

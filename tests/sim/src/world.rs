@@ -269,6 +269,7 @@ impl<'a> World<'a> {
                     self.oracle.applied(*note)?;
                 }
                 Effect::Reply(op, reply) => self.reply(op, *reply)?,
+                Effect::Violation(text) => return Err(Violation(text)),
                 Effect::Count(counter) => {
                     if counter == Counter::Election {
                         self.trace(|| format!("{process} wins the election"));

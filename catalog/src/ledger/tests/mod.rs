@@ -1,21 +1,10 @@
 //! The rules of the ledger, with their numbers (R) from `docs/leases.md`.
 
-mod agreement;
+mod incoming;
 
-use std::{collections::HashMap, time::Duration};
+use bazaar_domain::Cents;
 
-use bazaar_domain::{
-    Cents, ErrorKind, IdempotencyKey, MonotonicTime, Quantity, Side, Stock, StockName, Trade,
-    config::LeaseConfig,
-    internal::{
-        InvalidationAck, InventorySnapshot, PublishBatch, PublishedEntry, PublishedItem, SubscribeRequest,
-        UnsubscribeRequest,
-    },
-    limits::STOCK_QUANTITY_MAX,
-};
-
-use super::*;
-use crate::incoming::TakenBatch;
+use super::{FrontendLease::Refused, *};
 
 const INCARNATION: u64 = 77;
 /// The end of the silence after a start at zero: the TTL of 1 s plus 10 %.
@@ -48,16 +37,6 @@ fn leased_ledger(now_ms: u64) -> Ledger {
     ledger
 }
 
-fn buy(text: &str, quantity: u64) -> PublishedItem {
-    let key = IdempotencyKey::new("k").unwrap();
-    PublishedItem::Trade(Trade::new(key, name(text), Side::Buy, Quantity::new(quantity).unwrap()))
-}
-
-fn batch(previous: u64, through: u64, entries: Vec<(u64, Vec<PublishedItem>)>) -> PublishBatch {
-    let entries = entries.into_iter().map(|(index, items)| PublishedEntry { index, items }).collect();
-    PublishBatch { cluster_id: "c1".into(), previous, through, entries }
-}
-
 fn changed(through: u64, stocks: Vec<Stock>) -> Change {
     Change { cluster_id: "c1".into(), through, update: StockUpdate::Changed(stocks) }
 }
@@ -81,74 +60,6 @@ fn exposed(advance: &Advance) -> bool {
     matches!(advance, Advance::Exposed(_))
 }
 
-/// Applies and exposes a batch, as the catalog does when no frontend has a lease.
-fn apply(ledger: &mut Ledger, batch: &PublishBatch, now: MonotonicTime) -> Option<Vec<(u64, Vec<ItemStatus>)>> {
-    let (change, statuses) = TakenBatch::of(ledger, batch).unwrap()?.decide();
-    ledger.begin(change, now);
-    assert!(exposed(&ledger.advance(now)));
-    Some(statuses)
-}
-
-#[test]
-fn a_batch_after_a_gap_is_rejected_and_the_reply_tells_from_where_to_send() {
-    let ledger = ledger();
-    assert!(!ledger.takes_batch(&batch(11, 12, vec![(12, vec![buy("A", 1)])])).unwrap());
-    let reply = ledger.reply(Vec::new(), at(SILENT_UNTIL_MS));
-    assert_eq!((reply.incarnation, reply.applied, reply.exposed), (INCARNATION, 10, 10));
-}
-
-#[test]
-fn a_batch_moves_the_copy_to_its_end_and_returns_the_status_of_each_item() {
-    let mut ledger = ledger();
-    let items = vec![buy("A", 60), buy("A", 60), buy("nope", 1)];
-    let statuses = apply(&mut ledger, &batch(10, 14, vec![(12, items), (13, vec![buy("A", 40)])]), at(SILENT_UNTIL_MS));
-    let statuses = statuses.unwrap();
-    let numbers = statuses
-        .iter()
-        .map(|(index, items)| (*index, items.iter().map(|item| (item.status, item.stock_version)).collect::<Vec<_>>()));
-    assert_eq!(numbers.collect::<Vec<_>>(), [(12, vec![(200, 2), (409, 2), (404, 0)]), (13, vec![(200, 3)])]);
-    assert_eq!((ledger.applied(), ledger.exposed()), (14, 14));
-    assert_eq!(ledger.lookup(name("A"), at(SILENT_UNTIL_MS)).value.unwrap().quantity, 0);
-}
-
-#[test]
-fn entries_that_were_applied_before_are_skipped() {
-    let mut ledger = ledger();
-    apply(&mut ledger, &batch(10, 12, vec![(12, vec![buy("A", 10)])]), at(SILENT_UNTIL_MS));
-    let repeated = batch(10, 13, vec![(12, vec![buy("A", 10)]), (13, vec![buy("A", 1)])]);
-    let statuses = apply(&mut ledger, &repeated, at(SILENT_UNTIL_MS)).unwrap();
-    assert_eq!(statuses.iter().map(|(index, _)| *index).collect::<Vec<_>>(), [13]);
-    assert_eq!(ledger.lookup(name("A"), at(SILENT_UNTIL_MS)).value.unwrap().quantity, 89);
-    assert_eq!(
-        apply(&mut ledger, &batch(10, 12, vec![(12, vec![buy("A", 10)])]), at(SILENT_UNTIL_MS)),
-        Some(Vec::new())
-    );
-    assert_eq!(ledger.applied(), 13);
-}
-
-#[test]
-fn a_batch_of_another_cluster_or_with_wrong_indexes_is_rejected() {
-    let ledger = ledger();
-    let mut foreign = batch(10, 11, Vec::new());
-    foreign.cluster_id = "c2".into();
-    assert_eq!(ledger.takes_batch(&foreign).unwrap_err().kind, ErrorKind::WrongCluster);
-    for (previous, through, indexes) in
-        [(11, 10, vec![]), (10, 12, vec![12, 11]), (10, 12, vec![13]), (10, 12, vec![10])]
-    {
-        let entries = indexes.into_iter().map(|index| (index, Vec::new())).collect();
-        assert_eq!(ledger.takes_batch(&batch(previous, through, entries)).unwrap_err().kind, ErrorKind::InvalidRequest);
-    }
-}
-
-#[test]
-fn the_copy_belongs_to_the_first_cluster_that_publishes() {
-    let mut ledger = Ledger::new(INCARNATION, LeaseConfig::default(), InventoryCopy::default(), MonotonicTime::ZERO);
-    apply(&mut ledger, &batch(0, 1, Vec::new()), at(SILENT_UNTIL_MS));
-    let mut foreign = batch(1, 2, Vec::new());
-    foreign.cluster_id = "c2".into();
-    assert_eq!(ledger.takes_batch(&foreign).unwrap_err().kind, ErrorKind::WrongCluster);
-}
-
 #[test]
 fn a_change_is_exposed_only_when_every_frontend_with_a_lease_has_acknowledged() {
     let mut ledger = leased_ledger(2_000);
@@ -157,20 +68,20 @@ fn a_change_is_exposed_only_when_every_frontend_with_a_lease_has_acknowledged() 
     let sends = change_a(&mut ledger, 11, 2_100);
     let seen: Vec<_> = sends.iter().map(|send| (send.frontend, send.batch.session, send.address.as_str())).collect();
     assert_eq!(seen, [(1, 1, "127.0.0.1:1"), (2, 9, "127.0.0.1:2")]);
-    assert_eq!((sends[0].batch.index, &sends[0].batch.names), (11, &vec![name("A")]));
+    assert_eq!((sends[0].batch.index, &sends[0].batch.stocks), (11, &InvalidatedStocks::Named(vec![name("A")])));
     assert!(!exposed(&ledger.advance(at(2_100))));
     assert!(
         ledger.acknowledge(ack(&sends[0]), at(2_000)) && !ledger.awaits_ack(&sends[0]) && ledger.awaits_ack(&sends[1])
     );
     assert!(!exposed(&ledger.advance(at(2_101))));
     assert_eq!(
-        (ledger.applied(), ledger.reply(Vec::new(), at(2_101)).exposed),
+        (ledger.applied(), ledger.reply(at(2_101)).exposed),
         (11, 10),
         "R7: the reply contains the exposed index"
     );
     assert!(ledger.acknowledge(ack(&sends[1]), at(2_000)));
     assert!(exposed(&ledger.advance(at(2_102))));
-    assert_eq!(ledger.reply(Vec::new(), at(2_102)).exposed, 11);
+    assert_eq!(ledger.reply(at(2_102)).exposed, 11);
 }
 
 #[test]
@@ -216,7 +127,7 @@ fn a_change_does_not_wait_for_a_session_that_was_replaced() {
     let mut ledger = leased_ledger(2_000);
     ledger.subscribe(&request(1, 1), at(2_000));
     let sends = change_a(&mut ledger, 11, 2_000);
-    assert_ne!(ledger.subscribe(&request(1, 2), at(2_001)).duration_micros, 0);
+    assert_ne!(ledger.subscribe(&request(1, 2), at(2_001)).lease, Refused);
     assert!(!ledger.awaits_ack(&sends[0]) && exposed(&ledger.advance(at(2_001))));
     assert_eq!(ledger.frontends(), 1);
 }
@@ -240,7 +151,11 @@ fn only_stocks_that_were_looked_up_since_their_last_invalidation_are_invalidated
     assert!(exposed(&ledger.advance(at(2_000))));
     ledger.lookup(name("B"), at(2_000));
     let sends = ledger.begin(both(12), at(2_000));
-    assert_eq!(sends[0].batch.names, [name("B")], "A was looked up while it changed, so it was not cached");
+    assert_eq!(
+        sends[0].batch.stocks,
+        InvalidatedStocks::Named(vec![name("B")]),
+        "A was looked up while it changed, so it was not cached"
+    );
     assert!(!exposed(&ledger.advance(at(2_000))));
     assert!(ledger.acknowledge(ack(&sends[0]), at(2_000)) && exposed(&ledger.advance(at(2_000))));
     assert_eq!(ledger.begin(both(13), at(2_000)), []);
@@ -264,7 +179,7 @@ fn a_pending_change_does_not_wait_for_a_frontend_that_subscribes_later() {
     let mut ledger = leased_ledger(2_000);
     ledger.subscribe(&request(1, 1), at(2_000));
     let sends = change_a(&mut ledger, 11, 2_000);
-    assert_ne!(ledger.subscribe(&request(2, 1), at(2_001)).duration_micros, 0);
+    assert_ne!(ledger.subscribe(&request(2, 1), at(2_001)).lease, Refused);
     ledger.acknowledge(ack(&sends[0]), at(2_000));
     assert!(exposed(&ledger.advance(at(2_002))));
 }
@@ -275,14 +190,14 @@ fn after_its_start_the_catalog_serves_exposes_and_grants_nothing_for_one_ttl_plu
     change_a(&mut ledger, 11, 600);
     assert_eq!(ledger.advance(at(1_099)), Advance::Waits(at(SILENT_UNTIL_MS)));
     assert_eq!(ledger.applied(), 11);
-    assert_eq!(ledger.reply(Vec::new(), at(1_099)).exposed, 0);
+    assert_eq!(ledger.reply(at(1_099)).exposed, 0);
     assert_eq!(ledger.serving(at(1_099)), Serving::Silent);
     assert!(!ledger.lookup(name("B"), at(1_099)).cacheable);
-    assert_eq!(ledger.subscribe(&request(1, 1), at(1_099)).duration_micros, 0);
+    assert_eq!(ledger.subscribe(&request(1, 1), at(1_099)).lease, Refused);
     assert_eq!(ledger.frontends(), 0);
     assert!(exposed(&ledger.advance(at(SILENT_UNTIL_MS))));
     assert_eq!(ledger.serving(at(SILENT_UNTIL_MS)), Serving::Yes);
-    assert_eq!(ledger.reply(Vec::new(), at(SILENT_UNTIL_MS)).exposed, 11);
+    assert_eq!(ledger.reply(at(SILENT_UNTIL_MS)).exposed, 11);
 }
 
 #[test]
@@ -307,37 +222,25 @@ fn reads_need_a_valid_lease_whose_floor_is_exposed() {
     assert_eq!(ledger.serving(at(3_000)), Serving::NoLease);
 }
 
-/// The duration of frontend 1's lease, in microseconds.
-fn lease(ledger: &mut Ledger, now_ms: u64) -> u64 {
-    ledger.subscribe(&request(1, 1), at(now_ms)).duration_micros
+fn granted(millis: u64) -> FrontendLease {
+    FrontendLease::Granted(Duration::from_millis(millis))
+}
+
+/// Requests a lease for frontend 1.
+fn lease(ledger: &mut Ledger, now_ms: u64) -> FrontendLease {
+    ledger.subscribe(&request(1, 1), at(now_ms)).lease
 }
 
 #[test]
-fn while_a_stock_may_be_cached_a_frontends_lease_never_outlasts_the_catalogs_longest_usable_lease() {
+fn a_frontends_lease_never_outlasts_the_catalogs_longest_usable_lease() {
     let mut ledger = leased_ledger(2_000);
-    lease(&mut ledger, 2_000);
-    ledger.lookup(name("A"), at(2_000));
     ledger.lease_granted("c1", at(2_000), Duration::from_secs(5), 11, at(2_000));
-    assert_eq!(lease(&mut ledger, 2_300), 700_000);
+    assert_eq!(lease(&mut ledger, 2_300), granted(700));
     ledger.begin(changed(11, Vec::new()), at(2_400));
     ledger.advance(at(2_400));
-    assert_eq!(lease(&mut ledger, 2_400), 1_000_000, "never longer than one TTL");
-    assert_eq!(lease(&mut ledger, 6_500), 500_000);
-    ledger.lookup(name("A"), at(6_500));
-    assert_eq!(lease(&mut ledger, 7_000), 0);
-}
-
-#[test]
-fn a_frontend_with_an_empty_cache_gets_a_lease_even_if_the_catalog_has_none() {
-    let mut ledger = ledger();
-    assert_eq!(lease(&mut ledger, SILENT_UNTIL_MS - 1), 0, "its cache may have stocks from before the start");
-    assert_eq!(lease(&mut ledger, 2_000), 500_000);
-    ledger.lease_granted("c1", at(2_000), Duration::from_millis(549), 10, at(2_000));
-    let is_cacheable = |ledger: &mut Ledger| ledger.lookup(name("A"), at(2_000)).cacheable;
-    assert!(!is_cacheable(&mut ledger), "the frontend could use its cache longer than the leader knows");
-    ledger.lease_granted("c1", at(2_000), Duration::from_millis(550), 10, at(2_000));
-    assert!(is_cacheable(&mut ledger));
-    assert_eq!(lease(&mut ledger, 2_400), 150_000);
+    assert_eq!(lease(&mut ledger, 2_400), granted(1_000), "never longer than one TTL");
+    assert_eq!(lease(&mut ledger, 6_500), granted(500));
+    assert_eq!(lease(&mut ledger, 7_000), Refused);
 }
 
 #[test]
@@ -346,19 +249,9 @@ fn without_a_leased_frontend_nothing_is_cached() {
     assert!(!ledger.lookup(name("A"), at(2_000)).cacheable);
     lease(&mut ledger, 2_000);
     assert!(ledger.lookup(name("A"), at(2_000)).cacheable);
-    assert!(ledger.may_be_cached());
+    assert!(!ledger.cached.is_empty());
     ledger.begin(changed(11, Vec::new()), at(3_200));
-    assert!(!ledger.may_be_cached(), "the frontend's lease has ended");
-}
-
-#[test]
-fn until_a_frontend_acknowledges_its_cache_is_not_empty() {
-    let mut ledger = leased_ledger(2_000);
-    lease(&mut ledger, 2_000);
-    let sends = change_a(&mut ledger, 11, 2_900);
-    assert_eq!(lease(&mut ledger, 2_900), 100_000);
-    ledger.acknowledge(ack(&sends[0]), at(2_900));
-    assert_eq!(lease(&mut ledger, 2_900), 500_000);
+    assert!(ledger.cached.is_empty(), "the frontend's lease has ended");
 }
 
 #[test]
@@ -366,7 +259,7 @@ fn a_renewal_never_shortens_the_recorded_lease() {
     let mut ledger = leased_ledger(2_000);
     ledger.subscribe(&request(1, 1), at(2_000));
     ledger.lookup(name("A"), at(2_000));
-    assert_eq!(ledger.subscribe(&request(1, 1), at(2_990)).duration_micros, 10_000);
+    assert_eq!(ledger.subscribe(&request(1, 1), at(2_990)).lease, granted(10));
     change_a(&mut ledger, 11, 2_995);
     assert_eq!(ledger.advance(at(2_995)), Advance::Waits(at(3_100)));
 }
@@ -376,7 +269,7 @@ fn a_request_from_an_older_session_is_ignored() {
     let mut ledger = leased_ledger(2_000);
     ledger.subscribe(&request(1, 5), at(2_000));
     let reply = ledger.subscribe(&request(1, 4), at(2_001));
-    assert_eq!((reply.session, reply.duration_micros), (4, 0));
+    assert_eq!((reply.session, reply.lease), (4, Refused));
     let sends = change_a(&mut ledger, 11, 2_002);
     assert_eq!(sends[0].batch.session, 5);
 }
@@ -384,23 +277,19 @@ fn a_request_from_an_older_session_is_ignored() {
 #[test]
 fn a_frontend_that_acknowledges_slowly_is_suspended() {
     let mut ledger = leased_ledger(2_000);
-    assert_ne!(ledger.subscribe(&request(1, 5), at(2_000)).duration_micros, 0);
+    assert_ne!(ledger.subscribe(&request(1, 5), at(2_000)).lease, Refused);
     for (round, begun) in [2_000, 2_300, 2_600, 2_900, 3_200].into_iter().enumerate() {
         ledger.lease_granted("c1", at(begun), Duration::from_secs(1), 10, at(begun));
-        assert_ne!(ledger.subscribe(&request(1, 5), at(begun)).duration_micros, 0, "round {round}");
+        assert_ne!(ledger.subscribe(&request(1, 5), at(begun)).lease, Refused, "round {round}");
         let sends = change_a(&mut ledger, 11 + round as u64, begun);
         assert!(ledger.acknowledge(ack(&sends[0]), at(begun + 299)) && exposed(&ledger.advance(at(begun + 299))));
     }
     ledger.lease_granted("c1", at(3_500), Duration::from_secs(20), 10, at(3_500));
     for session in [5, 6] {
-        assert_eq!(
-            ledger.subscribe(&request(1, session), at(3_500)).duration_micros,
-            0,
-            "its delays add up to one TTL"
-        );
+        assert_eq!(ledger.subscribe(&request(1, session), at(3_500)).lease, Refused, "its delays add up to one TTL");
     }
-    assert_ne!(ledger.subscribe(&request(2, 1), at(3_500)).duration_micros, 0, "other frontends are not affected");
-    assert_ne!(ledger.subscribe(&request(1, 6), at(14_000)).duration_micros, 0);
+    assert_ne!(ledger.subscribe(&request(2, 1), at(3_500)).lease, Refused, "other frontends are not affected");
+    assert_ne!(ledger.subscribe(&request(1, 6), at(14_000)).lease, Refused);
 }
 
 #[test]
@@ -409,22 +298,22 @@ fn a_frontend_that_renews_but_never_acknowledges_delays_a_change_for_a_bounded_t
     let mut now = 2_000;
     let renew = |ledger: &mut Ledger, now: u64| {
         ledger.lease_granted("c1", at(now), Duration::from_secs(1), 10, at(now));
-        ledger.subscribe(&request(1, 1), at(now)).duration_micros
+        ledger.subscribe(&request(1, 1), at(now)).lease
     };
     renew(&mut ledger, now);
     change_a(&mut ledger, 11, now);
     while now <= 3_000 {
-        assert_ne!(renew(&mut ledger, now), 0);
+        assert_ne!(renew(&mut ledger, now), Refused);
         now += 200;
     }
-    assert_eq!(renew(&mut ledger, now), 0);
+    assert_eq!(renew(&mut ledger, now), Refused);
     assert_eq!(ledger.advance(at(now)), Advance::Waits(at(3_000 + SILENT_UNTIL_MS)));
     assert!(exposed(&ledger.advance(at(3_000 + SILENT_UNTIL_MS))));
     // A new session does not help it.
     ledger.lease_granted("c1", at(4_200), Duration::from_secs(20), 11, at(4_200));
-    assert_eq!(ledger.subscribe(&request(1, 2), at(4_200)).duration_micros, 0);
+    assert_eq!(ledger.subscribe(&request(1, 2), at(4_200)).lease, Refused);
     assert_eq!(ledger.suspended(), 1);
-    assert_ne!(ledger.subscribe(&request(1, 2), at(14_000)).duration_micros, 0);
+    assert_ne!(ledger.subscribe(&request(1, 2), at(14_000)).lease, Refused);
 }
 
 #[test]
@@ -434,48 +323,17 @@ fn one_long_delay_does_not_suspend_a_frontend() {
     let sends = change_a(&mut ledger, 11, 2_000);
     assert!(ledger.acknowledge(ack(&sends[0]), at(4_500)));
     ledger.lease_granted("c1", at(4_500), Duration::from_secs(1), 10, at(4_500));
-    assert_ne!(ledger.subscribe(&request(1, 6), at(4_500)).duration_micros, 0);
+    assert_ne!(ledger.subscribe(&request(1, 6), at(4_500)).lease, Refused);
 }
 
 #[test]
 fn frontends_over_the_limit_get_no_lease() {
     let mut ledger = leased_ledger(2_000);
     for frontend in 1..=FRONTENDS_MAX as u128 {
-        assert_ne!(ledger.subscribe(&request(frontend, 1), at(2_000)).duration_micros, 0);
+        assert_ne!(ledger.subscribe(&request(frontend, 1), at(2_000)).lease, Refused);
     }
-    assert_eq!(ledger.subscribe(&request(u128::MAX, 1), at(2_000)).duration_micros, 0);
-    assert_ne!(ledger.subscribe(&request(1, 1), at(2_000)).duration_micros, 0);
-}
-
-fn snapshot(index: u64, heals: bool) -> InventorySnapshot {
-    InventorySnapshot { cluster_id: "c1".into(), index, stocks: Vec::new(), heals }
-}
-
-#[test]
-fn an_older_snapshot_is_ignored_and_one_at_the_same_index_is_used_only_for_repair() {
-    let ledger = ledger();
-    assert!(!ledger.takes_snapshot(&snapshot(9, true)).unwrap());
-    assert!(!ledger.takes_snapshot(&snapshot(10, false)).unwrap());
-    assert!(ledger.takes_snapshot(&snapshot(10, true)).unwrap());
-    assert!(ledger.takes_snapshot(&snapshot(11, false)).unwrap());
-}
-
-#[test]
-fn a_snapshot_with_impossible_numbers_is_rejected() {
-    let ledger = ledger();
-    let possible = Stock { max_quantity: Some(100), ..stock("A", 100, 1) };
-    let with = |stock| InventorySnapshot { stocks: vec![stock], ..snapshot(11, false) };
-    assert!(ledger.takes_snapshot(&with(possible)).unwrap());
-    let impossible = [
-        Stock { quantity: 101, ..possible },
-        Stock { quantity: STOCK_QUANTITY_MAX + 1, max_quantity: None, ..possible },
-        Stock { trade_volume: STOCK_QUANTITY_MAX + 1, ..possible },
-        // The next trade could not increase the version.
-        Stock { version: u64::MAX, ..possible },
-    ];
-    for stock in impossible {
-        assert_eq!(ledger.takes_snapshot(&with(stock)).unwrap_err().kind, ErrorKind::InvalidRequest, "{stock:?}");
-    }
+    assert_eq!(ledger.subscribe(&request(u128::MAX, 1), at(2_000)).lease, Refused);
+    assert_ne!(ledger.subscribe(&request(1, 1), at(2_000)).lease, Refused);
 }
 
 #[test]
@@ -485,7 +343,7 @@ fn a_snapshot_invalidates_and_replaces_all_stocks() {
     let whole = HashMap::from([(name("A"), stock("A", 7, 9))]);
     let change = Change { cluster_id: "c1".into(), through: 20, update: StockUpdate::All(whole) };
     let sends = ledger.begin(change, at(2_000));
-    assert!(sends[0].batch.names.is_empty(), "an empty list means all stocks");
+    assert_eq!(sends[0].batch.stocks, InvalidatedStocks::All);
     assert!(!exposed(&ledger.advance(at(2_000))));
     assert!(!ledger.lookup(name("B"), at(2_000)).cacheable);
     ledger.acknowledge(ack(&sends[0]), at(2_000));

@@ -2,7 +2,7 @@
 //! docs/leases.md).
 //!
 //! A session is an unbroken series of leases. When the lease lapses, the next session starts with an empty cache.
-//! Fetches, lease answers and invalidations of earlier sessions are ignored.
+//! Fetches, lease responses and invalidations of earlier sessions are ignored.
 //!
 //! This is a state machine: the caller passes the time and does the I/O.
 
@@ -10,14 +10,13 @@ use std::{
     hash::{Hash, Hasher},
     num::NonZeroUsize,
     sync::Arc,
-    time::Duration,
 };
 
 use axum::http::HeaderValue;
 use bazaar_domain::{
     MonotonicTime, Position, StockName,
     api::{Data, StockView},
-    internal::{InvalidationAck, InvalidationBatch, SubscribeReply},
+    internal::{FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, SubscribeReply},
     limits::STOCKS_MAX,
 };
 use bazaar_service::server::extract::json_line;
@@ -27,9 +26,9 @@ use lru::LruCache;
 #[cfg(test)]
 mod tests;
 
-/// A stock with the parts of an HTTP answer, so that a cache hit serializes nothing.
+/// A stock with the parts of an HTTP response, so that a cache hit serializes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct StockAnswer {
+pub struct StockResponse {
     pub stock: StockView,
     /// The log index at which the stock was current.
     pub log_index: u64,
@@ -37,11 +36,11 @@ pub struct StockAnswer {
     pub body: Bytes,
     /// The stock's version and cluster, in quotes.
     pub etag: HeaderValue,
-    /// The cluster that the stock was read from. Catalogs of earlier versions do not name it.
+    /// The cluster that the stock was read from.
     pub cluster: Option<HeaderValue>,
 }
 
-impl StockAnswer {
+impl StockResponse {
     /// # Panics
     /// If the id of the cluster is not valid in a header.
     pub fn new(stock: StockView, log_index: u64, cluster: Option<Arc<str>>) -> Self {
@@ -54,7 +53,7 @@ impl StockAnswer {
     }
 }
 
-/// The cache's state when a fetch started. [`Cache::fill`] uses it to reject outdated answers (R9).
+/// The cache's state when a fetch started. [`Cache::fill`] uses it to reject outdated responses (R9).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Ticket {
     session: u64,
@@ -66,17 +65,17 @@ pub struct Ticket {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Lookup {
     /// The stock is cached, and the lease guarantees that it is current.
-    Hit(Arc<StockAnswer>),
-    /// The stock is not cached. Fetch it and offer the answer to [`Cache::fill`].
+    Hit(Arc<StockResponse>),
+    /// The stock is not cached. Fetch it and offer the response to [`Cache::fill`].
     Miss(Ticket),
-    /// The cache is off or has no lease. Fetch the stock; the answer cannot be cached.
+    /// The cache is off or has no lease. Fetch the stock; the response cannot be cached.
     Bypass(Ticket),
 }
 
-/// Decides whether a lookup can use the answer of another lookup's fetch (R11).
+/// Decides whether a lookup can use the response of another lookup's fetch (R11).
 ///
-/// The first fetch that a lookup waits for may have started before the lookup, so its answer can be too old. The lookup
-/// waits for its end and checks the cache again. Any further fetch started after the lookup, and its answer can be
+/// The first fetch that a lookup waits for may have started before the lookup, so its response can be too old. The lookup
+/// waits for its end and checks the cache again. Any further fetch started after the lookup, and its response can be
 /// used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Sharing {
@@ -109,15 +108,14 @@ pub struct CacheCounts {
 #[derive(Debug, Clone)]
 pub struct Cache {
     /// `None` if the cache is off.
-    entries: Option<LruCache<StockName, Arc<StockAnswer>>>,
+    entries: Option<LruCache<StockName, Arc<StockResponse>>>,
     /// Invariant: grows by one when a lease lapses or is returned, and never changes otherwise.
     session: u64,
     lease_end: Option<MonotonicTime>,
     /// The highest log index invalidated in the current session. It is not stored per entry, because it must outlive an
     /// evicted entry.
     floor: u64,
-    /// Grows when an operator drops a stock and when the whole inventory is replaced. Neither has a log index to
-    /// compare with a fetched answer.
+    /// Grows when an operator drops a stock. That has no log index to compare with a fetched response.
     epoch: u64,
     counts: CacheCounts,
 }
@@ -157,28 +155,40 @@ impl Cache {
         let ticket = Ticket { session: self.session, leased: self.lease_end.is_some(), epoch: self.epoch };
         match &mut self.entries {
             Some(entries) if ticket.leased => match entries.get(name) {
-                Some(answer) => Lookup::Hit(Arc::clone(answer)),
+                Some(response) => Lookup::Hit(Arc::clone(response)),
                 None => Lookup::Miss(ticket),
             },
             _ => Lookup::Bypass(ticket),
         }
     }
 
-    /// Offers a fetched answer to the cache. Returns whether the cache stored it (R9). `ticket` must be older than the
+    /// Offers a fetched response to the cache. Returns whether the cache stored it (R9). `ticket` must be older than the
     /// fetch.
-    pub fn fill(&mut self, ticket: Ticket, answer: &Arc<StockAnswer>, cacheable: bool, now: MonotonicTime) -> bool {
+    pub fn fill(&mut self, ticket: Ticket, response: &Arc<StockResponse>, cacheable: bool, now: MonotonicTime) -> bool {
         self.notice_lapse(now);
-        let is_leased = ticket.leased && ticket.session == self.session && self.lease_end.is_some();
-        let is_below_floor = answer.log_index < self.floor;
-        if !is_leased || ticket.epoch != self.epoch || !cacheable || is_below_floor {
+        if !ticket.leased || ticket.session != self.session || self.lease_end.is_none() {
+            // The lease did not cover the whole fetch. In between, the catalog may have changed the stock without telling
+            // this frontend.
+            return false;
+        }
+        if !cacheable {
+            // The catalog will send no invalidation for this value, usually because it has sent one already.
+            return false;
+        }
+        if response.log_index < self.floor {
+            // An invalidation overtook the response. It may have been meant for this very value, and is not repeated.
+            return false;
+        }
+        if ticket.epoch != self.epoch {
+            // An operator dropped a stock during the fetch, and expects that it is read again.
             return false;
         }
         let Some(entries) = &mut self.entries else { return false };
-        // Another fetch may have stored a newer answer meanwhile.
-        if entries.peek(&answer.stock.name).is_some_and(|cached| cached.log_index > answer.log_index) {
+        // Another fetch may have stored a newer response meanwhile.
+        if entries.peek(&response.stock.name).is_some_and(|cached| cached.log_index > response.log_index) {
             return false;
         }
-        entries.put(answer.stock.name, Arc::clone(answer));
+        entries.put(response.stock.name, Arc::clone(response));
         self.counts.changes += 1;
         true
     }
@@ -188,20 +198,22 @@ impl Cache {
     pub fn invalidate(&mut self, frontend: u128, batch: &InvalidationBatch, now: MonotonicTime) -> InvalidationAck {
         self.notice_lapse(now);
         if batch.session == self.session {
+            // Fetches in flight may still bring the old values. The floor keeps them out (R9), so a late or repeated
+            // invalidation must not lower it.
             self.floor = self.floor.max(batch.index);
-            if batch.names.is_empty() {
-                // The whole inventory is replaced, possibly at the same log index: reject the answers of older fetches.
-                self.epoch += 1;
-                self.clear();
-            }
-            for name in &batch.names {
-                self.remove(name);
+            match &batch.stocks {
+                InvalidatedStocks::All => self.clear(),
+                InvalidatedStocks::Named(names) => {
+                    for name in names {
+                        self.remove(name);
+                    }
+                }
             }
         }
         InvalidationAck { frontend, incarnation: batch.incarnation, session: self.session, batch: batch.batch }
     }
 
-    /// Drops a stock for an operator, and rejects the answers of current fetches. Returns whether the stock was cached.
+    /// Drops a stock for an operator, and rejects the responses of current fetches. Returns whether the stock was cached.
     pub fn drop_stock(&mut self, name: &StockName, now: MonotonicTime) -> bool {
         self.notice_lapse(now);
         self.epoch += 1;
@@ -209,18 +221,24 @@ impl Cache {
     }
 
     /// The session for which to request a lease.
-    pub fn lease_request(&mut self, now: MonotonicTime) -> u64 {
+    pub fn session(&mut self, now: MonotonicTime) -> u64 {
         self.notice_lapse(now);
         self.session
     }
 
-    /// Handles the answer to a lease request that was sent at `asked_at`. The lease starts at that time. For the
+    /// Handles the response to a lease request that was sent at `asked_at`. The lease starts at that time. For the
     /// catalog it starts later, when it grants the lease, so the cache always stops first.
-    pub fn lease_answer(&mut self, reply: &SubscribeReply, asked_at: MonotonicTime, now: MonotonicTime) {
+    pub fn lease_reply(&mut self, reply: &SubscribeReply, asked_at: MonotonicTime, now: MonotonicTime) {
         self.notice_lapse(now);
-        let end = asked_at.plus(Duration::from_micros(reply.duration_micros));
-        let is_own = reply.session == self.session;
-        if is_own && reply.duration_micros > 0 && end > now {
+        let FrontendLease::Granted(duration) = reply.lease else { return };
+        if reply.session != self.session {
+            // The catalog recorded this lease for a session that has ended. It would send its invalidations for that
+            // session, and this cache would ignore them (R8).
+            return;
+        }
+        let end = asked_at.plus(duration);
+        // A slow reply can bring a lease that has expired already, or one that is shorter than the current one.
+        if end > now {
             self.lease_end = Some(self.lease_end.map_or(end, |old| old.max(end)));
         }
     }
@@ -237,10 +255,13 @@ impl Cache {
         self.entries.iter().flat_map(|entries| entries.iter().map(|(name, _)| *name)).collect()
     }
 
+    /// Every operation calls this first. A timer would not do: a process that was paused could serve a lookup before the
+    /// timer fires (R11).
     fn notice_lapse(&mut self, now: MonotonicTime) {
         if self.lease_end.is_some_and(|end| now >= end) {
+            // The catalog no longer waits for this frontend, so any entry can become old unnoticed. A later lease must not
+            // bring the entries back into use (R8).
             self.counts.lapses += 1;
-            self.lease_end = None;
             self.next_session();
         }
     }
@@ -270,8 +291,8 @@ impl Cache {
 impl Hash for Cache {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.session, self.lease_end, self.floor, self.epoch).hash(state);
-        for (name, answer) in self.entries.iter().flatten() {
-            (name, answer.log_index, answer.stock.version, answer.stock.price).hash(state);
+        for (name, response) in self.entries.iter().flatten() {
+            (name, response.log_index, response.stock.version).hash(state);
         }
     }
 }

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use bazaar_domain::Cents;
 use proptest::prelude::*;
 
@@ -13,26 +15,26 @@ fn name(text: &str) -> StockName {
     StockName::new(text).unwrap()
 }
 
-fn answer(text: &str, version: u64, log_index: u64) -> Arc<StockAnswer> {
+fn response(text: &str, version: u64, log_index: u64) -> Arc<StockResponse> {
     let price = Cents::new(1_599).unwrap();
     let stock = StockView { name: name(text), price, quantity: 100, trade_volume: 0, version };
-    Arc::new(StockAnswer::new(stock, log_index, None))
+    Arc::new(StockResponse::new(stock, log_index, None))
 }
 
 fn reply(session: u64, millis: u64) -> SubscribeReply {
-    SubscribeReply { incarnation: 1, session, duration_micros: millis * 1_000 }
+    SubscribeReply { incarnation: 1, session, lease: FrontendLease::Granted(Duration::from_millis(millis)) }
 }
 
 fn batch(session: u64, index: u64, names: &[&str]) -> InvalidationBatch {
-    let names = names.iter().map(|text| name(text)).collect();
-    InvalidationBatch { incarnation: 7, session, batch: 3, index, names }
+    let stocks = InvalidatedStocks::Named(names.iter().map(|text| name(text)).collect());
+    InvalidationBatch { incarnation: 7, session, batch: 3, index, stocks }
 }
 
 /// A cache of two stocks with a lease from 0 to `LEASE_MS`.
 fn leased() -> Cache {
     let mut cache = Cache::new(2);
-    let session = cache.lease_request(at(0));
-    cache.lease_answer(&reply(session, LEASE_MS), at(0), at(1));
+    let session = cache.session(at(0));
+    cache.lease_reply(&reply(session, LEASE_MS), at(0), at(1));
     cache
 }
 
@@ -49,7 +51,7 @@ fn is_hit(cache: &mut Cache, text: &str, now: u64) -> bool {
 
 fn fill(cache: &mut Cache, text: &str, log_index: u64, now: u64) -> bool {
     let ticket = ticket(cache, text, now);
-    cache.fill(ticket, &answer(text, 1, log_index), true, at(now))
+    cache.fill(ticket, &response(text, 1, log_index), true, at(now))
 }
 
 #[test]
@@ -66,9 +68,9 @@ fn a_cached_stock_is_a_hit_with_the_documented_body() {
 #[test]
 fn a_cache_of_size_0_bypasses_every_lookup() {
     let mut cache = Cache::new(0);
-    cache.lease_answer(&reply(1, LEASE_MS), at(0), at(1));
+    cache.lease_reply(&reply(1, LEASE_MS), at(0), at(1));
     let Lookup::Bypass(ticket) = cache.lookup(&name("A"), at(2)) else { panic!("the cache is off") };
-    assert!(!cache.fill(ticket, &answer("A", 1, 5), true, at(2)));
+    assert!(!cache.fill(ticket, &response("A", 1, 5), true, at(2)));
     assert!(matches!(cache.lookup(&name("A"), at(3)), Lookup::Bypass(_)));
 }
 
@@ -93,32 +95,32 @@ fn without_a_lease_there_are_no_hits() {
 fn after_a_lapse_the_next_session_starts_empty() {
     let mut cache = leased();
     assert!(fill(&mut cache, "A", 5, 2));
-    assert_eq!(cache.lease_request(at(LEASE_MS)), 2);
+    assert_eq!(cache.session(at(LEASE_MS)), 2);
     assert_eq!(cache.counts().lapses, 1);
     assert!(cache.names().is_empty());
-    cache.lease_answer(&reply(2, LEASE_MS), at(LEASE_MS), at(LEASE_MS + 1));
+    cache.lease_reply(&reply(2, LEASE_MS), at(LEASE_MS), at(LEASE_MS + 1));
     assert!(!is_hit(&mut cache, "A", LEASE_MS + 2));
 }
 
 #[test]
-fn a_lease_answer_of_another_session_is_ignored() {
+fn a_lease_response_of_another_session_is_ignored() {
     let mut cache = leased();
-    assert_eq!(cache.lease_request(at(LEASE_MS)), 2);
-    cache.lease_answer(&reply(1, LEASE_MS), at(LEASE_MS - 1), at(LEASE_MS));
+    assert_eq!(cache.session(at(LEASE_MS)), 2);
+    cache.lease_reply(&reply(1, LEASE_MS), at(LEASE_MS - 1), at(LEASE_MS));
     assert_eq!(cache.leased_until(at(LEASE_MS)), None);
 }
 
 #[test]
-fn a_lease_answer_with_duration_0_grants_no_lease() {
+fn a_refusal_grants_no_lease() {
     let mut cache = Cache::new(2);
-    cache.lease_answer(&reply(1, 0), at(0), at(0));
+    cache.lease_reply(&SubscribeReply { lease: FrontendLease::Refused, ..reply(1, 0) }, at(0), at(0));
     assert_eq!(cache.leased_until(at(0)), None);
 }
 
 #[test]
 fn a_lease_starts_when_it_was_requested() {
     let mut cache = Cache::new(2);
-    cache.lease_answer(&reply(1, 100), at(50), at(140));
+    cache.lease_reply(&reply(1, 100), at(50), at(140));
     assert_eq!(cache.leased_until(at(149)), Some(at(150)));
     assert_eq!(cache.leased_until(at(150)), None);
 }
@@ -126,7 +128,7 @@ fn a_lease_starts_when_it_was_requested() {
 #[test]
 fn a_shorter_renewal_does_not_shorten_a_lease() {
     let mut cache = leased();
-    cache.lease_answer(&reply(1, 100), at(10), at(11));
+    cache.lease_reply(&reply(1, 100), at(10), at(11));
     assert_eq!(cache.leased_until(at(500)), Some(at(LEASE_MS)));
 }
 
@@ -134,33 +136,33 @@ fn a_shorter_renewal_does_not_shorten_a_lease() {
 fn a_fetch_started_without_a_lease_is_not_cached() {
     let mut cache = Cache::new(2);
     let early = ticket(&mut cache, "A", 0);
-    cache.lease_answer(&reply(1, LEASE_MS), at(0), at(1));
-    assert!(!cache.fill(early, &answer("A", 1, 5), true, at(2)));
+    cache.lease_reply(&reply(1, LEASE_MS), at(0), at(1));
+    assert!(!cache.fill(early, &response("A", 1, 5), true, at(2)));
 }
 
 #[test]
 fn a_fetch_of_another_session_is_not_cached() {
     let mut cache = leased();
     let old = ticket(&mut cache, "A", 2);
-    assert_eq!(cache.lease_request(at(LEASE_MS)), 2);
-    cache.lease_answer(&reply(2, LEASE_MS), at(LEASE_MS), at(LEASE_MS + 1));
-    assert!(!cache.fill(old, &answer("A", 1, 5), true, at(LEASE_MS + 2)));
+    assert_eq!(cache.session(at(LEASE_MS)), 2);
+    cache.lease_reply(&reply(2, LEASE_MS), at(LEASE_MS), at(LEASE_MS + 1));
+    assert!(!cache.fill(old, &response("A", 1, 5), true, at(LEASE_MS + 2)));
 }
 
 #[test]
-fn an_answer_marked_not_cacheable_is_not_cached() {
+fn a_response_marked_not_cacheable_is_not_cached() {
     let mut cache = leased();
     let ticket = ticket(&mut cache, "A", 2);
-    assert!(!cache.fill(ticket, &answer("A", 1, 5), false, at(3)));
+    assert!(!cache.fill(ticket, &response("A", 1, 5), false, at(3)));
 }
 
 #[test]
-fn an_answer_older_than_the_newest_invalidation_is_not_cached() {
+fn a_response_older_than_the_newest_invalidation_is_not_cached() {
     let mut cache = leased();
     let ticket = ticket(&mut cache, "A", 2);
     cache.invalidate(9, &batch(1, 6, &["B"]), at(3));
-    assert!(!cache.fill(ticket, &answer("A", 1, 5), true, at(4)));
-    assert!(cache.fill(ticket, &answer("A", 1, 6), true, at(4)));
+    assert!(!cache.fill(ticket, &response("A", 1, 5), true, at(4)));
+    assert!(cache.fill(ticket, &response("A", 1, 6), true, at(4)));
 }
 
 #[test]
@@ -172,11 +174,11 @@ fn an_older_invalidation_does_not_lower_the_floor() {
 }
 
 #[test]
-fn an_older_answer_does_not_replace_a_newer_entry() {
+fn an_older_response_does_not_replace_a_newer_entry() {
     let mut cache = leased();
     let slow = ticket(&mut cache, "A", 2);
     assert!(fill(&mut cache, "A", 8, 3));
-    assert!(!cache.fill(slow, &answer("A", 1, 7), true, at(4)));
+    assert!(!cache.fill(slow, &response("A", 1, 7), true, at(4)));
 }
 
 #[test]
@@ -189,10 +191,10 @@ fn an_invalidation_drops_the_named_stocks_and_is_acknowledged() {
 }
 
 #[test]
-fn an_invalidation_without_names_drops_everything() {
+fn an_invalidation_of_all_stocks_drops_everything() {
     let mut cache = leased();
     assert!(fill(&mut cache, "A", 5, 2) && fill(&mut cache, "B", 5, 2));
-    cache.invalidate(9, &batch(1, 6, &[]), at(3));
+    cache.invalidate(9, &InvalidationBatch { stocks: InvalidatedStocks::All, ..batch(1, 6, &[]) }, at(3));
     assert!(cache.names().is_empty());
 }
 
@@ -210,7 +212,7 @@ fn after_an_operator_dropped_a_stock_current_fetches_are_not_cached() {
     let mut cache = leased();
     let ticket = ticket(&mut cache, "A", 2);
     assert!(!cache.drop_stock(&name("A"), at(3)));
-    assert!(!cache.fill(ticket, &answer("A", 1, 5), true, at(4)));
+    assert!(!cache.fill(ticket, &response("A", 1, 5), true, at(4)));
     assert!(fill(&mut cache, "A", 5, 5));
     assert!(cache.drop_stock(&name("A"), at(6)));
 }
@@ -221,7 +223,7 @@ fn ending_a_session_ends_its_lease() {
     assert!(fill(&mut cache, "A", 5, 2));
     assert_eq!(cache.end_session(), 1);
     assert!(matches!(cache.lookup(&name("A"), at(3)), Lookup::Bypass(_)));
-    assert_eq!(cache.lease_request(at(3)), 2);
+    assert_eq!(cache.session(at(3)), 2);
 }
 
 #[derive(Debug, Clone)]
@@ -259,7 +261,7 @@ fn op() -> impl Strategy<Value = Op> {
 proptest! {
     /// Compares random operations with a simple model of leases and floors.
     #[test]
-    fn hits_need_a_lease_and_cached_answers_are_never_older_than_an_invalidation(
+    fn hits_need_a_lease_and_cached_responses_are_never_older_than_an_invalidation(
         ops in proptest::collection::vec(op(), 1..200)
     ) {
         let stocks = ["A", "B", "C"];
@@ -274,11 +276,11 @@ proptest! {
                 (session, lease_end, floor) = (session + 1, 0, 0);
             }
             match op {
-                Op::Wait(_) => prop_assert_eq!(cache.lease_request(at(now)), session),
+                Op::Wait(_) => prop_assert_eq!(cache.session(at(now)), session),
                 Op::Subscribe { session_back, asked_ago, millis } => {
                     let asked = now.saturating_sub(asked_ago);
                     let asked_for = session.saturating_sub(session_back);
-                    cache.lease_answer(&reply(asked_for, millis), at(asked), at(now));
+                    cache.lease_reply(&reply(asked_for, millis), at(asked), at(now));
                     if asked_for == session && asked + millis > now {
                         lease_end = lease_end.max(asked + millis);
                     }
@@ -297,7 +299,7 @@ proptest! {
                 Op::Fill { ticket, stock, log_index, cacheable } => {
                     let Some((ticket, sent_in, leased)) = tickets.get(ticket).copied() else { continue };
                     let stock = stocks[usize::from(stock)];
-                    if cache.fill(ticket, &answer(stock, 1, log_index), cacheable, at(now)) {
+                    if cache.fill(ticket, &response(stock, 1, log_index), cacheable, at(now)) {
                         prop_assert!(leased && sent_in == session && now < lease_end && cacheable);
                         prop_assert!(log_index >= floor);
                     }
@@ -305,7 +307,11 @@ proptest! {
                 Op::Invalidate { session_back, index, stock } => {
                     let names: Vec<&str> = stock.map(|stock| stocks[usize::from(stock)]).into_iter().collect();
                     let meant = session.saturating_sub(session_back);
-                    let ack = cache.invalidate(9, &batch(meant, index, &names), at(now));
+                    let mut batch = batch(meant, index, &names);
+                    if stock.is_none() {
+                        batch.stocks = InvalidatedStocks::All;
+                    }
+                    let ack = cache.invalidate(9, &batch, at(now));
                     prop_assert_eq!(ack.session, session);
                     if meant == session {
                         floor = floor.max(index);

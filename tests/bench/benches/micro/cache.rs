@@ -1,15 +1,19 @@
 //! A lookup that the frontend answers from its cache.
 
-use std::{hint::black_box, sync::Arc};
+use std::{hint::black_box, sync::Arc, time::Duration};
 
-use bazaar_domain::{MonotonicTime, StockName, api::StockView, internal::SubscribeReply};
-use bazaar_frontend::lookup::cache::{Cache, Lookup, StockAnswer};
+use bazaar_domain::{
+    MonotonicTime, StockName,
+    api::StockView,
+    internal::{FrontendLease, SubscribeReply},
+};
+use bazaar_frontend::lookup::cache::{Cache, Lookup, StockResponse};
 use criterion::Criterion;
 
 use crate::samples::{STOCKS, name, stock};
 
 /// Long enough that the lease is valid at `NOW`.
-const LEASE_MICROS: u64 = 1_000_000;
+const LEASE: Duration = Duration::from_secs(1);
 const NOW: MonotonicTime = MonotonicTime::from_millis(1);
 
 pub(crate) fn measure(criterion: &mut Criterion) {
@@ -32,14 +36,14 @@ pub(crate) fn measure(criterion: &mut Criterion) {
 /// An empty cache with a lease and room for every stock.
 fn cache_with_lease() -> Cache {
     let mut cache = Cache::new(usize::try_from(STOCKS).expect("ten"));
-    let session = cache.lease_request(MonotonicTime::ZERO);
-    let reply = SubscribeReply { incarnation: 1, session, duration_micros: LEASE_MICROS };
-    cache.lease_answer(&reply, MonotonicTime::ZERO, NOW);
+    let session = cache.session(MonotonicTime::ZERO);
+    let reply = SubscribeReply { incarnation: 1, session, lease: FrontendLease::Granted(LEASE) };
+    cache.lease_reply(&reply, MonotonicTime::ZERO, NOW);
     cache
 }
 
 fn fill(cache: &mut Cache, number: u64) {
     let Lookup::Miss(ticket) = cache.lookup(&name(number), NOW) else { panic!("an empty leased cache misses") };
-    let answer = Arc::new(StockAnswer::new(StockView::from(&stock(number)), 1, None));
+    let answer = Arc::new(StockResponse::new(StockView::from(&stock(number)), 1, None));
     assert!(cache.fill(ticket, &answer, true, NOW), "the cache did not keep the stock");
 }

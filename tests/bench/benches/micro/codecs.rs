@@ -2,15 +2,12 @@
 
 use std::hint::black_box;
 
-use bazaar_domain::{
-    Order, codec,
-    internal::{PublishBatch, PublishedEntry, PublishedItem},
-};
+use bazaar_domain::{Order, StockChange, codec, internal::PublishBatch};
 use bazaar_order_raft::raft::types::LogCommand;
 use criterion::{Criterion, Throughput};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::samples::{command, stock, trade};
+use crate::samples::{STOCKS, command, stock, trade};
 
 /// Trades in a log entry and in a publish: 64 connections can send this many at once.
 const TRADES: u64 = 64;
@@ -56,11 +53,11 @@ fn order() -> Order {
 }
 
 fn publish() -> PublishBatch {
-    let items = (0..TRADES).map(|number| PublishedItem::Trade(trade(number))).collect();
+    let changes = (0..STOCKS).map(|number| StockChange { previous_version: None, stock: stock(number) }).collect();
     PublishBatch {
         cluster_id: "01939a5c-7f00-7000-8000-000000000000".to_owned(),
         previous: 50_000,
         through: 50_001,
-        entries: vec![PublishedEntry { index: 50_001, items }],
+        changes,
     }
 }

@@ -200,36 +200,35 @@ async fn without_a_quorum_only_stale_reads_succeed() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_wrong_quantity_in_the_catalog_is_corrected_at_the_next_trade() -> Result<()> {
+async fn a_wrong_copy_in_the_catalog_is_corrected_before_the_next_trade_is_acknowledged() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     cluster.stop(Name::Catalog).await?;
-    lose_five_of_s1(&cluster.data(Name::Catalog).join("copy"))?;
+    falsify_copy(&cluster.data(Name::Catalog).join("copy"))?;
     cluster.restart(Name::Catalog).await?;
-    ensure!(
-        cluster.stock("S1").await?["quantity"] == LISTED_QUANTITY - 5,
-        "the catalog should return the wrong quantity before the trade"
-    );
-
-    let (status, body) = cluster.trade("finds-it", "S1", "buy", 1).await?;
-    ensure!(status == StatusCode::OK, "{status} {body}");
-    wait_until("the catalog returns the right quantity", || async {
-        (cluster.stock("S1").await.ok()?["quantity"] == LISTED_QUANTITY - 1).then_some(())
-    })
-    .await?;
+    let buy_one = async |name: &str| -> Result<()> {
+        ensure!(cluster.stock(name).await?["quantity"] == LISTED_QUANTITY - 5, "{name} should still be wrong");
+        let (status, body) = cluster.trade(name, name, "buy", 1).await?;
+        ensure!(status == StatusCode::OK, "{status} {body}");
+        ensure!(cluster.stock(name).await?["quantity"] == LISTED_QUANTITY - 1, "{name} was not corrected");
+        Ok(())
+    };
+    // The change of S1 overwrites it. That of S2 does not continue its version, so all stocks are replaced.
+    buy_one("S1").await?;
+    buy_one("S2").await?;
+    ensure!(cluster.stock("S0").await?["quantity"] == LISTED_QUANTITY);
     let leader = Name::Replica(cluster.leader().await?);
     let metrics = cluster.client().get(cluster.metrics_url(leader)).send().await?.text().await?;
     ensure!(metrics.contains("bazaar_order_divergences_total 1"), "{metrics}");
     cluster.check(None).await.map(drop)
 }
 
-/// Changes a quantity in the catalog's database without a trade.
-fn lose_five_of_s1(copy: &Path) -> Result<()> {
-    let (store, kept) = RocksStore::open(copy)?;
-    let mut stock =
-        *kept.stocks.values().find(|stock| stock.name.as_str() == "S1").context("S1 is not in the catalog")?;
-    stock.quantity -= 5;
+/// Changes all quantities, and the version of S2, in the catalog's database.
+fn falsify_copy(copy: &Path) -> Result<()> {
+    let (store, mut kept) = RocksStore::open(copy)?;
+    kept.stocks.values_mut().for_each(|stock| stock.quantity -= 5);
+    kept.stocks.get_mut(&"S2".parse()?).context("S2 is not in the catalog")?.version += 7;
     let cluster_id = kept.cluster_id.context("the catalog has no cluster id")?;
-    store.write(&Change { cluster_id, through: kept.applied, update: StockUpdate::Changed(vec![stock]) })?;
+    store.write(&Change { cluster_id, through: kept.applied, update: StockUpdate::All(kept.stocks) })?;
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use bazaar_domain::{
     Trade,
     codec::{self, RECORD_MEDIA_TYPE},
-    internal::{InvalidationBatch, OrderRead, PublishBatch, READS_PATH},
+    internal::{InvalidatedStocks, InvalidationBatch, OrderRead, PublishBatch, READS_PATH},
 };
 use bazaar_tests::{Cluster, Name};
 use reqwest::Method;
@@ -51,8 +51,9 @@ async fn calls_get_the_same_answers_on_the_fast_path_and_from_the_http_server() 
     let orders: Vec<String> =
         (0..1_000).map(|key| format!(r#"{{"key":"key-{key}","name":"S1","type":"buy","quantity":1}}"#)).collect();
     let batch = format!(r#"{{"orders":[{}]}}"#, orders.join(",")).into_bytes();
-    let publish = PublishBatch { cluster_id: "another".into(), previous: 1, through: 1, entries: vec![] };
-    let invalidation = InvalidationBatch { incarnation: 1, session: 1, batch: 1, index: 1, names: vec![] };
+    let publish = PublishBatch { cluster_id: "another".into(), previous: 1, through: 1, changes: vec![] };
+    let invalidation =
+        InvalidationBatch { incarnation: 1, session: 1, batch: 1, index: 1, stocks: InvalidatedStocks::All };
     let calls_of = [
         (
             leader,

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use bazaar_domain::{
-    IdempotencyKey, Order, codec,
-    internal::{ItemStatus, PublishedEntry},
+    IdempotencyKey, Order, StockChange, codec,
     order::{Decision, StoredOutcome, digest::Digest},
 };
 use bazaar_order_raft::{
@@ -125,9 +124,9 @@ impl Replica for InMemory {
         })
     }
 
-    fn published(&self, after: u64) -> Option<Vec<(PublishedEntry, Vec<ItemStatus>)>> {
+    fn published(&self, after: u64) -> Option<Vec<StockChange>> {
         let range = self.recent.after(after, usize::MAX)?;
-        Some(range.entries.iter().map(|entry| (entry.published.clone(), entry.statuses.clone())).collect())
+        Some(range.changes)
     }
 
     fn rows(&self) -> Vec<Row> {

@@ -10,8 +10,7 @@ use std::collections::BTreeMap;
 
 use arbitrary::Unstructured;
 use bazaar_domain::{
-    IdempotencyKey, Order,
-    internal::{ItemStatus, PublishedEntry},
+    IdempotencyKey, Order, StockChange,
     order::{Decision, StoredOutcome, digest::Digest},
 };
 use bazaar_order_raft::{
@@ -47,8 +46,8 @@ trait Replica {
     fn outcome(&self, key: &IdempotencyKey) -> Option<StoredOutcome>;
     fn orders(&self) -> Vec<Order>;
     fn digest_at(&self, number: u64) -> Option<Digest>;
-    /// The applied entries after an index, if they are still in memory.
-    fn published(&self, after: u64) -> Option<Vec<(PublishedEntry, Vec<ItemStatus>)>>;
+    /// The changed stocks after an index, if they are still in memory.
+    fn published(&self, after: u64) -> Option<Vec<StockChange>>;
     /// All stored records.
     fn rows(&self) -> Vec<Row>;
 }
@@ -168,7 +167,7 @@ impl<R: Replica> Pair<R> {
     }
 }
 
-/// Applies the next entries of the log together, and compares the decisions and the published entries with the expected
+/// Applies the next entries of the log together, and compares the decisions and the published changes with the expected
 /// ones.
 fn apply<R: Replica>(replica: &mut R, log: &[Logged]) {
     let entries: Vec<&Entry> = log.iter().map(|logged| &logged.entry).collect();
@@ -177,12 +176,9 @@ fn apply<R: Replica>(replica: &mut R, log: &[Logged]) {
     let expected: Vec<_> = log.iter().map(|logged| logged.expected.decisions.clone()).collect();
     assert_eq!(decisions, expected, "from {}", first.log_id.index);
     let published = replica.published(first.log_id.index.saturating_sub(1)).expect("the newest entries are in memory");
-    let expected: Vec<_> = log.iter().filter(|logged| !logged.expected.fresh.is_empty()).map(published_by).collect();
-    assert_eq!(published, expected, "published from {}", first.log_id.index);
-}
-
-/// The expected entry for the catalog.
-fn published_by(logged: &Logged) -> (PublishedEntry, Vec<ItemStatus>) {
-    let Logged { entry, expected: Expected { fresh, statuses, .. } } = logged;
-    (PublishedEntry { index: entry.log_id.index, items: fresh.clone() }, statuses.clone())
+    let all: Vec<&StockChange> = log.iter().flat_map(|logged| &logged.expected.changes).collect();
+    let before: BTreeMap<_, _> = all.iter().rev().map(|change| (change.stock.name, change.previous_version)).collect();
+    let after: BTreeMap<_, _> = all.iter().map(|change| (change.stock.name, change.stock)).collect();
+    let expected = after.into_iter().map(|(name, stock)| StockChange { previous_version: before[&name], stock });
+    assert_eq!(published, expected.collect::<Vec<_>>(), "published from {}", first.log_id.index);
 }

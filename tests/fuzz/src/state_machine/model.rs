@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bazaar_domain::{
-    Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Outcome, Rejection, Side, Stock, StockName, Trade,
-    internal::{ItemStatus, PublishedItem},
+    Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Outcome, Rejection, Side, Stock, StockChange,
+    StockName, Trade,
     limits::STOCK_QUANTITY_MAX,
     order::{Decision, StoredOutcome, digest::Digest},
 };
@@ -66,15 +66,21 @@ fn limit(max: Number) -> Rejection {
 #[derive(Debug, Default)]
 pub(super) struct Expected {
     pub(super) decisions: Vec<Decision>,
-    pub(super) fresh: Vec<PublishedItem>,
-    pub(super) statuses: Vec<ItemStatus>,
+    /// One for each accepted item.
+    pub(super) changes: Vec<StockChange>,
+}
+
+#[derive(Debug, PartialEq)]
+enum Item {
+    Trade(Trade),
+    Listing(Listing),
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Model {
     stocks: BTreeMap<StockName, ModelStock>,
     /// The first item with each key, its log index and its outcome.
-    decided: BTreeMap<IdempotencyKey, (PublishedItem, u64, Outcome)>,
+    decided: BTreeMap<IdempotencyKey, (Item, u64, Outcome)>,
     pub(super) orders: Vec<Order>,
     /// The digest after each order.
     digests: Vec<Digest>,
@@ -83,9 +89,9 @@ pub(super) struct Model {
 impl Model {
     pub(super) fn apply(&mut self, entry: &Entry) -> Expected {
         let EntryPayload::Normal(command) = &entry.payload else { return Expected::default() };
-        let items: Vec<PublishedItem> = match command.decode().expect("the plan encoded it").1 {
-            Command::Trades(trades) => trades.into_iter().map(PublishedItem::Trade).collect(),
-            Command::Listings(listings) => listings.into_iter().map(PublishedItem::Listing).collect(),
+        let items: Vec<Item> = match command.decode().expect("the plan encoded it").1 {
+            Command::Trades(trades) => trades.into_iter().map(Item::Trade).collect(),
+            Command::Listings(listings) => listings.into_iter().map(Item::Listing).collect(),
         };
         let mut expected = Expected::default();
         for item in items {
@@ -94,25 +100,25 @@ impl Model {
         expected
     }
 
-    fn item(&mut self, index: u64, item: PublishedItem, expected: &mut Expected) {
+    fn item(&mut self, index: u64, item: Item, expected: &mut Expected) {
         let (key, name) = match &item {
-            PublishedItem::Trade(trade) => (trade.key.clone(), trade.name),
-            PublishedItem::Listing(listing) => (listing.key.clone(), listing.name),
+            Item::Trade(trade) => (trade.key.clone(), trade.name),
+            Item::Listing(listing) => (listing.key.clone(), listing.name),
         };
         let decision = match self.decided.get(&key) {
             Some((first, _, outcome)) if *first == item => Decision::Replayed(*outcome),
             Some(_) => Decision::KeyReused,
             None => {
+                let previous_version = self.stocks.get(&name).map(|stock| stock.version);
                 let result = match &item {
-                    PublishedItem::Trade(trade) => self.trade(index, trade),
-                    PublishedItem::Listing(listing) => self.listing(listing),
+                    Item::Trade(trade) => self.trade(index, trade),
+                    Item::Listing(listing) => self.listing(listing),
                 };
                 let outcome = result.unwrap_or_else(Outcome::Rejected);
                 let mut decision = Decision::Fresh(outcome);
                 if result.is_ok() {
                     let stock = self.stocks[&name].to_stock(name);
-                    expected.statuses.push(ItemStatus::new(None, Some(&stock)));
-                    expected.fresh.push(item.clone());
+                    expected.changes.push(StockChange { previous_version, stock });
                     decision = decision.with_details(stock.price, None);
                 }
                 self.decided.insert(key, (item, index, outcome));
@@ -209,8 +215,8 @@ impl Model {
     pub(super) fn outcomes(&self) -> impl Iterator<Item = (IdempotencyKey, StoredOutcome)> {
         self.decided.iter().map(|(key, (item, log_index, outcome))| {
             let fingerprint = match item {
-                PublishedItem::Trade(trade) => trade.fingerprint(),
-                PublishedItem::Listing(listing) => listing.fingerprint(),
+                Item::Trade(trade) => trade.fingerprint(),
+                Item::Listing(listing) => listing.fingerprint(),
             };
             (key.clone(), StoredOutcome { fingerprint, log_index: *log_index, outcome: *outcome })
         })

@@ -3,8 +3,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use bazaar_domain::{
-    IdempotencyKey, Order,
-    internal::{ItemStatus, PublishedEntry},
+    IdempotencyKey, Order, StockChange,
     order::{Decision, StoredOutcome, digest::Digest},
 };
 use bazaar_order_raft::{
@@ -109,9 +108,9 @@ impl Replica for Stored {
         self.state().db().expect("the database works").digest_at(number).expect("the database works")
     }
 
-    fn published(&self, after: u64) -> Option<Vec<(PublishedEntry, Vec<ItemStatus>)>> {
+    fn published(&self, after: u64) -> Option<Vec<StockChange>> {
         let range = self.state().recent_after(after, usize::MAX)?;
-        Some(range.entries.iter().map(|entry| (entry.published.clone(), entry.statuses.clone())).collect())
+        Some(range.changes)
     }
 
     fn rows(&self) -> Vec<Row> {

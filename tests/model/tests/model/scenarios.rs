@@ -40,7 +40,7 @@ macro_rules! hold {
 
 hold! {
     answers_never_go_back_with_one_leader: "one-leader",
-    answers_never_go_back_with_longer_leases: "longer-leases",
+    answers_never_go_back_with_misplaced_batches: "misplaced-batches",
     answers_never_go_back_with_late_messages: "late-messages",
     answers_never_go_back_with_two_leaders: "two-leaders",
     answers_never_go_back_with_two_leaders_a_cache_and_a_crash: "leader-and-cache",
@@ -50,7 +50,7 @@ hold! {
     answers_never_go_back_with_late_lease_requests: "sessions",
     answers_never_go_back_when_entries_are_evicted: "eviction",
     answers_never_go_back_with_inventories: "inventories",
-    answers_never_go_back_when_a_divergence_is_healed: "divergence",
+    answers_never_go_back_when_a_wrong_copy_is_repaired: "wrong-copy",
     answers_never_go_back_with_shared_fetches: "shared-fetches",
     answers_never_go_back_with_late_grants: "late-grants",
     answers_never_go_back_with_a_slow_clock: "slow-clock",

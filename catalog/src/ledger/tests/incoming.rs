@@ -1,0 +1,103 @@
+//! Which batches and inventories enter the copy (R10, R13).
+
+use bazaar_domain::{
+    ErrorKind, StockChange,
+    internal::{InventorySnapshot, PublishBatch},
+    limits::{STOCK_QUANTITY_MAX, STOCKS_MAX},
+};
+
+use super::*;
+
+fn change(text: &str, previous_version: Option<u64>, version: u64) -> StockChange {
+    StockChange { previous_version, stock: stock(text, 7, version) }
+}
+
+fn batch(previous: u64, through: u64, changes: &[StockChange]) -> PublishBatch {
+    PublishBatch { cluster_id: "c1".into(), previous, through, changes: changes.to_vec() }
+}
+
+fn inventory(index: u64, stocks: Vec<Stock>) -> InventorySnapshot {
+    InventorySnapshot { cluster_id: "c1".into(), index, stocks }
+}
+
+#[test]
+fn a_batch_that_continues_the_copy_moves_it_to_its_end() {
+    let changes = [change("A", Some(1), 500), change("C", None, 2)];
+    let expected = changed(14, changes.map(|change| change.stock).to_vec());
+    assert_eq!(ledger().check_batch(&batch(10, 14, &changes)), Ok(BatchVerdict::Apply(expected)));
+}
+
+#[test]
+fn a_batch_that_is_old_overlaps_or_leaves_a_gap_changes_nothing() {
+    for (previous, through) in [(7, 9), (9, 10), (9, 12), (11, 12)] {
+        for change in [change("A", Some(1), 2), change("A", None, 2)] {
+            let verdict = ledger().check_batch(&batch(previous, through, &[change]));
+            assert_eq!(verdict, Ok(BatchVerdict::Apply(changed(10, Vec::new()))), "({previous}, {through}]");
+        }
+    }
+}
+
+#[test]
+fn a_change_that_does_not_continue_the_version_needs_the_inventory() {
+    for wrong in [
+        change("B", Some(2), 3),
+        change("B", None, 2),
+        change("B", Some(1), 1),
+        change("C", Some(1), 2),
+        change("C", None, 0),
+    ] {
+        let verdict = ledger().check_batch(&batch(10, 11, &[change("A", Some(1), 2), wrong]));
+        assert_eq!(verdict, Ok(BatchVerdict::NeedsInventory(wrong)));
+    }
+}
+
+#[test]
+fn impossible_numbers_never_enter_the_copy() {
+    let possible = Stock { max_quantity: Some(100), ..stock("A", 100, 2) };
+    assert_eq!(ledger().accepts_inventory(&inventory(11, vec![possible])), Ok(true));
+    for stock in [
+        Stock { quantity: 101, ..possible },
+        Stock { quantity: STOCK_QUANTITY_MAX + 1, max_quantity: None, ..possible },
+        Stock { trade_volume: STOCK_QUANTITY_MAX + 1, ..possible },
+        Stock { version: u64::MAX, ..possible },
+    ] {
+        let change = StockChange { previous_version: Some(1), stock };
+        assert_eq!(ledger().check_batch(&batch(10, 11, &[change])), Ok(BatchVerdict::NeedsInventory(change)));
+        assert_eq!(
+            ledger().accepts_inventory(&inventory(11, vec![stock])).unwrap_err().kind,
+            ErrorKind::InvalidRequest
+        );
+    }
+}
+
+#[test]
+fn the_number_of_stocks_is_limited() {
+    // The copy has two stocks, so the last of these is one too many.
+    let new: Vec<_> = (1..STOCKS_MAX).map(|number| change(&format!("S{number:06}"), None, 1)).collect();
+    assert_eq!(ledger().check_batch(&batch(10, 11, &new)), Ok(BatchVerdict::NeedsInventory(*new.last().unwrap())));
+    assert!(ledger().accepts_inventory(&inventory(11, vec![new[0].stock; STOCKS_MAX + 1])).is_err());
+}
+
+#[test]
+fn a_batch_that_contradicts_itself_is_rejected() {
+    let (a, b) = (change("A", Some(1), 2), change("B", Some(1), 2));
+    for batch in [batch(10, 9, &[]), batch(10, 10, &[a]), batch(10, 11, &[b, a]), batch(10, 11, &[a, a])] {
+        assert_eq!(ledger().check_batch(&batch).unwrap_err().kind, ErrorKind::InvalidRequest, "{batch:?}");
+    }
+}
+
+#[test]
+fn the_copy_belongs_to_the_first_cluster_that_publishes() {
+    let mut ledger = Ledger::new(INCARNATION, LeaseConfig::default(), InventoryCopy::default(), MonotonicTime::ZERO);
+    let Ok(BatchVerdict::Apply(change)) = ledger.check_batch(&PublishBatch::empty("c2")) else { panic!("rejected") };
+    ledger.begin(change, at(SILENT_UNTIL_MS));
+    ledger.advance(at(SILENT_UNTIL_MS));
+    assert_eq!(ledger.check_batch(&batch(0, 1, &[])).unwrap_err().kind, ErrorKind::WrongCluster);
+    assert_eq!(ledger.accepts_inventory(&inventory(1, Vec::new())).unwrap_err().kind, ErrorKind::WrongCluster);
+}
+
+#[test]
+fn only_a_newer_inventory_replaces_the_copy() {
+    let accepted = [9, 10, 11].map(|index| ledger().accepts_inventory(&inventory(index, Vec::new())).unwrap());
+    assert_eq!(accepted, [false, false, true]);
+}
