@@ -124,7 +124,7 @@ async fn send(mut outgoing: Outgoing, chunks: mpsc::Sender<Chunk>) {
 fn next_chunk(archive: &mut Archive<SnapshotDir>) -> io::Result<Option<Bytes>> {
     let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
     archive.take(CHUNK_BYTES).read_to_end(&mut chunk)?;
-    Ok(Some(chunk).filter(|chunk| !chunk.is_empty()).map(Bytes::from))
+    if chunk.is_empty() { Ok(None) } else { Ok(Some(chunk.into())) }
 }
 
 fn failed(error: &anyhow::Error) -> ApiFailure {

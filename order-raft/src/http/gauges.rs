@@ -61,7 +61,7 @@ fn update_members(node: &Node) {
     }
     for member in others {
         let replica = member.id.to_string();
-        let known = |value: Option<f64>| value.filter(|_| leads).unwrap_or(f64::NAN);
+        let known = |value: Option<f64>| if leads { value.unwrap_or(f64::NAN) } else { f64::NAN };
         FOLLOWER_LAG_ENTRIES.gauge_of(&[&replica]).set(known(member.lag.map(|entries| entries as f64)));
         FOLLOWER_LAG_SECONDS.gauge_of(&[&replica]).set(known(member.lag_ms.map(|millis| millis as f64 / 1_000.0)));
     }

@@ -58,11 +58,19 @@ enum Action {
     Wait,
 }
 
-fn next_action(own: (Option<LogId>, RaftId), answers: &[(RaftId, LeaderLost)], voters: usize) -> Action {
-    let agreeing = || answers.iter().filter(|(_, answer)| answer.agrees);
+/// Decides from the replies of the other voters. `own` is the end of this replica's log and its id; `voters` counts all
+/// voters, including the lost leader. A wrong decision costs an election but never an entry, because Raft still checks
+/// each vote.
+fn next_action(own: (Option<LogId>, RaftId), replies: &[(RaftId, LeaderLost)], voters: usize) -> Action {
+    assert!(replies.iter().all(|(id, _)| *id != own.1), "a replica counts itself twice");
+    let agreeing = || replies.iter().filter(|(_, reply)| reply.agrees);
     if agreeing().count() + 1 < voters / 2 + 1 {
+        // Even with this replica, only a minority has lost the leader. The leader may be serving the others, and an
+        // election would depose it for nothing (Raft dissertation, section 9.6).
         Action::Wait
-    } else if agreeing().any(|(id, answer)| (answer.last_log_id, *id) > own) {
+    } else if agreeing().any(|(id, reply)| (reply.last_log_id, *id) > own) {
+        // A voter with a newer log would refuse its vote (Raft paper, section 5.4.1). Between equal logs the id
+        // decides, because two candidates at once could split the vote.
         Action::Defer
     } else {
         Action::Campaign
@@ -86,7 +94,14 @@ impl Leader {
     fn followed(report: &RaftMetrics) -> Option<Self> {
         let membership = report.membership_config.membership();
         let voters: Vec<RaftId> = membership.voter_ids().collect();
-        let id = report.current_leader.filter(|id| *id != report.id && report.vote.leader_id.voted_for == *id)?;
+        let id = report.current_leader?;
+        // Followers compare the vote to be sure that they mean the same leader in the same term, so it must name that
+        // leader.
+        if id == report.id || report.vote.leader_id.voted_for != id {
+            return None;
+        }
+        // A candidate is in an election already, and a learner cannot start one. openraft calls a vote committed once a
+        // quorum has granted it; before that, there is no leader to lose.
         if report.state != ServerState::Follower || !report.vote.committed || !voters.contains(&report.id) {
             return None;
         }
@@ -125,6 +140,8 @@ impl Detector {
                 _ = ticks.tick() => {}
                 () = self.liveness.wait_disconnected() => {}
             }
+            // This process was suspended or starved, so heartbeats may wait unread in its sockets. Without the reset,
+            // it would blame the leader for its own pause.
             if last_check.elapsed() > CHECK_LATE {
                 self.liveness.reset_silence();
             }
@@ -144,11 +161,15 @@ impl Detector {
                 self.ask_pause = ASK_PAUSE_MIN;
                 return;
             }
+            // The leader's machine is up, but nothing listens on its port: the process is gone.
             PeerState::Disconnected if refuses_connections(&leader.address).await => true,
             // The port is still open: the leader may be alive, or about to exit.
             PeerState::Disconnected => return tokio::time::sleep(DISCONNECTED_PAUSE).await,
+            // The leader hangs, has lost power, or is cut off. From here that looks the same as a fault of this
+            // replica's own link, so only the other voters can tell.
             PeerState::Silent => false,
         };
+        // The attempt must outlast the pause within it, or the timeout would cut every long pause short.
         let limit = ATTEMPT_TIMEOUT.max(self.ask_pause * 2);
         let _ = tokio::time::timeout(limit, self.replace(&leader, exited)).await;
     }
@@ -158,38 +179,42 @@ impl Detector {
         let mut metrics = self.raft.metrics();
         while self.liveness.state(leader.id) != PeerState::Alive {
             let Ok((vote, last_log_id)) = RaftPeer::position(&self.raft).await else { return };
+            // Another replica has started an election meanwhile. A second one would only disturb it.
             if vote != leader.vote {
                 return;
             }
-            let answers = self.ask_others(leader).await;
+            let replies = self.ask_others(leader).await;
             let own = metrics.borrow_watched().id;
-            let action = next_action((last_log_id, own), &answers, leader.voters);
-            if action == Action::Campaign {
-                let event = EventDetails::LeaderLost { leader: leader.id.replica, exited };
-                self.events.note(leader.vote.leader_id.term, event);
-                let request = TransferLeaderRequest::new(leader.vote, own, last_log_id);
-                if self.raft.handle_transfer_leader(request).await.is_err() {
-                    return;
-                }
-                while metrics.borrow_watched().current_leader.is_none_or(|known| known == leader.id) {
-                    if metrics.changed().await.is_err() {
+            match next_action((last_log_id, own), &replies, leader.voters) {
+                Action::Campaign => {
+                    let event = EventDetails::LeaderLost { leader: leader.id.replica, exited };
+                    self.events.note(leader.vote.leader_id.term, event);
+                    // Voters ignore an ordinary candidate shortly after a message from the leader (Raft dissertation,
+                    // section 4.2.3). The candidate of a leadership transfer is exempt (section 3.10), so this replica
+                    // sends itself the message that the leader would have sent.
+                    let request = TransferLeaderRequest::new(leader.vote, own, last_log_id);
+                    if self.raft.handle_transfer_leader(request).await.is_err() {
                         return;
                     }
+                    // Wait for the result. If the election fails, Raft's own timer starts the next one.
+                    while metrics.borrow_watched().current_leader.is_none_or(|known| known == leader.id) {
+                        if metrics.changed().await.is_err() {
+                            return;
+                        }
+                    }
+                    return;
                 }
-                return;
-            }
-            if action == Action::Wait {
-                self.back_off().await;
-            } else {
-                tokio::time::sleep(self.ask_pause).await;
+                // The better candidate reaches the same conclusion by itself. Ask again, in case it fails too.
+                Action::Defer => tokio::time::sleep(self.ask_pause).await,
+                // The others may notice a moment later, so ask again soon at first. If only this replica's link is
+                // broken they never will, so ask less and less often.
+                Action::Wait => {
+                    let pause = self.ask_pause;
+                    self.ask_pause = (pause * 2).min(ASK_PAUSE_MAX);
+                    tokio::time::sleep(pause).await;
+                }
             }
         }
-    }
-
-    async fn back_off(&mut self) {
-        let pause = self.ask_pause;
-        self.ask_pause = (pause * 2).min(ASK_PAUSE_MAX);
-        tokio::time::sleep(pause).await;
     }
 
     async fn ask_others(&mut self, leader: &Leader) -> Vec<(RaftId, LeaderLost)> {
@@ -197,6 +222,7 @@ impl Detector {
             let question = self.network.ask_leader_lost(*id, member, leader.vote, ASK_TIMEOUT);
             async move { Some((*id, question.await?)) }
         });
+        // A voter that does not reply counts as one that still hears the leader.
         join_all(questions.collect::<Vec<_>>()).await.into_iter().flatten().collect()
     }
 }
@@ -225,7 +251,7 @@ mod tests {
         RaftId::initial(replica)
     }
 
-    fn answer(replica: u64, agrees: bool, index: u64) -> (RaftId, LeaderLost) {
+    fn reply(replica: u64, agrees: bool, index: u64) -> (RaftId, LeaderLost) {
         (id(replica), LeaderLost { agrees, last_log_id: Some(log_id(4, index)) })
     }
 
@@ -235,24 +261,24 @@ mod tests {
 
     #[test]
     fn no_election_starts_unless_a_majority_has_lost_the_leader() {
-        assert_eq!(next_action(own(1, 9), &[answer(2, false, 5)], 3), Action::Wait);
+        assert_eq!(next_action(own(1, 9), &[reply(2, false, 5)], 3), Action::Wait);
         assert_eq!(next_action(own(1, 9), &[], 3), Action::Wait);
-        let answers = [answer(2, true, 5), answer(3, false, 5), answer(4, false, 5)];
-        assert_eq!(next_action(own(1, 9), &answers, 5), Action::Wait);
+        let replies = [reply(2, true, 5), reply(3, false, 5), reply(4, false, 5)];
+        assert_eq!(next_action(own(1, 9), &replies, 5), Action::Wait);
     }
 
     #[test]
     fn exactly_one_of_the_agreeing_voters_starts_the_election() {
-        assert_eq!(next_action(own(1, 9), &[answer(2, true, 8)], 3), Action::Campaign);
-        assert_eq!(next_action(own(2, 8), &[answer(1, true, 9)], 3), Action::Defer);
-        assert_eq!(next_action(own(1, 9), &[answer(2, true, 9)], 3), Action::Defer, "the higher id goes first");
-        assert_eq!(next_action(own(2, 9), &[answer(1, true, 9)], 3), Action::Campaign);
+        assert_eq!(next_action(own(1, 9), &[reply(2, true, 8)], 3), Action::Campaign);
+        assert_eq!(next_action(own(2, 8), &[reply(1, true, 9)], 3), Action::Defer);
+        assert_eq!(next_action(own(1, 9), &[reply(2, true, 9)], 3), Action::Defer, "the higher id goes first");
+        assert_eq!(next_action(own(2, 9), &[reply(1, true, 9)], 3), Action::Campaign);
     }
 
     #[test]
     fn the_log_of_a_voter_that_still_hears_the_leader_does_not_matter() {
-        let answers = [answer(2, true, 8), answer(3, true, 8), answer(4, false, 99)];
-        assert_eq!(next_action(own(1, 9), &answers, 5), Action::Campaign);
+        let replies = [reply(2, true, 8), reply(3, true, 8), reply(4, false, 99)];
+        assert_eq!(next_action(own(1, 9), &replies, 5), Action::Campaign);
     }
 
     #[test]

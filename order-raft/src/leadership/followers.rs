@@ -62,6 +62,7 @@ pub struct Followers {
 impl Followers {
     /// Takes the leader's last log index and the matched index of each follower. Returns the followers that caught up.
     pub fn update_progress(&mut self, last: u64, matched: &[(RaftId, u64)], now: Instant) -> Vec<CaughtUp> {
+        // Only growth is recorded, so the samples are sorted by index, and each says when its index was first seen.
         if self.samples.back().is_none_or(|(index, _)| *index < last) {
             if self.samples.len() == SAMPLES_MAX {
                 self.samples.pop_front();
@@ -75,17 +76,24 @@ impl Followers {
     /// Takes whether each follower answered recently. Returns the changes.
     pub fn update_contacts(&mut self, followers: &[(RaftId, bool)], now: Instant) -> Vec<Contact> {
         self.silent.retain(|id, _| followers.iter().any(|(known, _)| known == id));
-        let contact = |(id, answers): &(RaftId, bool)| {
-            if *answers {
-                let silence = self.silent.remove(id).filter(|silence| silence.reported)?;
-                return Some(Contact::Back(*id, now - silence.since));
+        let mut contacts = Vec::new();
+        for &(id, has_replied) in followers {
+            if has_replied {
+                // A return is news only if the loss was reported.
+                if let Some(silence) = self.silent.remove(&id)
+                    && silence.reported
+                {
+                    contacts.push(Contact::Back(id, now - silence.since));
+                }
+                continue;
             }
-            let silence = self.silent.entry(*id).or_insert(Silence { since: now, reported: false });
-            let is_lost = !silence.reported && now - silence.since >= SILENCE_MIN;
-            silence.reported |= is_lost;
-            is_lost.then_some(Contact::Lost(*id))
-        };
-        followers.iter().filter_map(contact).collect()
+            let silence = self.silent.entry(id).or_insert(Silence { since: now, reported: false });
+            if !silence.reported && now - silence.since >= SILENCE_MIN {
+                silence.reported = true;
+                contacts.push(Contact::Lost(id));
+            }
+        }
+        contacts
     }
 
     /// Whether [`Contact::Lost`] was the last report about this follower.
@@ -96,6 +104,7 @@ impl Followers {
     fn update_follower(&mut self, id: RaftId, matched: u64, last: u64, now: Instant) -> Option<CaughtUp> {
         let lag = last.saturating_sub(matched);
         match self.behind.get_mut(&id) {
+            // The two thresholds are far apart, so that a lag near one of them does not cause a series of events.
             None if lag > BEHIND_ENTRIES => {
                 self.behind.insert(id, Behind { from: matched, since: now, matched });
                 None

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::raft::types::RaftId;
 
@@ -63,33 +63,32 @@ impl Frontends {
         Self { silence_min, state: Mutex::new(state) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Records that a frontend contacted this replica.
     pub fn heard(&self) {
-        self.state().heard = Instant::now();
+        self.state.lock().heard = Instant::now();
     }
 
     /// Records that another replica offered to lead.
     pub fn offered(&self, by: RaftId) {
-        self.state().offer = Some(by);
+        self.state.lock().offer = Some(by);
     }
 
     /// Called while this replica does not lead, because frontends need not reach it then.
     pub fn reset(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.heard, state.offer) = (Instant::now(), None);
     }
 
     /// The replica that this leader should hand over to now. While any frontend reaches the leader, it ignores offers.
     pub fn successor(&self, now: Instant) -> Option<RaftId> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
+        // Silence alone proves nothing: perhaps no frontend runs. An offer shows that one runs and reaches another
+        // replica. It is used once, because an old offer says nothing about the network now.
         let offer = state.offer.take()?;
         if state.last_handover.is_some_and(|at| now.saturating_duration_since(at) >= BACKOFF_RESET) {
             state.silence = self.silence_min;
         }
+        // Some frontend still reaches this leader. A transfer could cut off that one to help the other.
         if now.saturating_duration_since(state.heard) < state.silence {
             return None;
         }
@@ -100,9 +99,11 @@ impl Frontends {
 
     /// Records that a frontend cannot reach `leader`.
     pub fn note_unreachable(&self, leader: RaftId, now: Instant) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let duration = match state.unreachable.get(&leader) {
+            // A frontend reports the same outage many times, which must count once.
             Some(known) if now < known.until => return,
+            // The replica led again and is still unreachable. Each such attempt interrupts trading.
             Some(known) => (known.duration * 2).min(AVOIDED_MAX),
             None => AVOIDED_MIN,
         };
@@ -111,7 +112,7 @@ impl Frontends {
 
     /// Whether a frontend recently could not reach this replica while it led.
     pub fn is_avoided(&self, replica: RaftId, now: Instant) -> bool {
-        self.state().unreachable.get(&replica).is_some_and(|avoidance| now < avoidance.until)
+        self.state.lock().unreachable.get(&replica).is_some_and(|avoidance| now < avoidance.until)
     }
 }
 
@@ -156,7 +157,7 @@ mod tests {
         frontends.reset();
         assert!(!accepts_offer(&frontends, later(3)), "another replica led in the meantime");
         assert!(accepts_offer(&frontends, later(5)));
-        frontends.state().heard = later(700);
+        frontends.state.lock().heard = later(700);
         assert!(accepts_offer(&frontends, later(703)), "the last handover was long ago");
     }
 

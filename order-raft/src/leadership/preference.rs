@@ -27,6 +27,8 @@ impl Preference {
     /// Takes the replica that is preferred to the leader, if it is healthy. Returns the replica to hand over to now.
     /// Further calls mean that the attempt failed, because only a leader calls this.
     pub fn update(&mut self, preferred: Option<RaftId>, now: Instant) -> Option<RaftId> {
+        // Any interruption restarts the wait. Otherwise a replica that crashes in a loop would get the leadership after
+        // each start, and take it down again.
         let Some(preferred) = preferred else {
             self.healthy = None;
             return None;
@@ -42,6 +44,7 @@ impl Preference {
             return None;
         }
         self.healthy = None;
+        // Prepare for a failure now. After a success, the caller discards this value.
         self.healthy_min = (self.healthy_min * 2).min(HEALTHY_MAX);
         Some(preferred)
     }

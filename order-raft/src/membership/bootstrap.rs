@@ -41,6 +41,8 @@ pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, A
         let text = format!("replica {id} {why}; run bazaar init again");
         Err(ApiError::new(ErrorKind::MembershipConflict, text))
     };
+    // A member never changes its cluster. A step of its own cluster succeeds, because `bazaar init` repeats steps whose
+    // response was lost.
     if let Some(own) = &identity.cluster_id {
         return if *own == plan.cluster_id {
             Ok(Action::Nothing)
@@ -48,24 +50,30 @@ pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, A
             Err(ApiError::new(ErrorKind::WrongCluster, format!("replica {id} belongs to cluster {own}")))
         };
     }
+    // The plan names an earlier data directory of this replica. The cluster may have started with that one, and this
+    // directory knows neither its votes nor its entries (ADR 0008).
     if !plan.names(id, identity.incarnation) {
         return conflict("has a new data directory since the bootstrap began");
     }
     match (&identity.bootstrap_plan, step) {
+        // Two runs of `bazaar init` compete. Each needs all members, and a member agrees to one plan only, so at most
+        // one of them creates a cluster.
         (Some(own), _) if own != plan => conflict("agreed to bootstrap with a different plan"),
         (Some(_), BootstrapStep::Prepare(_)) => Ok(Action::Nothing),
         (None, BootstrapStep::Prepare(_)) => Ok(Action::Prepare(plan.clone())),
+        // `bazaar init` sends this step only after every member has stored the plan.
         (Some(_), BootstrapStep::Begin(_)) => Ok(Action::Begin(plan.cluster_id.clone())),
         (None, BootstrapStep::Begin(_)) => conflict("has not agreed to this bootstrap plan yet"),
     }
 }
 
+/// What `bazaar init` needs to begin a bootstrap, or to continue an interrupted one.
 pub fn view(identity: &Identity) -> BootstrapView {
     BootstrapView {
         id: identity.replica_id,
         incarnation: identity.incarnation,
         cluster_id: identity.cluster_id.clone(),
-        prepared: identity.bootstrap_plan.clone().filter(|_| identity.cluster_id.is_none()),
+        prepared: if identity.cluster_id.is_none() { identity.bootstrap_plan.clone() } else { None },
     }
 }
 
@@ -76,6 +84,8 @@ pub fn view(identity: &Identity) -> BootstrapView {
 /// but would start an election on every replica.
 pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &ClusterConfig) -> io::Result<bool> {
     let Some(members) = first_members(identity, config) else { return Ok(false) };
+    // Only a log that never had an entry gets this one. It has term 0, in which no leader is elected, so it cannot
+    // conflict with an entry of a leader.
     if log.positions() == LogPositions::default() {
         let membership =
             Membership::new(vec![members.keys().copied().collect()], members).expect("every voter is a member");
@@ -83,17 +93,22 @@ pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &
         log.append([Entry { log_id, payload: EntryPayload::Membership(membership) }], IOFlushed::noop()).await?;
         log.flushed().await?;
     }
+    // A restored log does not begin at index 0, so there only the first start shows that the cluster is new.
     Ok(identity.starts == 1 || log.positions().last.is_some_and(|last| last.index == 0))
 }
 
 /// The members with which this replica may start a log. `None` if it joined an existing cluster, because the leader
 /// then sends the log.
 fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap<RaftId, Member>> {
+    // With `--bootstrap` or after a restore there is no plan. All members derive the same ids from the configuration.
     if identity.raft_id() == RaftId::initial(identity.replica_id) {
         return Some(initial_members(config));
     }
-    let plan =
-        identity.bootstrap_plan.as_ref().filter(|plan| identity.cluster_id.as_ref() == Some(&plan.cluster_id))?;
+    let plan = identity.bootstrap_plan.as_ref()?;
+    // The replica agreed to a plan that was never carried out, and was then added to another cluster.
+    if identity.cluster_id.as_ref() != Some(&plan.cluster_id) {
+        return None;
+    }
     let member = |member: &bazaar_domain::api::InitialMember| {
         let id = RaftId { replica: member.id, incarnation: member.incarnation };
         let (peers, service, admin) = (member.peers.clone(), member.service.clone(), member.admin.clone());

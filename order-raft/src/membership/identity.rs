@@ -53,13 +53,17 @@ impl Identity {
                 let found: Self = serde_json::from_slice(&bytes)
                     .map_err(|error| anyhow!("{} is damaged: {error}; {DAMAGED}", file.display()))?;
                 if let Err(mismatch) = found.check(data, replica_id, bootstrap) {
-                    // A flipped bit can make the file name another replica or cluster. The log has a second copy.
+                    // Either the operator named the wrong directory, or a flipped bit makes the file name another
+                    // replica or cluster. The log has a second copy, which tells them apart. Only damage may start a
+                    // repair: a mistyped option must not set aside the files of a healthy replica.
                     let is_confirmed = LogStore::owner_in(&data.join(LOG_FOLDER)).is_none_or(|owner| {
                         owner.id == found.raft_id() && Some(&owner.cluster_id) == found.cluster_id.as_ref()
                     });
                     ensure!(is_confirmed, "{} does not name the owner of the Raft log; {DAMAGED}", file.display());
                     return Err(mismatch);
                 }
+                // The log is created only after the cluster is recorded, so no crash leaves this state. If the replica
+                // waited like a new one, it could carry its log into another cluster.
                 if found.cluster_id.is_none() && data.join(LOG_FOLDER).exists() {
                     bail!("{} names no cluster, but the replica has a Raft log; {DAMAGED}", file.display());
                 }
@@ -68,9 +72,12 @@ impl Identity {
                     .ok_or_else(|| anyhow!("{} is damaged: implausible start count; {DAMAGED}", file.display()))?;
                 Self { starts, ..found }
             }
+            // The identity is written before these files, so it was lost. A new one would not fit the log.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_run => {
                 bail!("{} is missing, but the replica has other files; {DAMAGED}", file.display())
             }
+            // A first start looks the same as a replaced disk. Only `--bootstrap` promises that this replica has never
+            // voted; without it, the replica takes an id that no cluster knows (ADR 0008).
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self {
                 cluster_id: bootstrap.map(str::to_owned),
                 replica_id,

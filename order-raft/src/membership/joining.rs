@@ -35,6 +35,7 @@ pub(crate) fn join_reply(
 pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request: RejoinRequest) -> Result<RejoinReply> {
     let others = config.replicas.iter().filter(|replica| replica.id != request.replica());
     let urls: Vec<String> = others.map(|replica| caller.url(&replica.admin, "/admin/rejoin")).collect();
+    // Ask all at once, so that a replica that is down does not delay the request to the leader.
     let mut replies = FuturesUnordered::new();
     for url in &urls {
         replies.push(caller.post(url, &request, ASK_TIMEOUT, None));

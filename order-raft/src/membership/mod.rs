@@ -3,3 +3,29 @@
 pub mod bootstrap;
 pub mod identity;
 pub(crate) mod joining;
+
+use std::collections::BTreeSet;
+
+use crate::raft::types::{RaftId, StoredMembership};
+
+/// Whether `replicas` could elect a leader and commit entries. During a membership change, that takes a majority of the
+/// old voters and a majority of the new ones (Raft paper, section 6).
+pub(crate) fn is_quorum(membership: &StoredMembership, replicas: &BTreeSet<RaftId>) -> bool {
+    let sets = membership.membership().get_joint_config();
+    !sets.is_empty() && sets.iter().all(|voters| voters.intersection(replicas).count() > voters.len() / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_majority_of_all_voters_is_not_enough_during_a_membership_change() {
+        let ids = |replicas: &[u64]| replicas.iter().copied().map(RaftId::initial).collect::<BTreeSet<_>>();
+        let joint = openraft::Membership::new_with_defaults(vec![ids(&[1, 2, 3]), ids(&[1, 2])], []);
+        let joint = StoredMembership::new(None, joint);
+        assert!(is_quorum(&joint, &ids(&[1, 2])));
+        assert!(!is_quorum(&joint, &ids(&[2, 3])));
+        assert!(!is_quorum(&StoredMembership::default(), &ids(&[1])));
+    }
+}

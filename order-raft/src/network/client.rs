@@ -27,7 +27,7 @@ use openraft::{
 use super::{
     OnSnapshot,
     connection::{CallError, CallInFlight, Connection, Link},
-    frame::{Answer, Call, Channel, Hello, LeaderLost},
+    frame::{Call, Channel, Hello, LeaderLost, Reply},
     reachability::Reachability,
     snapshot_send,
 };
@@ -135,7 +135,7 @@ impl PeerNetwork {
         let link = self.link(target, member, Purpose::Election);
         async move {
             match link.call(Call::LeaderLost(vote), limit).await {
-                Ok(Answer::LeaderLost(answer)) => Some(answer),
+                Ok(Reply::LeaderLost(reply)) => Some(reply),
                 Ok(_) | Err(_) => None,
             }
         }
@@ -153,20 +153,18 @@ impl PeerNetwork {
     }
 
     /// Asks another replica for a summary of its state. `is_first` tells it that this process has just started.
-    ///
-    /// Returns `None` if the peer accepts the connection and closes it, as a version without this call does.
     pub fn ask_summary(
         &mut self,
         target: RaftId,
         member: &Member,
         is_first: bool,
         limit: Duration,
-    ) -> impl Future<Output = Result<Option<Summary>, String>> + use<> {
+    ) -> impl Future<Output = Result<Summary, String>> + use<> {
         let link = self.link(target, member, Purpose::Election);
         async move {
             match link.call(Call::Summary { is_first, padding: SUMMARY_PADDING.into() }, limit).await {
-                Ok(Answer::Summary(summary)) => Ok(Some(*summary)),
-                Ok(_) | Err(CallError::Broken(_)) => Ok(None),
+                Ok(Reply::Summary(summary)) => Ok(*summary),
+                Ok(other) => Err(unexpected(&other).to_string()),
                 Err(error) => Err(error.to_string()),
             }
         }
@@ -219,6 +217,7 @@ pub struct PeerClient {
 impl PeerClient {
     fn append_limit(&self, option: &RPCOption) -> Duration {
         match self.purpose {
+            // A late heartbeat is useless, and the next one should not wait for it.
             Purpose::Heartbeat => call_limit(option),
             // Even an append without entries waits for those before it.
             Purpose::Replication | Purpose::Election | Purpose::Snapshot => self.append_timeout,
@@ -230,7 +229,7 @@ impl PeerClient {
         call: Call,
         action: RPCTypes,
         option: &RPCOption,
-    ) -> Result<Answer, RPCError<TypeConfig>> {
+    ) -> Result<Reply, RPCError<TypeConfig>> {
         let route = Route { from: self.id, to: self.elections.target(), action };
         self.elections.call(call, call_limit(option)).await.map_err(|error| route.rpc_error(error))
     }
@@ -251,7 +250,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let route = Route { from: self.id, to: self.appends.target(), action: RPCTypes::AppendEntries };
         let called = self.appends.call(Call::Append(request), self.append_limit(&option)).await;
         match called.map_err(|error| route.rpc_error(error))? {
-            Answer::Append(response) => Ok(response),
+            Reply::Append(response) => Ok(response),
             other => Err(unexpected(&other)),
         }
     }
@@ -271,12 +270,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             // After a failure, Raft pauses by delaying the first request. So connect only when that request is here.
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let connection = link.connection(limit).await.map_err(|error| route.rpc_error(error))?;
-            let answers = stream::once(future::ready(first))
-                .chain(with_entries(input))
+            // Send each append without waiting for the reply to the one before (Raft dissertation, section 10.2.2).
+            // They share one connection, so they arrive in order, and `buffered` returns the replies in order.
+            let replies = stream::once(future::ready(first))
+                .chain(skip_empty_appends(input))
                 .then(move |request| start_append(Arc::clone(&connection), request))
-                .map(move |append| append.answer(limit, route, purpose))
+                .map(move |append| append.reply(limit, route, purpose))
                 .buffered(PIPELINE_APPENDS_MAX);
-            let stream: BoxStream<'s, AppendItem> = Box::pin(until_incomplete(Box::pin(answers)));
+            let stream: BoxStream<'s, AppendItem> = Box::pin(until_incomplete(Box::pin(replies)));
             Ok(stream)
         })
     }
@@ -287,7 +288,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         match self.election_call(Call::Vote(request), RPCTypes::Vote, &option).await? {
-            Answer::Vote(response) => Ok(response),
+            Reply::Vote(response) => Ok(response),
             other => Err(unexpected(&other)),
         }
     }
@@ -298,7 +299,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         match self.election_call(Call::PreVote(request), RPCTypes::Vote, &option).await? {
-            Answer::Vote(response) => Ok(response),
+            Reply::Vote(response) => Ok(response),
             other => Err(unexpected(&other)),
         }
     }
@@ -332,6 +333,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             closed = &mut cancel => return Err(closed.into()),
             sent = snapshot_send::send(&self.snapshots, vote, snapshot.meta, snapshot.snapshot) => sent,
         };
+        // The peer accepted a connection a moment ago, so it has probably rejected the snapshot, or the files cannot be
+        // read here. Tell the operator once, and do not read and send everything again right away.
         if let Err(CallError::Unreachable(why)) = &sent {
             let problem = format!("cannot send a snapshot to replica {}: {why}", route.to.replica);
             if self.reachability.refusals.note(route.to, &problem) {
@@ -356,7 +359,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         match self.election_call(Call::TransferLeader(request), RPCTypes::TransferLeader, &option).await? {
-            Answer::TransferLeader(response) => Ok(response),
+            Reply::TransferLeader(response) => Ok(response),
             other => Err(unexpected(&other)),
         }
     }
@@ -370,8 +373,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
 pub type AppendItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// Drops appends without entries if another append follows soon. They only tell the follower the commit index, which each
-/// later append repeats. Raft needs no answer to them, because an answer acknowledges all earlier appends.
-fn with_entries(
+/// later append repeats. Raft needs no reply to them, because a reply acknowledges all earlier appends.
+fn skip_empty_appends(
     input: impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send {
     stream::unfold(input.fuse(), |mut input| async move {
@@ -398,30 +401,31 @@ struct Append {
 
 async fn start_append(connection: Arc<Connection>, request: AppendEntriesRequest<TypeConfig>) -> Append {
     let previous = request.prev_log_id;
+    // An accepted append without entries still proves that the logs match up to `previous` (Raft paper, section 5.3).
     let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-    let sent = (!request.entries.is_empty()).then(Instant::now);
+    let sent = if request.entries.is_empty() { None } else { Some(Instant::now()) };
     Append { previous, last, sent, call: connection.start(Call::Append(request)).await, connection }
 }
 
 impl Append {
-    /// Waits for the answer. The flag tells whether the peer accepted all entries, so that the next append can follow.
-    async fn answer(self, limit: Duration, route: Route, purpose: Purpose) -> (AppendItem, bool) {
-        let answer = match self.call {
-            Ok(call) => call.answer(limit).await,
+    /// Waits for the reply. The flag tells whether the peer accepted all entries, so that the next append can follow.
+    async fn reply(self, limit: Duration, route: Route, purpose: Purpose) -> (AppendItem, bool) {
+        let reply = match self.call {
+            Ok(call) => call.reply(limit).await,
             Err(error) => Err(error),
         };
         // A heartbeat names the last entry that the follower has acknowledged. So a conflict means that the follower's
         // log went backwards, and that it must not vote. Raft gets an error, or it would count the follower for its quorum.
         if purpose == Purpose::Heartbeat
-            && let (Ok(Answer::Append(AppendEntriesResponse::Conflict)), Some(entry)) = (&answer, self.previous)
+            && let (Ok(Reply::Append(AppendEntriesResponse::Conflict)), Some(entry)) = (&reply, self.previous)
         {
             // If this message is lost, the next heartbeat repeats it.
             let _ = self.connection.start(Call::Forgotten(entry)).await;
             let text = format!("replica {} has lost log entry {}", route.to.replica, entry.index);
             return (Err(route.rpc_error(CallError::Unreachable(text))), false);
         }
-        match answer {
-            Ok(Answer::Append(response)) => {
+        match reply {
+            Ok(Reply::Append(response)) => {
                 if let Some(sent) = self.sent {
                     crate::metrics::REPLICATE_SECONDS.histogram().record(sent.elapsed());
                 }
@@ -433,7 +437,7 @@ impl Append {
     }
 }
 
-/// Converts the answer to an append for openraft. The flag tells whether the peer accepted all entries.
+/// Converts the reply to an append for openraft. The flag tells whether the peer accepted all entries.
 pub fn append_item(
     response: AppendEntriesResponse<TypeConfig>,
     previous: Option<LogId>,
@@ -441,9 +445,14 @@ pub fn append_item(
 ) -> (AppendItem, bool) {
     let is_complete = match &response {
         AppendEntriesResponse::Success => true,
+        // If the follower took only a part, the appends behind this one would leave a gap in its log.
         AppendEntriesResponse::PartialSuccess(accepted) => *accepted == last,
+        // The peer knows a later term. Raft steps down when it gets this result (Raft paper, section 5.1).
         AppendEntriesResponse::HigherVote(_) => false,
+        // The follower lacks the entry `previous`. Raft tries again from an earlier one (section 5.3).
         AppendEntriesResponse::Conflict if previous.is_some() => false,
+        // Every log matches at its beginning, so only a faulty peer sends this. openraft must not see it, because it
+        // expects a conflict to have a log id.
         AppendEntriesResponse::Conflict => {
             let error = NetworkError::from_string("the peer reports a conflict before the first log entry");
             return (Err(error.into()), false);
@@ -454,12 +463,13 @@ pub fn append_item(
 
 /// Ends a pipeline after the first append that was not accepted completely. The later ones cannot succeed.
 fn until_incomplete(
-    answers: impl Stream<Item = (AppendItem, bool)> + Send + Unpin,
+    replies: impl Stream<Item = (AppendItem, bool)> + Send + Unpin,
 ) -> impl Stream<Item = AppendItem> + Send {
-    stream::unfold(Some(answers), |answers| async move {
-        let mut answers = answers?;
-        let (item, is_complete) = answers.next().await?;
-        Some((item, is_complete.then_some(answers)))
+    stream::unfold(Some(replies), |replies| async move {
+        let mut replies = replies?;
+        let (item, is_complete) = replies.next().await?;
+        let rest = if is_complete { Some(replies) } else { None };
+        Some((item, rest))
     })
 }
 
@@ -484,6 +494,6 @@ impl Route {
     }
 }
 
-fn unexpected(answer: &Answer) -> RPCError<TypeConfig> {
-    NetworkError::from_string(format!("unexpected answer from the peer: {answer:?}")).into()
+fn unexpected(reply: &Reply) -> RPCError<TypeConfig> {
+    NetworkError::from_string(format!("unexpected reply from the peer: {reply:?}")).into()
 }

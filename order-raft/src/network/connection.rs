@@ -1,4 +1,4 @@
-//! The client side of connections. On each one, calls are sent in the order in which they start, answers are matched by
+//! The client side of connections. On each one, calls are sent in the order in which they start, replies are matched by
 //! id, and a broken connection fails all calls at once. A [`Link`] reopens it.
 
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
@@ -12,7 +12,7 @@ use futures::{
     SinkExt, StreamExt,
     stream::{SplitSink, SplitStream},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, timeout, timeout_at},
@@ -20,22 +20,22 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
-    frame::{self, Answer, Call, Channel, Frames, Hello, HelloReply, PEER_FRAME_BYTES_MAX, Request, Response},
+    frame::{self, Call, Channel, Frames, Hello, HelloReply, PEER_FRAME_BYTES_MAX, Reply, Request, Response},
     reachability::Dialer,
     snapshot_send::SNAPSHOT_IDLE_TIMEOUT,
 };
 use crate::raft::types::RaftId;
 
 const QUEUED_FRAMES_MAX: usize = 64;
-/// Time to connect, including the answer to the hello.
+/// Time to connect, including the reply to the hello.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection is closed if answers are due and nothing arrives for this time. TCP alone needs many seconds to detect
+/// A connection is closed if replies are due and nothing arrives for this time. TCP alone needs many seconds to detect
 /// that packets are lost, and then retransmits rarely. A new connection works as soon as the network does.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// Queued frames are written together up to this size.
 const WRITE_GATHER_BYTES: usize = 256 * 1024;
 
-/// Why a call has no answer.
+/// Why a call has no reply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CallError {
     /// The peer cannot be reached, rejected the connection, or could not execute the call. Try again later.
@@ -49,14 +49,14 @@ pub(super) enum CallError {
     Timeout(Duration),
 }
 
-type AnswerSender = oneshot::Sender<Result<Answer, String>>;
+type ReplySender = oneshot::Sender<Result<Reply, String>>;
 
-/// The calls that have no answer yet.
+/// The calls that have no reply yet.
 #[derive(Default)]
 struct PendingCalls {
     last_id: u64,
-    senders: HashMap<u64, AnswerSender>,
-    /// Since when answers are due and nothing has arrived.
+    senders: HashMap<u64, ReplySender>,
+    /// Since when replies are due and nothing has arrived.
     silent_since: Option<Instant>,
 }
 
@@ -69,43 +69,42 @@ struct Shared {
 }
 
 impl Shared {
-    fn calls(&self) -> MutexGuard<'_, Option<PendingCalls>> {
-        self.calls.lock()
-    }
-
     /// Adds a call and returns its id; `None` if the connection is closed or silent for too long.
-    fn register(&self, sender: AnswerSender, now: Instant) -> Option<u64> {
+    fn register(&self, sender: ReplySender, now: Instant) -> Option<u64> {
+        // No timer watches the connection; the next call finds the silence. Closing fails all waiting calls, so that
+        // their callers reconnect.
         if self.is_silent(now) {
             self.close();
         }
-        let mut calls = self.calls();
+        let mut calls = self.calls.lock();
         let calls = calls.as_mut()?;
         calls.last_id += 1;
         calls.senders.insert(calls.last_id, sender);
+        // Keep an earlier time. Otherwise frequent calls would hide that none of them gets a reply.
         calls.silent_since.get_or_insert(now);
         Some(calls.last_id)
     }
 
     fn is_silent(&self, now: Instant) -> bool {
-        let silent_since = self.calls().as_ref().and_then(|calls| calls.silent_since);
+        let silent_since = self.calls.lock().as_ref().and_then(|calls| calls.silent_since);
         silent_since.is_some_and(|since| now.saturating_duration_since(since) > self.silence_max)
     }
 
     fn complete(&self, response: Response, now: Instant) {
-        let mut calls = self.calls();
+        let mut calls = self.calls.lock();
         let Some(calls) = calls.as_mut() else { return };
         let sender = calls.senders.remove(&response.id);
-        // Answers arrive in the order of the calls, so after the answer to the last call nothing is due.
-        calls.silent_since = (response.id < calls.last_id).then_some(now);
+        // Replies arrive in the order of the calls, so after the reply to the last call nothing is due.
+        calls.silent_since = if response.id < calls.last_id { Some(now) } else { None };
         if let Some(sender) = sender {
             // This fails if the caller has given up.
-            let _ = sender.send(response.answer);
+            let _ = sender.send(response.reply);
         }
     }
 
     fn close(&self) {
         self.closed.cancel();
-        *self.calls() = None;
+        *self.calls.lock() = None;
     }
 }
 
@@ -154,9 +153,11 @@ impl Connection {
     /// Sends a call. The peer receives calls in the order in which they start.
     pub(super) async fn start(&self, call: Call) -> Result<CallInFlight, CallError> {
         let started = Instant::now();
-        let (sender, answer) = oneshot::channel();
+        let (sender, reply) = oneshot::channel();
+        // Register before sending, so that the reply always finds its caller. Dropping `in_flight` removes the entry
+        // again, also on the errors below.
         let id = self.shared.register(sender, started).ok_or_else(broken)?;
-        let in_flight = CallInFlight { id, answer, shared: Arc::clone(&self.shared), started };
+        let in_flight = CallInFlight { id, reply, shared: Arc::clone(&self.shared), started };
         let bytes = frame::encode(&Request { id, call });
         if bytes.len() > PEER_FRAME_BYTES_MAX {
             let text = format!("a frame has {} bytes, but at most {PEER_FRAME_BYTES_MAX} are allowed", bytes.len());
@@ -175,17 +176,19 @@ impl Drop for Connection {
 
 pub(super) struct CallInFlight {
     id: u64,
-    answer: oneshot::Receiver<Result<Answer, String>>,
+    reply: oneshot::Receiver<Result<Reply, String>>,
     shared: Arc<Shared>,
     started: Instant,
 }
 
 impl CallInFlight {
-    /// Waits for the answer until `limit` after the start of the call.
-    pub(super) async fn answer(mut self, limit: Duration) -> Result<Answer, CallError> {
-        match timeout_at(self.started + limit, &mut self.answer).await {
-            Ok(Ok(Ok(answer))) => Ok(answer),
+    /// Waits for the reply until `limit` after the start of the call.
+    pub(super) async fn reply(mut self, limit: Duration) -> Result<Reply, CallError> {
+        match timeout_at(self.started + limit, &mut self.reply).await {
+            Ok(Ok(Ok(reply))) => Ok(reply),
+            // The peer could not execute the call, for example because its Raft has stopped.
             Ok(Ok(Err(text))) => Err(CallError::Unreachable(text)),
+            // The connection was closed, which drops the senders of all its calls.
             Ok(Err(_)) => Err(broken()),
             Err(_) => Err(CallError::Timeout(limit)),
         }
@@ -194,7 +197,7 @@ impl CallInFlight {
 
 impl Drop for CallInFlight {
     fn drop(&mut self) {
-        if let Some(calls) = self.shared.calls().as_mut() {
+        if let Some(calls) = self.shared.calls.lock().as_mut() {
             calls.senders.remove(&self.id);
         }
     }
@@ -204,7 +207,7 @@ fn broken() -> CallError {
     CallError::Broken("the peer closed it or did not answer in time".into())
 }
 
-/// The receiver of a snapshot needs time between its answers.
+/// The receiver of a snapshot needs time between its replies.
 fn silence_max(channel: Channel) -> Duration {
     match channel {
         Channel::Calls => SILENCE_MAX,
@@ -268,8 +271,9 @@ enum Slot {
     Open(Arc<Connection>),
 }
 
-struct Found {
+struct SharedConnection {
     connection: Arc<Connection>,
+    /// The connection was open already, so the peer may have gone since.
     reused: bool,
 }
 
@@ -288,7 +292,7 @@ impl Link {
 
     /// Opens a connection that is not shared.
     pub(super) async fn own_connection(&self) -> Result<Connection, CallError> {
-        debug_assert_eq!(self.hello.channel, Channel::Snapshot, "calls share a connection");
+        assert_eq!(self.hello.channel, Channel::Snapshot, "calls share a connection");
         self.dialer.open(Connection::open(&self.address, &self.hello, &self.connector)).await
     }
 
@@ -297,7 +301,7 @@ impl Link {
         Ok(self.find(Instant::now() + limit).await?.connection)
     }
 
-    async fn find(&self, deadline: Instant) -> Result<Found, CallError> {
+    async fn find(&self, deadline: Instant) -> Result<SharedConnection, CallError> {
         let late = || {
             let text = format!("replica {} at {} cannot be reached: timed out", self.target().replica, self.address);
             CallError::Unreachable(text)
@@ -305,12 +309,14 @@ impl Link {
         timeout_at(deadline, self.find_or_open()).await.unwrap_or_else(|_| Err(late()))
     }
 
-    async fn find_or_open(&self) -> Result<Found, CallError> {
+    async fn find_or_open(&self) -> Result<SharedConnection, CallError> {
+        // The lock is held while connecting, so that concurrent callers share one attempt. A caller that times out
+        // releases the lock, and leaves the attempt in the slot for the next one.
         let mut slot = self.slot.lock().await;
         if let Slot::Open(connection) = &*slot
             && !connection.is_closed()
         {
-            return Ok(Found { connection: Arc::clone(connection), reused: true });
+            return Ok(SharedConnection { connection: Arc::clone(connection), reused: true });
         }
         loop {
             // An attempt that ended before this call may have failed long ago, so its failure does not count.
@@ -321,12 +327,13 @@ impl Link {
             let Slot::Opening(task) = &mut *slot else { unreachable!("set just above") };
             let opened = task.await.unwrap_or_else(|error| Err(CallError::Unreachable(error.to_string())));
             *slot = Slot::Empty;
+            // This repeats at most once, because the next attempt is this caller's own.
             if is_old && opened.as_ref().map_or(true, Connection::is_closed) {
                 continue;
             }
             let connection = Arc::new(opened?);
             *slot = Slot::Open(Arc::clone(&connection));
-            return Ok(Found { connection, reused: false });
+            return Ok(SharedConnection { connection, reused: false });
         }
     }
 
@@ -339,13 +346,13 @@ impl Link {
     }
 
     /// Makes a call that the peer may safely execute twice. `limit` includes the time to connect.
-    pub(super) async fn call(&self, call: Call, limit: Duration) -> Result<Answer, CallError> {
+    pub(super) async fn call(&self, call: Call, limit: Duration) -> Result<Reply, CallError> {
         let deadline = Instant::now() + limit;
-        let Found { connection, reused } = self.find(deadline).await?;
+        let SharedConnection { connection, reused } = self.find(deadline).await?;
         match call_on(&connection, call.clone(), deadline, limit).await {
             // An existing connection may belong to a process that has restarted since. Retry on a new one.
             Err(CallError::Broken(_)) if reused => {
-                let Found { connection, .. } = self.find(deadline).await?;
+                let SharedConnection { connection, .. } = self.find(deadline).await?;
                 call_on(&connection, call, deadline, limit).await
             }
             result => result,
@@ -353,7 +360,7 @@ impl Link {
     }
 }
 
-async fn call_on(connection: &Connection, call: Call, deadline: Instant, limit: Duration) -> Result<Answer, CallError> {
+async fn call_on(connection: &Connection, call: Call, deadline: Instant, limit: Duration) -> Result<Reply, CallError> {
     let in_flight = timeout_at(deadline, connection.start(call)).await.unwrap_or(Err(CallError::Timeout(limit)))?;
-    in_flight.answer(deadline.saturating_duration_since(Instant::now())).await
+    in_flight.reply(deadline.saturating_duration_since(Instant::now())).await
 }

@@ -99,25 +99,25 @@ pub struct SnapshotOffer {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Response {
     pub id: u64,
-    pub answer: Result<Answer, String>,
+    pub reply: Result<Reply, String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Answer {
+pub enum Reply {
     Append(AppendEntriesResponse<TypeConfig>),
     /// For votes and pre-votes.
     Vote(VoteResponse<TypeConfig>),
     TransferLeader(TransferLeaderResponse<TypeConfig>),
     /// The offer or the chunk was accepted.
-    SnapshotTaken,
+    SnapshotAccepted,
     SnapshotInstalled(SnapshotResponse<TypeConfig>),
     LeaderLost(LeaderLost),
     /// For calls that have no result.
-    Noted,
+    Ack,
     Summary(Box<Summary>),
 }
 
-/// A voter's answer about a leader that may have failed.
+/// A voter's reply about a leader that may have failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaderLost {
     /// The voter has also lost that leader, and knows no newer one.
@@ -158,6 +158,8 @@ impl Decoder for FrameCodec {
         let Some(length) = buffer.first_chunk() else { return Ok(None) };
         let length = u32::from_be_bytes(*length) as usize;
         let missing = (LENGTH_BYTES + length).saturating_sub(buffer.len());
+        // The frame is allowed but incomplete. Reserve memory in proportion to what has arrived. A frame that is too
+        // long goes to the inner codec, which rejects it at once.
         if length <= self.inner.max_frame_length() && missing > 0 {
             buffer.reserve(missing.min(buffer.len().max(BUFFER_BYTES_MIN)));
             return Ok(None);

@@ -1,7 +1,7 @@
 //! The peer protocol: Raft messages and snapshots, in frames over TCP.
 //!
 //! Every connection starts with a [hello](frame::Hello), which checks the cluster and the replica on both sides. After
-//! it, requests and answers are matched by id, and many can be in flight. Appends, heartbeats, elections and snapshots
+//! it, requests and replies are matched by id, and many can be in flight. Appends, heartbeats, elections and snapshots
 //! use separate connections, so that none waits for another.
 
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::raft::types::RaftId;
@@ -44,14 +44,10 @@ impl PeerLiveness {
         Self { peers: Mutex::default(), silence_max, disconnected: Notify::new() }
     }
 
-    fn peers(&self) -> MutexGuard<'_, HashMap<RaftId, Peer>> {
-        self.peers.lock()
-    }
-
     /// Records a connection from a peer. It counts until the returned guard is dropped.
     pub(super) fn connected(self: &Arc<Self>, peer: RaftId) -> ConnectionGuard {
         let now = Instant::now();
-        self.peers().entry(peer).or_insert(Peer { connections: 0, heard: now }).connections += 1;
+        self.peers.lock().entry(peer).or_insert(Peer { connections: 0, heard: now }).connections += 1;
         ConnectionGuard { liveness: Arc::clone(self), peer }
     }
 
@@ -61,7 +57,7 @@ impl PeerLiveness {
     }
 
     fn heard_leader_at(&self, leader: RaftId, at: Instant) {
-        if let Some(peer) = self.peers().get_mut(&leader) {
+        if let Some(peer) = self.peers.lock().get_mut(&leader) {
             peer.heard = at;
         }
     }
@@ -72,7 +68,7 @@ impl PeerLiveness {
     }
 
     fn state_at(&self, peer: RaftId, now: Instant) -> PeerState {
-        match self.peers().get(&peer) {
+        match self.peers.lock().get(&peer) {
             Some(peer) if peer.connections == 0 => PeerState::Disconnected,
             Some(peer) if now.saturating_duration_since(peer.heard) > self.silence_max => PeerState::Silent,
             Some(_) | None => PeerState::Alive,
@@ -82,7 +78,7 @@ impl PeerLiveness {
     /// Whether this replica hears from `leader`. Unlike in [`Self::state`], a peer that never connected does not count:
     /// after a start, the leader in the log may be down, or may have removed this replica.
     pub fn hears(&self, leader: RaftId) -> bool {
-        self.peers().contains_key(&leader) && self.state(leader) == PeerState::Alive
+        self.peers.lock().contains_key(&leader) && self.state(leader) == PeerState::Alive
     }
 
     /// Restarts the silence of all peers. Called after this replica was suspended, because it has not read the messages
@@ -92,7 +88,7 @@ impl PeerLiveness {
     }
 
     fn reset_silence_at(&self, now: Instant) {
-        for peer in self.peers().values_mut() {
+        for peer in self.peers.lock().values_mut() {
             peer.heard = now;
         }
     }
@@ -110,7 +106,7 @@ pub(super) struct ConnectionGuard {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        if let Some(peer) = self.liveness.peers().get_mut(&self.peer) {
+        if let Some(peer) = self.liveness.peers.lock().get_mut(&self.peer) {
             peer.connections -= 1;
             if peer.connections == 0 {
                 self.liveness.disconnected.notify_one();

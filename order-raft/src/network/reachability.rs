@@ -5,7 +5,7 @@
 
 use std::{collections::HashMap, future::Future, sync::Arc, time::Duration};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 use super::connection::CallError;
@@ -28,18 +28,14 @@ pub struct Reachability {
 }
 
 impl Reachability {
-    fn dialers(&self) -> MutexGuard<'_, HashMap<RaftId, Arc<Dialer>>> {
-        self.dialers.lock()
-    }
-
     pub(super) fn dialer(&self, peer: RaftId) -> Arc<Dialer> {
-        Arc::clone(self.dialers().entry(peer).or_default())
+        Arc::clone(self.dialers.lock().entry(peer).or_default())
     }
 
     /// Why the last connection attempt to this peer failed, with its address.
     pub fn failure(&self, peer: RaftId) -> Option<String> {
-        let dialer = self.dialers().get(&peer).map(Arc::clone)?;
-        let failure = dialer.failure();
+        let dialer = self.dialers.lock().get(&peer).map(Arc::clone)?;
+        let failure = dialer.failure.lock();
         failure.as_ref().filter(|failure| failure.began.elapsed() < FAILURE_AGE_MAX).map(|failure| failure.why.clone())
     }
 
@@ -67,21 +63,17 @@ struct Failure {
 }
 
 impl Dialer {
-    fn failure(&self) -> MutexGuard<'_, Option<Failure>> {
-        self.failure.lock()
-    }
-
     /// Runs a connection attempt, after the attempts before it and the pause.
     pub(super) async fn open<T>(&self, attempt: impl Future<Output = Result<T, CallError>>) -> Result<T, CallError> {
         let _turn = self.turn.lock().await;
-        let last = self.failure().as_ref().map(|failure| (failure.began, failure.pause));
+        let last = self.failure.lock().as_ref().map(|failure| (failure.began, failure.pause));
         if let Some((began, pause)) = last {
             sleep_until(began + pause).await;
         }
         let began = Instant::now();
         let opened = attempt.await;
         let pause = last.map_or(PAUSE_MIN, |(_, pause)| (pause * 2).min(PAUSE_MAX));
-        *self.failure() = opened.as_ref().err().map(|error| Failure { why: error.to_string(), began, pause });
+        *self.failure.lock() = opened.as_ref().err().map(|error| Failure { why: error.to_string(), began, pause });
         opened
     }
 }

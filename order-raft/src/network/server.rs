@@ -29,7 +29,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     OnSnapshot,
-    frame::{self, Answer, Call, Channel, Frames, Hello, HelloReply, LeaderLost, Request, Response},
+    frame::{self, Call, Channel, Frames, Hello, HelloReply, LeaderLost, Reply, Request, Response},
     peer_liveness::{PeerLiveness, PeerState},
     snapshot_receive::{IncomingRoot, IncomingSnapshot},
     snapshot_send::SNAPSHOT_IDLE_TIMEOUT,
@@ -135,7 +135,10 @@ pub struct PeerIdentity {
 impl PeerIdentity {
     fn check(&self, hello: &Hello) -> Result<()> {
         let Hello { cluster_id, to, .. } = hello;
+        // Terms and log ids of two clusters look alike, so Raft itself would accept the other cluster's entries.
         ensure!(*cluster_id == self.cluster_id, "wrong cluster: this is '{}', not '{cluster_id}'", self.cluster_id);
+        // This includes the incarnation. A replica with a new disk has the address of the old one, but must not vote or
+        // acknowledge in its name (ADR 0008).
         ensure!(*to == self.id, "wrong replica: this is {}, not {to}", self.id);
         Ok(())
     }
@@ -271,6 +274,7 @@ impl<P: RaftPeer> Server<P> {
             Err(_) => Err(io::Error::other(format!("no hello within {HELLO_TIMEOUT:?}"))),
             Ok(Err(error)) => Err(error),
             Ok(Ok((Hello { from, channel: Channel::Calls, .. }, frames))) => {
+                // The detector takes the end of a peer's last such connection as a sign that the peer has died.
                 let _connected = self.liveness.connected(from);
                 self.serve_calls(frames, from).await
             }
@@ -288,6 +292,7 @@ impl<P: RaftPeer> Server<P> {
             return Err(io::Error::other(format!("rejected replica {}: {fault}", hello.from)));
         }
         frames.send(frame::encode(&HelloReply::Welcome)).await?;
+        // Only now, so that a caller that fails the checks cannot make this replica buffer large frames.
         frame::allow_large(&mut frames);
         Ok((hello, frames))
     }
@@ -299,50 +304,59 @@ impl<P: RaftPeer> Server<P> {
             .map(|frame| frame::decode::<Request>(&frame?))
             .map(|request| async move {
                 let Request { id, call } = request?;
-                let answer = self.answer(call, from).await.map_err(|fault| fault.to_string());
-                Ok::<Bytes, io::Error>(frame::encode(&Response { id, answer }))
+                let reply = self.execute(call, from).await.map_err(|fault| fault.to_string());
+                Ok::<Bytes, io::Error>(frame::encode(&Response { id, reply }))
             })
             .buffered(CALLS_IN_FLIGHT_MAX)
             .forward(sink)
             .await
     }
 
-    async fn answer(&self, call: Call, from: RaftId) -> Result<Answer> {
+    async fn execute(&self, call: Call, from: RaftId) -> Result<Reply> {
         match call {
             Call::Append(request) => {
+                // Record the message before Raft stores it, or a slow disk here would look like a silent leader.
                 self.liveness.heard_leader(from);
                 if let Some(committed) = request.leader_commit {
                     self.audit.heard_commit(committed.index);
                 }
-                Ok(Answer::Append(self.peer.append(request).await?))
+                Ok(Reply::Append(self.peer.append(request).await?))
             }
-            Call::Vote(request) => Ok(Answer::Vote(self.peer.vote(request).await?)),
-            Call::PreVote(request) => Ok(Answer::Vote(self.peer.pre_vote(request).await?)),
-            Call::TransferLeader(request) => Ok(Answer::TransferLeader(self.peer.transfer_leader(request).await?)),
+            Call::Vote(request) => Ok(Reply::Vote(self.peer.vote(request).await?)),
+            // A pre-vote changes no term, so a replica that was cut off cannot depose a working leader when it returns
+            // (Raft dissertation, section 9.6).
+            Call::PreVote(request) => Ok(Reply::Vote(self.peer.pre_vote(request).await?)),
+            Call::TransferLeader(request) => Ok(Reply::TransferLeader(self.peer.transfer_leader(request).await?)),
             Call::LeaderLost(vote) => {
                 let (own, last_log_id) = self.peer.position().await?;
+                // With another vote, the two replicas do not mean the same leader, or an election has begun. Agreeing
+                // is not a vote and promises nothing, so nothing is stored (ADR 0007).
                 let agrees = own == vote && self.liveness.state(vote.leader_id.voted_for) != PeerState::Alive;
-                Ok(Answer::LeaderLost(LeaderLost { agrees, last_log_id }))
+                Ok(Reply::LeaderLost(LeaderLost { agrees, last_log_id }))
             }
             Call::OfferToLead => {
                 (self.on_offer)(from);
-                Ok(Answer::Noted)
+                Ok(Reply::Ack)
             }
+            // The leader may have counted this replica for a commit. Without the entry, it could elect a leader that
+            // lacks it too, which breaks Leader Completeness (Raft paper, section 5.4.3). So it stops voting and is
+            // repaired (ADR 0014).
             Call::Forgotten(entry) => {
                 let (index, leader) = (entry.index, from.replica);
                 self.audit.state.fail(&format!(
                     "its log lacks entry {index}, which it has acknowledged to replica {leader}: the data directory is an \
                      old copy, or the disk has lost writes; {DAMAGED}"
                 ));
-                Ok(Answer::Noted)
+                Ok(Reply::Ack)
             }
             Call::Summary { is_first, .. } => {
+                // The caller may be damaged too, and would take a reply as a promise that this replica stays.
                 ensure!(!self.audit.is_leaving.load(Ordering::SeqCst), "this replica is leaving for a repair");
                 // The peer did not answer because it was down. Do not report that as a broken link.
                 if is_first && let Some(peer) = self.audit.peers().get_mut(&from) {
                     peer.unanswered_since = None;
                 }
-                Ok(Answer::Summary(Box::new(self.audit.state.summary())))
+                Ok(Reply::Summary(Box::new(self.audit.state.summary())))
             }
             Call::SnapshotBegin(_) | Call::SnapshotChunk(_) | Call::SnapshotEnd => {
                 bail!("snapshots need a separate connection")
@@ -360,9 +374,9 @@ impl<P: RaftPeer> Server<P> {
             })?;
             let Some(frame) = next else { return Ok(()) };
             let Request { id, call } = frame::decode(&frame?)?;
-            let answer = self.handle_snapshot_call(call, &mut incoming, from).await.map_err(|fault| fault.to_string());
-            let fault = answer.as_ref().err().cloned();
-            frames.send(frame::encode(&Response { id, answer })).await?;
+            let reply = self.handle_snapshot_call(call, &mut incoming, from).await.map_err(|fault| fault.to_string());
+            let fault = reply.as_ref().err().cloned();
+            frames.send(frame::encode(&Response { id, reply })).await?;
             if let Some(why) = fault {
                 // The peer retries, so log each reason once.
                 if self.refusals.note(from, &why) {
@@ -387,25 +401,29 @@ impl<P: RaftPeer> Server<P> {
         call: Call,
         incoming: &mut Option<IncomingSnapshot>,
         from: RaftId,
-    ) -> Result<Answer> {
+    ) -> Result<Reply> {
+        // A transfer is one offer, its chunks, and the end (InstallSnapshot in the Raft paper, section 7). The snapshot
+        // is put back only after a successful step, so any error drops it, which deletes its files.
         match (call, incoming.take()) {
             (Call::SnapshotBegin(offer), None) => {
                 let root = self.incoming.clone();
                 *incoming = Some(self.run_blocking(move || IncomingSnapshot::begin(&root, *offer)).await?);
-                Ok(Answer::SnapshotTaken)
+                Ok(Reply::SnapshotAccepted)
             }
             (Call::SnapshotChunk(chunk), Some(mut snapshot)) => {
                 let written = self.run_blocking(move || snapshot.write_chunk(&chunk).map(|()| snapshot)).await?;
                 *incoming = Some(written);
-                Ok(Answer::SnapshotTaken)
+                Ok(Reply::SnapshotAccepted)
             }
             (Call::SnapshotEnd, Some(snapshot)) => {
                 let received = self.run_blocking(move || snapshot.finish()).await?;
                 let (term, event) = received.event();
+                // Only here does Raft see the snapshot. It ignores one from a deposed leader, or one that is not ahead
+                // of what this replica has committed.
                 let response = received.install(self.peer.clone()).await?;
                 self.refusals.end(&from);
                 (self.on_snapshot)(term, event);
-                Ok(Answer::SnapshotInstalled(response))
+                Ok(Reply::SnapshotInstalled(response))
             }
             _ => bail!("unexpected message in a snapshot transfer"),
         }

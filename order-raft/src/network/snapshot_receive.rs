@@ -89,9 +89,11 @@ pub struct IncomingSnapshot {
 impl IncomingSnapshot {
     /// Checks the offer and the free disk space, and creates the folder.
     pub fn begin(root: &IncomingRoot, offer: SnapshotOffer) -> io::Result<Self> {
+        // The names come from the network and become paths, so they must not lead out of the folder.
         check_manifest(&offer.files)?;
         let bytes = offer.files.iter().fold(0, |sum: u64, file| sum.saturating_add(file.bytes));
         let folder = root.new_folder()?;
+        // Reject the snapshot before it fills the disk, because a failed write to the log would end the process.
         require_room(&root.path, bytes)?;
         let mut incoming = Self { folder, offer, position: 0, open: None };
         incoming.open_next()?;
@@ -139,6 +141,8 @@ impl IncomingSnapshot {
             return Err(mismatch(&format!("the transfer ended before the end of '{}'", file.name)));
         }
         let dir = SnapshotDir { path: self.folder.path.clone() };
+        // Raft purges its log after the installation. These files are then the only copy of the entries on this
+        // replica, so they must be durable first.
         dir.sync()?;
         dir.verify(&self.offer.files)?;
         Ok(ReceivedSnapshot { folder: self.folder, offer: self.offer })

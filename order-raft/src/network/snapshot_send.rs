@@ -14,7 +14,7 @@ use openraft::raft::SnapshotResponse;
 
 use super::{
     connection::{CallError, CallInFlight, Connection, Link},
-    frame::{Answer, Call, SnapshotOffer},
+    frame::{Call, Reply, SnapshotOffer},
 };
 use crate::{
     raft::types::{SnapshotMeta, TypeConfig, Vote},
@@ -40,17 +40,19 @@ pub(super) async fn send(
     let connection = link.own_connection().await?;
     let mut chunks = Chunks::new(dir.path, files.clone());
     let offer = Box::new(SnapshotOffer { vote, meta, files });
+    // Wait for the reply to the offer, so that nothing is sent to a peer that has no room for it.
     wait_accepted(connection.start(Call::SnapshotBegin(offer)).await?).await?;
     send_chunks(&connection, &mut chunks).await?;
-    match connection.start(Call::SnapshotEnd).await?.answer(SNAPSHOT_INSTALL_TIMEOUT).await? {
-        Answer::SnapshotInstalled(response) => Ok(response),
-        other => Err(CallError::Broken(format!("unexpected answer: {other:?}"))),
+    match connection.start(Call::SnapshotEnd).await?.reply(SNAPSHOT_INSTALL_TIMEOUT).await? {
+        Reply::SnapshotInstalled(response) => Ok(response),
+        other => Err(CallError::Broken(format!("unexpected reply: {other:?}"))),
     }
 }
 
 async fn send_chunks(connection: &Connection, chunks: &mut Chunks) -> Result<(), CallError> {
     let mut in_flight = VecDeque::with_capacity(CHUNKS_IN_FLIGHT_MAX);
     while let Some(chunk) = chunks.next().await? {
+        // A few chunks in flight keep the network and both disks busy. The limit bounds the memory if the peer is slow.
         if in_flight.len() == CHUNKS_IN_FLIGHT_MAX
             && let Some(oldest) = in_flight.pop_front()
         {
@@ -76,9 +78,9 @@ async fn wait_all_accepted(in_flight: VecDeque<CallInFlight>) -> Result<(), Call
 }
 
 async fn wait_accepted(call: CallInFlight) -> Result<(), CallError> {
-    match call.answer(SNAPSHOT_IDLE_TIMEOUT).await? {
-        Answer::SnapshotTaken => Ok(()),
-        other => Err(CallError::Broken(format!("unexpected answer: {other:?}"))),
+    match call.reply(SNAPSHOT_IDLE_TIMEOUT).await? {
+        Reply::SnapshotAccepted => Ok(()),
+        other => Err(CallError::Broken(format!("unexpected reply: {other:?}"))),
     }
 }
 

@@ -26,7 +26,7 @@ use tokio::{
 use super::{
     PeerNetwork, PeerState,
     connection::{CallError, Connection},
-    frame::{self, Answer, Call, Channel, HELLO_BYTES_MAX, Hello, HelloReply, PEER_FRAME_BYTES_MAX, SnapshotOffer},
+    frame::{self, Call, Channel, HELLO_BYTES_MAX, Hello, HelloReply, PEER_FRAME_BYTES_MAX, Reply, SnapshotOffer},
     reachability::{PAUSE_MAX, Reachability},
     test_peer::{CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, eventually, network},
 };
@@ -477,11 +477,11 @@ async fn offer_more(server: &TestServer) -> Connection {
     connection
 }
 
-async fn call(connection: &Connection, call: Call) -> Result<Answer, CallError> {
-    connection.start(call).await.unwrap().answer(WAIT_MAX).await
+async fn call(connection: &Connection, call: Call) -> Result<Reply, CallError> {
+    connection.start(call).await.unwrap().reply(WAIT_MAX).await
 }
 
-async fn assert_rejected(server: &TestServer, peer: &TestPeer, answer: Result<Answer, CallError>, reason: &str) {
+async fn assert_rejected(server: &TestServer, peer: &TestPeer, answer: Result<Reply, CallError>, reason: &str) {
     let error = answer.unwrap_err().to_string();
     assert!(error.contains(reason), "{error}");
     eventually("the received files are deleted", || server.incoming_folders() == 0).await;

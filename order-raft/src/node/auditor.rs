@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Node;
 use crate::{
+    membership::is_quorum,
     metrics,
     network::PeerNetwork,
     raft::{
@@ -42,9 +43,12 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
         loop {
             match scrub(&node).await {
                 Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
+                // Raft does not need this data now, so the replica keeps its vote. `watch_voters` decides when it can
+                // leave.
                 Err(error) if disk_errors::is_untrusted(&error.to_string()) => {
                     node.state.note_old_damage(&error.to_string())
                 }
+                // Other errors, such as too many open files, say nothing about the data.
                 Err(error) => tracing::error!(%error, "cannot verify the stored data"),
             }
             sleep(SCRUB_EVERY).await;
@@ -63,7 +67,9 @@ async fn watch_voters(node: &Node, mut network: PeerNetwork) {
         node.audit.is_leaving.store(damage.is_some(), Ordering::SeqCst);
         let are_others_a_quorum = compare_with_voters(node, &mut network, &mut greeted).await;
         match damage {
+            // The cluster can commit without this replica. Failing the state restarts it into the repair.
             Some(damage) if are_others_a_quorum => return node.state.fail(&damage),
+            // Leaving now would stop the cluster, and the repair itself needs a quorum of the others.
             Some(damage) if !has_reported => {
                 has_reported = true;
                 tracing::error!("{damage}, but keeps its vote until the others are a quorum");
@@ -97,13 +103,13 @@ async fn compare_with_voters(node: &Node, network: &mut PeerNetwork, greeted: &m
             questions.push(async move { (id, question.await) });
         }
     }
-    let mut answered = 0;
-    for (id, answer) in join_all(questions).await {
-        let Ok(summary) = answer else { continue };
+    let mut answered = BTreeSet::new();
+    for (id, reply) in join_all(questions).await {
+        let Ok(summary) = reply else { continue };
         greeted.insert(id);
         node.audit.peers().entry(id).or_default().unanswered_since = None;
-        let Some(summary) = summary else { continue };
-        answered += 1;
+        answered.insert(id);
+        // No leader sends entries to a replaced incarnation, so Raft would never tell it that it was removed.
         if is_replaced(node.raft_id, &node.state.summary().position.membership, &summary.position.membership) {
             node.state.fail(&format!("its data directory is an old copy, from before it was replaced; {DAMAGED}"));
         }
@@ -119,7 +125,7 @@ async fn compare_with_voters(node: &Node, network: &mut PeerNetwork, greeted: &m
         let orders = node.state.totals().orders;
         node.state.fail(&format!("{DIVERGED} (replicas {}); it has {orders} orders", others.join(", ")));
     }
-    answered > voters.len() / 2
+    is_quorum(&membership, &answered)
 }
 
 async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), StoreFault> {
@@ -134,6 +140,7 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), StoreFa
     };
     let mut peers = node.audit.peers();
     let peer = peers.entry(id).or_default();
+    // This replica has not applied that far yet. The result of the last comparison stays in force.
     let Some(differs) = differs else {
         peer.uncompared = Some(other);
         return Ok(());
@@ -150,6 +157,8 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), StoreFa
 fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership) -> bool {
     // A new learner replays memberships from before it was added.
     let Some(addresses) = own.membership().get_node(&id) else { return false };
+    // The addresses must be the same. A replica that was removed, or replaced on another machine, must not take its
+    // place back by itself.
     committed.log_id() > own.log_id()
         && committed.membership().get_node(&id).is_none()
         && committed.nodes().any(|(other, member)| other.replica == id.replica && member == addresses)
@@ -158,6 +167,7 @@ fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership)
 /// Reads the whole log and state, which verifies their checksums. Otherwise a follower would find damage only when it
 /// leads, and then no quorum may be left to repair it.
 async fn scrub(node: &Node) -> anyhow::Result<()> {
+    // Stop at the current end, or the scrub would follow a growing log forever.
     let end = node.log.positions().last.map(|id| id.index);
     let mut next = Some(0);
     while let Some(start) = next

@@ -24,6 +24,8 @@ impl Node {
     /// # Errors
     /// `not_leader`, `no_leader` or `no_quorum`.
     pub(crate) async fn read_index(&self) -> Result<ReadIndex, ApiError> {
+        // A new leader knows the commit index only once it has committed an entry of its own term (Raft paper, section
+        // 8), which `admit` checks. A read changes nothing, so its error has no outcome.
         self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
         match timeout(READ_TIMEOUT, self.raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
             Ok(Ok((read, _))) => Ok(ReadIndex { cluster_id: self.cluster_id.clone(), index: read.index() }),
@@ -52,9 +54,13 @@ impl Node {
     }
 
     async fn read_index_of_leader(&self) -> Result<ReadIndex, String> {
+        // Raft remembers a leader until the next election. Do not wait for a timeout from one that is gone.
+        if !self.hears_leader() {
+            return Err(self.why_no_leader());
+        }
         let metrics = self.raft_metrics();
         let leader = metrics.current_leader.and_then(|id| metrics.membership_config.membership().get_node(&id));
-        let Some(leader) = leader.filter(|_| self.hears_leader()) else { return Err(self.why_no_leader()) };
+        let Some(leader) = leader else { return Err(self.why_no_leader()) };
         let url = self.caller.url(&leader.admin, "/admin/read-index");
         match self.caller.get_json::<Data<ReadIndex>>(&url, READ_TIMEOUT).await {
             Ok(Data { data }) if data.cluster_id == self.cluster_id => Ok(data),

@@ -1,12 +1,13 @@
 //! Planned leadership transfers: before a stop, on an operator's request, or to a preferred replica.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    cmp::Reverse,
     time::{Duration, Instant},
 };
 
 use bazaar_domain::{ApiError, ErrorKind, ReplicaId, status::events::EventDetails};
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
+use parking_lot::Mutex;
 
 use super::Node;
 use crate::raft::types::{RaftId, RaftMetrics};
@@ -21,20 +22,23 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the successor may take to lead.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
-/// No replica has this number.
-const NO_REPLICA: ReplicaId = 0;
 
 /// The successor of the leadership transfer in progress. The leader accepts no trades or reads meanwhile.
 #[derive(Debug, Default)]
-pub(super) struct Handover(AtomicU64);
+pub(super) struct Handover(Mutex<Option<ReplicaId>>);
 
 impl Handover {
     pub(super) fn successor(&self) -> Option<ReplicaId> {
-        Some(self.0.load(Ordering::Acquire)).filter(|id| *id != NO_REPLICA)
+        *self.0.lock()
     }
 
+    /// Returns `None` if another transfer is in progress.
     fn begin(&self, to: ReplicaId) -> Option<HandoverGuard<'_>> {
-        self.0.compare_exchange(NO_REPLICA, to, Ordering::AcqRel, Ordering::Acquire).ok()?;
+        let mut successor = self.0.lock();
+        if successor.is_some() {
+            return None;
+        }
+        *successor = Some(to);
         Some(HandoverGuard(self))
     }
 }
@@ -44,7 +48,7 @@ struct HandoverGuard<'a>(&'a Handover);
 
 impl Drop for HandoverGuard<'_> {
     fn drop(&mut self) {
-        self.0.0.store(NO_REPLICA, Ordering::Release);
+        *self.0.0.lock() = None;
     }
 }
 
@@ -59,12 +63,12 @@ impl Node {
         if !report.state.is_leader() {
             return Ok(());
         }
-        let voters: Vec<RaftId> = report.membership_config.voter_ids().collect();
-        let followers = report.replication.iter().flatten();
-        let followers = followers.filter(|(id, _)| **id != self.raft_id && voters.contains(id));
+        // A learner cannot lead, and in an idle cluster a dead follower has the whole log too. Of the others, take the
+        // smallest lag, and then the highest id.
+        let followers = report.membership_config.voter_ids().filter(|id| *id != self.raft_id);
         let best = followers
-            .filter(|(id, _)| self.answered_recently(&report, **id))
-            .filter_map(|(id, matched)| Some((matched.as_ref()?.index, *id)))
+            .filter(|id| self.answered_recently(&report, *id))
+            .filter_map(|id| Some((Reverse(lag_entries(&report, id)?), id)))
             .max();
         let Some((_, to)) = best else {
             return Err(ApiError::new(ErrorKind::TransferFailed, "no other voter answers"));
@@ -86,6 +90,7 @@ impl Node {
         let leader = report.current_leader.filter(|leader| *leader != self.raft_id);
         let leader = leader.and_then(|id| Some((id, report.membership_config.membership().get_node(&id)?)));
         let (id, member) = leader.ok_or_else(|| refuse("this replica is the leader already".into()))?;
+        // If this replica takes over, a preference for the highest id must not give the leadership straight back.
         self.frontends.note_unreachable(id, Instant::now());
         let offer = self.network.lock().offer_to_lead(id, member, OFFER_TIMEOUT);
         offer.await.map_err(refuse)
@@ -105,24 +110,30 @@ impl Node {
         result
     }
 
+    /// The steps of section 3.10 of the Raft dissertation.
     async fn transfer(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let failed = |why: &str| ApiError::new(ErrorKind::TransferFailed, format!("replica {to} {why}"));
         let report = self.raft_metrics();
+        // These two checks come first, while trades still flow. openraft cannot cancel a transfer, so one to a dead or
+        // lagging voter would stop trading until the next election.
         if !self.answers_within(ANSWER_TIMEOUT, to).await {
             return Err(ApiError::new(ErrorKind::TransferFailed, self.why_silent(&report, to)));
         }
-        if missing(&report, to).is_none_or(|lag| lag > LAG_ENTRIES_MAX) {
+        if lag_entries(&report, to).is_none_or(|lag| lag > LAG_ENTRIES_MAX) {
             return Err(failed("lags too far behind to take over; try again when it has caught up"));
         }
+        // While the guard exists, `admit` rejects new requests. The log stops growing, so the successor can reach its
+        // end.
         let Some(_guard) = self.handover.begin(to.replica) else {
             return Err(failed("cannot take over: another leadership transfer is in progress"));
         };
         self.events.note(report.current_term, EventDetails::Transferring { to: to.replica, reason: why.into() });
         // A voter that lacks entries would reject the transfer. Even under load it gets them within a few milliseconds.
-        let caught_up = |report: &RaftMetrics| !report.state.is_leader() || missing(report, to) == Some(0);
+        let caught_up = |report: &RaftMetrics| !report.state.is_leader() || lag_entries(report, to) == Some(0);
         if !self.wait_until(CATCH_UP_TIMEOUT, caught_up).await {
             return Err(failed("did not receive the rest of the log in time"));
         }
+        // The successor starts an election at once. Its log is as new as any, so the others can vote for it.
         let transferred = self.raft.trigger().transfer_leader(to).await;
         transferred.map_err(|error| ApiError::new(ErrorKind::Internal, error.to_string()))?;
         // Wait for the new leader's first commit. A stopping replica closes its databases next, which would slow that
@@ -157,6 +168,7 @@ impl Node {
         }
         // This fails only when Raft has stopped, and then no answer arrives either.
         let _ = self.raft.trigger().heartbeat().await;
+        // Raft records when the acknowledged message was sent, so a delayed reply to an earlier one does not count.
         let answered = |report: &RaftMetrics| heard_ago(report, member).is_some_and(|ago| ago <= asked.elapsed());
         self.wait_until(limit, answered).await
     }
@@ -182,7 +194,7 @@ fn heard_ago(report: &RaftMetrics, follower: RaftId) -> Option<Duration> {
 }
 
 /// How many log entries a member lacks, as far as the leader knows.
-pub(super) fn missing(report: &RaftMetrics, member: RaftId) -> Option<u64> {
+pub(super) fn lag_entries(report: &RaftMetrics, member: RaftId) -> Option<u64> {
     if member == report.id {
         return Some(0);
     }

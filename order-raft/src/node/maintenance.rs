@@ -11,7 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::{Node, handover::missing};
+use super::{Node, handover::lag_entries};
 use crate::{
     leadership::{
         followers::{Contact, Followers},
@@ -48,6 +48,8 @@ async fn run_ticks(node: &Node) -> ! {
         if report.state.is_leader() {
             update_followers(node, &report);
             leaderless_ticks = 0;
+            // Without a quorum these steps would only wait. A new leader must also commit an entry of its own term
+            // before it changes the membership.
             if node.admit().is_ok() {
                 node.finish_joint_membership().await;
                 hand_over_to_preferred(node, &report, &mut preference).await;
@@ -58,6 +60,7 @@ async fn run_ticks(node: &Node) -> ! {
             if leaderless_ticks == LEADERLESS_TICKS {
                 node.events.note(report.current_term, EventDetails::NoLeader { reason: node.why_no_leader() });
             }
+            // What this replica saw as the leader will be out of date if it leads again.
             node.frontends.reset();
             preference = Preference::default();
             *node.followers.lock() = Followers::default();
@@ -67,8 +70,10 @@ async fn run_ticks(node: &Node) -> ! {
 }
 
 async fn hand_over_to_preferred(node: &Node, report: &RaftMetrics, preference: &mut Preference) {
-    let preferred = preferred(node, report).filter(|_| node.config.raft.leader_preference.is_highest());
-    if let Some(to) = preference.update(preferred, Instant::now()) {
+    if !node.config.raft.leader_preference.is_highest() {
+        return;
+    }
+    if let Some(to) = preference.update(preferred(node, report), Instant::now()) {
         // A failure is recorded as an event, and a later tick tries again.
         let _ = node.hand_over_to(to, "the configuration prefers the highest id").await;
     }
@@ -76,8 +81,10 @@ async fn hand_over_to_preferred(node: &Node, report: &RaftMetrics, preference: &
 
 /// Hands over to a replica that a frontend can reach, if no frontend can reach this one.
 async fn hand_over_to_reachable(node: &Node, report: &RaftMetrics) {
-    let successor = node.frontends.successor(Instant::now());
-    if let Some(to) = successor.filter(|to| report.membership_config.voter_ids().any(|voter| voter == *to)) {
+    // The replica may have been removed since its offer.
+    if let Some(to) = node.frontends.successor(Instant::now())
+        && report.membership_config.voter_ids().any(|voter| voter == to)
+    {
         // A failure is recorded as an event, and the frontend asks again.
         let _ = node.hand_over_to(to, "no frontend reaches the leader, but one reaches that replica").await;
     }
@@ -99,8 +106,10 @@ fn log_action(bytes: u64, bytes_max: u64, (first, last): (u64, u64), snapshot: O
     if bytes <= bytes_max {
         LogAction::Keep
     } else if snapshot.is_some_and(|snapshot| snapshot >= middle) {
+        // The newer half stays, so that a follower that is a little behind needs no snapshot.
         LogAction::PurgeThrough(middle)
     } else {
+        // Until a snapshot has these entries, a restart or a follower may need them (Raft paper, section 7).
         LogAction::Snapshot
     }
 }
@@ -157,7 +166,7 @@ fn update_followers(node: &Node, report: &RaftMetrics) {
 
 /// The healthy voter with the highest number above this replica's.
 fn preferred(node: &Node, report: &RaftMetrics) -> Option<RaftId> {
-    let has_log = |id: &RaftId| missing(report, *id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX);
+    let has_log = |id: &RaftId| lag_entries(report, *id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX);
     let is_healthy = |id: &RaftId| has_log(id) && node.answered_recently(report, *id);
     let higher = report.membership_config.voter_ids().filter(|id| id.replica > node.id());
     higher.filter(|id| is_healthy(id) && !node.frontends.is_avoided(*id, Instant::now())).max()

@@ -22,7 +22,7 @@ use openraft::{
 };
 use tokio::net::TcpStream;
 
-use super::{Node, handover::missing};
+use super::{Node, handover::lag_entries};
 use crate::{
     membership::joining,
     raft::{
@@ -58,7 +58,7 @@ impl Node {
             service: member.service.clone(),
             peers: member.peers.clone(),
             admin: member.admin.clone(),
-            lag: missing(&report, *id),
+            lag: lag_entries(&report, *id),
             lag_ms: self.lag_ms(&report, *id),
             problem: self.problem(&report, *id),
         });
@@ -71,7 +71,7 @@ impl Node {
 
     fn lag_ms(&self, report: &RaftMetrics, member: RaftId) -> Option<u64> {
         let last = report.last_log_index.unwrap_or(0);
-        let matched = last - missing(report, member)?.min(last);
+        let matched = last - lag_entries(report, member)?.min(last);
         let followers = self.followers.lock();
         followers.lag_ms(matched, last, Instant::now())
     }
@@ -82,8 +82,8 @@ impl Node {
         if self.is_silent(member) && !self.answered_recently(report, member) {
             return Some(self.why_silent(report, member));
         }
-        let is_behind = missing(report, member).is_none_or(|lag| lag > PROMOTE_LAG_ENTRIES_MAX);
-        self.reachability.refusal(member).filter(|_| report.state.is_leader() && is_behind)
+        let is_behind = lag_entries(report, member).is_none_or(|lag| lag > PROMOTE_LAG_ENTRIES_MAX);
+        if report.state.is_leader() && is_behind { self.reachability.refusal(member) } else { None }
     }
 
     /// Reports a member that has lacked a log entry for too long or does not answer heartbeats, if this replica leads.
@@ -104,7 +104,8 @@ impl Node {
     /// # Errors
     /// As [`Self::change_members`]. The replica repeats its request until it succeeds.
     pub(crate) async fn readmit(self: &Arc<Self>, request: RejoinRequest) -> Result<RejoinReply, ApiError> {
-        // This needs a quorum, to which a damaged replica cannot contribute.
+        // The sender gives up its files after this reply. So confirm the leadership with a quorum, to which a damaged
+        // replica cannot contribute. Such a leader has every committed entry (Raft paper, section 5.4.3).
         self.read_index().await?;
         let (id, report) = (request.replica(), self.raft_metrics());
         // A repair changes neither who the members are nor their addresses. That remains the operator's decision.
@@ -114,6 +115,7 @@ impl Node {
                 "replica {id} is not a voter; start it with an empty data directory and run: bazaar members add {id}"
             )));
         };
+        // The new incarnation runs. The promotion fails until it has caught up, and both steps can be repeated.
         if let RejoinRequest::Replace(_) = request {
             let Member { peers, service, admin } = member.clone();
             self.change_members(MemberChange::Add { id, service, peers, admin }).await?;
@@ -145,6 +147,7 @@ impl Node {
     /// does not fit the current membership.
     pub async fn change_members(self: &Arc<Self>, change: MemberChange) -> Result<Members, ApiError> {
         let node = Arc::clone(self);
+        // In its own task, because a step that is dropped between its two entries leaves a joint membership behind.
         let step = tokio::spawn(async move { node.step(change).await });
         match tokio::time::timeout(STEP_TIMEOUT, step).await {
             Ok(done) => done.unwrap_or_else(|error| Err(ApiError::new(ErrorKind::Internal, error.to_string())))?,
@@ -161,7 +164,9 @@ impl Node {
 
     async fn step(&self, change: MemberChange) -> Result<(), ApiError> {
         self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
+        // A step checks the membership and then changes it. Another step in between would make the checks worthless.
         let _one_at_a_time = self.changing_members.try_lock().map_err(|_| busy(CHANGE_IN_PROGRESS))?;
+        // An earlier leader failed in the middle of a change. `finish_joint_membership` completes that first.
         if is_joint(&self.raft_metrics()) {
             return Err(busy(CHANGE_IN_PROGRESS));
         }
@@ -180,10 +185,13 @@ impl Node {
         // Remove learners with an earlier incarnation of this replica, so that they are not promoted by mistake.
         let outdated = membership.learner_ids().filter(|known| known.replica == replica && *known != id);
         self.remove_learners(outdated.collect()).await?;
+        // The request is a repetition: this incarnation is a member already.
         if membership.get_node(&id).is_some() {
             return Ok(());
         }
         self.events.note(report.current_term, EventDetails::AddingLearner { replica });
+        // A learner counts for no quorum, so commits do not wait while it catches up (Raft dissertation, section
+        // 4.2.1). `false` returns without waiting for that.
         self.raft.add_learner(id, member, false).await.map(drop).map_err(|error| self.change_error(error))
     }
 
@@ -223,12 +231,17 @@ impl Node {
         let membership = report.membership_config.membership();
         let learner = membership.learner_ids().filter(|id| id.replica == replica).last();
         let Some(learner) = learner else {
+            // The request is a repetition: the learner was promoted already.
             if membership.voter_ids().any(|id| id.replica == replica) {
                 return Ok(());
             }
             return Err(conflict(format!("replica {replica} is not a member; add it first")));
         };
-        match missing(&report, learner).filter(|_| self.answered_recently(&report, learner)) {
+        // A small lag alone proves nothing: in an idle cluster, a dead learner does not fall behind.
+        if !self.answered_recently(&report, learner) {
+            return Err(busy(self.why_silent(&report, learner)));
+        }
+        match lag_entries(&report, learner) {
             Some(lag) if lag <= PROMOTE_LAG_ENTRIES_MAX => {}
             Some(lag) => {
                 let text = format!("replica {replica} still lacks {lag} log entries; try again when it has caught up");
@@ -236,6 +249,8 @@ impl Node {
             }
             None => return Err(busy(self.why_silent(&report, learner))),
         }
+        // An earlier incarnation loses its vote in the same change (ADR 0008). In two changes, the cluster would in
+        // between have a larger quorum with a voter that never returns.
         let others = membership.voter_ids().filter(|id| id.replica != replica);
         let voters: BTreeSet<RaftId> = others.chain([learner]).collect();
         self.check_majority(&voters).await?;
@@ -272,6 +287,8 @@ impl Node {
                 return Err(conflict(format!("replica {replica} is the only voter; add another replica first")));
             }
             self.check_majority(&remaining).await?;
+            // Raft lets a leader remove itself, but the cluster then waits for an election. A transfer first avoids
+            // that pause (Raft dissertation, section 4.2.2).
             if replica == self.id() {
                 self.hand_over("this replica is being removed").await.map_err(|error| {
                     busy(format!(
@@ -297,6 +314,8 @@ impl Node {
     /// Completes a change that an earlier leader started. Until then, commits need a majority of both the old and the
     /// new voters.
     pub async fn finish_joint_membership(&self) {
+        // If the lock is taken, the joint membership belongs to a running step. Otherwise a change that adds nobody
+        // makes openraft write the final membership.
         if is_joint(&self.raft_metrics())
             && let Ok(_one_at_a_time) = self.changing_members.try_lock()
             && let Err(error) = self.change(Change::AddVoterIds(BTreeSet::new())).await
@@ -306,6 +325,8 @@ impl Node {
     }
 
     async fn change(&self, change: Change) -> Result<(), ApiError> {
+        assert!(self.changing_members.try_lock().is_err(), "a membership change runs without the lock");
+        // With `false`, removed voters leave the cluster instead of staying as learners.
         self.raft.change_membership(change, false).await.map(drop).map_err(|error| self.change_error(error))
     }
 

@@ -78,6 +78,7 @@ pub(crate) async fn start(
             .with_reachability(&reachability)
     };
     let network = new_network().with_snapshot_check(StateDb::verify).with_on_snapshot(Arc::clone(&on_snapshot));
+    // In a new cluster, the election timer stays off until `rejoin_or_elect` has given the highest id its chance.
     let raft_config = Arc::new(Config { enable_elect: !is_new, ..raft_config(&config, &cluster_id) }.validate()?);
     let raft = openraft::Raft::new(raft_id, raft_config, network, log.clone(), StateMachine::new(Arc::clone(&state)))
         .await
@@ -131,7 +132,7 @@ pub(crate) async fn start(
     // With its own dialers, so that its attempts to reach a replica that is down never delay an election.
     tasks.spawn(auditor::run(Arc::clone(&node), new_network().with_reachability(&Arc::default()), work.clone()));
     // Not among the tasks, because it ends while the replica runs.
-    tokio::spawn(work.clone().run_until_cancelled_owned(take_place(Arc::clone(&node), is_new)));
+    tokio::spawn(work.clone().run_until_cancelled_owned(rejoin_or_elect(Arc::clone(&node), is_new)));
     tasks.spawn(publish.run(work.clone()));
     let peer_server = PeerServerConfig {
         peer: raft.clone(),
@@ -148,7 +149,7 @@ pub(crate) async fn start(
 
 /// What a replica does once after its start: it rejoins after a repair, or takes part in the first election of a new
 /// cluster.
-async fn take_place(node: Arc<Node>, is_new: bool) {
+async fn rejoin_or_elect(node: Arc<Node>, is_new: bool) {
     if node.rejoins {
         node.rejoin().await;
     } else if is_new {
@@ -199,7 +200,11 @@ fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
         replication_lag_threshold: tuning.snapshot_every_entries + tuning.log_kept_entries,
         purge_batch_size: tuning.log_kept_entries.clamp(1, PURGE_ENTRIES_MAX),
         install_snapshot_timeout: 600_000,
+        // A replica raises its term only if it could win, so it does not depose the leader when it returns from a
+        // partition (Raft dissertation, section 9.6).
         enable_pre_vote: Some(true),
+        // A restarted leader must win a new term. In its old term, an applied entry of that term would not prove that
+        // it has applied everything that it acknowledged before the crash (R1 in docs/leases.md).
         enable_leader_restore: Some(false),
         ..Config::default()
     }

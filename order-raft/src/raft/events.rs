@@ -16,7 +16,7 @@ use bazaar_domain::{
     status::events::{Event, EventDetails},
 };
 use bazaar_service::storage::data_dir::write_durably;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::raft::status::ReplicaStatus;
 
@@ -59,16 +59,12 @@ impl Events {
         Self { ring: Mutex::new(ring), writer: Some(writer), written: Mutex::new(written) }
     }
 
-    fn ring(&self) -> MutexGuard<'_, VecDeque<Event>> {
-        self.ring.lock()
-    }
-
     /// Records an event, and logs it.
     pub fn note(&self, term: u64, details: EventDetails) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let event = Event::new(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX), term, details);
         tracing::info!(term, "{}", event.what);
-        push(&mut self.ring(), event.clone());
+        push(&mut self.ring.lock(), event.clone());
         if self.writer.as_ref().is_none_or(|writer| writer.try_send(event).is_err()) {
             tracing::warn!("this event is missing from the event file: too many events are waiting for the disk");
         }
@@ -76,7 +72,7 @@ impl Events {
 
     /// The events, oldest first.
     pub fn all(&self) -> Vec<Event> {
-        self.ring().iter().cloned().collect()
+        self.ring.lock().iter().cloned().collect()
     }
 }
 
@@ -159,7 +155,9 @@ pub fn describe(before: &ReplicaStatus, after: &ReplicaStatus) -> Vec<EventDetai
     if after.own_term_applied && !before.own_term_applied {
         events.push(EventDetails::Ready);
     }
-    if let Some(covers) = after.snapshot.filter(|_| before.snapshot != after.snapshot) {
+    if let Some(covers) = after.snapshot
+        && before.snapshot != after.snapshot
+    {
         events.push(EventDetails::Snapshot { index: covers.index });
     }
     if before.voters != after.voters {
@@ -179,7 +177,10 @@ fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDet
             (_, Role::Learner | Role::Joining) => EventDetails::BecameLearner,
         });
     }
-    (before.leader != leader && after.role != Role::Leader).then_some(EventDetails::LeaderChanged { leader })
+    if before.leader != leader && after.role != Role::Leader {
+        return Some(EventDetails::LeaderChanged { leader });
+    }
+    None
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 /// The current problem of each `K`, as text.
 #[derive(Debug)]
@@ -15,15 +15,11 @@ impl<K> Default for Problems<K> {
 }
 
 impl<K: Ord> Problems<K> {
-    fn known(&self) -> MutexGuard<'_, BTreeMap<K, String>> {
-        self.0.lock()
-    }
-
     /// Notes a problem; returns whether it is new. Digits are ignored, because the free space on a disk, for example,
     /// changes all the time.
     pub fn note(&self, key: K, problem: &str) -> bool {
         let without_digits = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");
-        let mut known = self.known();
+        let mut known = self.0.lock();
         if known.get(&key).is_some_and(|before| without_digits(before) == without_digits(problem)) {
             return false;
         }
@@ -32,11 +28,11 @@ impl<K: Ord> Problems<K> {
     }
 
     pub fn end(&self, key: &K) {
-        self.known().remove(key);
+        self.0.lock().remove(key);
     }
 
     pub fn get(&self, key: &K) -> Option<String> {
-        self.known().get(key).cloned()
+        self.0.lock().get(key).cloned()
     }
 }
 

@@ -43,6 +43,8 @@ impl ReplicaStatus {
             },
             leader: metrics.current_leader.map(|leader| leader.replica),
             term: metrics.current_term,
+            // A new leader has all committed entries, but learns which ones they are only by committing an entry of its
+            // own term (Raft paper, sections 5.4.2 and 8).
             own_term_applied: leads && metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term),
             quorum_ack: metrics.last_quorum_acked.and_then(|at| as_std(at.into_inner())),
             last_log_index: metrics.last_log_index,
@@ -78,6 +80,9 @@ impl ReplicaStatus {
         let refuse = |kind, text: String| {
             Err(ApiError::new(kind, text).with_outcome(CommitStatus::NotApplied).with_leader(self.leader))
         };
+        // The role alone is not enough. A leader that is cut off keeps it, and a trade that it appended would have an
+        // unknown outcome; a rejected one can go to the new leader at once (Raft dissertation, section 6.2). And a
+        // leader that has not applied an entry of its term may not show all acknowledged trades yet.
         if self.role != Role::Leader {
             return match self.leader {
                 Some(leader) => {

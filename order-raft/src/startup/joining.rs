@@ -76,7 +76,7 @@ pub async fn wait(
     let admin = health.clone().merge(joining);
     serve_without_raft(listeners, tls, health, admin, &joined).await?;
     let identity = waiting.identity.lock().clone();
-    Ok(Some(identity).filter(|identity| identity.cluster_id.is_some()))
+    if identity.cluster_id.is_some() { Ok(Some(identity)) } else { Ok(None) }
 }
 
 /// Serves these routes on the service and the admin listener until `done`, and turns peers away.
@@ -150,6 +150,8 @@ async fn join(
     Postcard(request): Postcard<JoinRequest>,
 ) -> std::result::Result<Postcard<JoinReply>, ApiFailure> {
     let mut identity = waiting.identity.lock();
+    // The first cluster that asks gets this replica. That is stored before the response, because the leader then adds
+    // this incarnation and expects it to run Raft, also after a restart.
     if identity.cluster_id.is_none() {
         identity
             .join(&waiting.data, request.cluster_id.clone())

@@ -89,6 +89,7 @@ pub(crate) struct Damaged<'a> {
 impl Damaged<'_> {
     /// Runs steps 1 to 3. Returns when the directory has a new identity and no data, or at `shutdown`.
     pub(crate) async fn repair(&self, listeners: &Listeners, shutdown: &CancellationToken) -> Result<()> {
+        // Operators handle the two cases differently, so each has its own gauge.
         let (gauge, summary) = if self.reason.contains(DIVERGED) {
             (metrics::DIVERGED.gauge(), "has different orders than the majority and does not serve")
         } else {
@@ -143,6 +144,8 @@ impl Damaged<'_> {
                  {shown} to allow another repair"
             );
         };
+        // Nothing is moved before a leader confirms a quorum without this replica. If there is none, these files may
+        // hold the last copy of an acknowledged order.
         let RejoinReply { cluster_id } = ask_leader(caller, self.config, RejoinRequest::Confirm(id)).await?;
         set_aside(self.data, &folder, self.reason, id, cluster_id)
             .with_context(|| format!("cannot move the damaged files to {}", folder.display()))?;
@@ -161,6 +164,7 @@ impl Damaged<'_> {
 /// The file with the reason is written first and moved last. So after a crash in between, the replica still counts as
 /// damaged, and continues with the same folder.
 fn set_aside(data: &Path, folder: &Path, reason: &str, id: ReplicaId, cluster_id: String) -> Result<()> {
+    assert!(!reason.contains(DIVERGED), "only an operator replaces a replica with different orders");
     write_durably(&data.join(REASON_FILE), reason.as_bytes())?;
     // The folder becomes a data directory, so that `bazaar log --data` and `bazaar recover` can read it.
     drop(DataDir::open(folder, DATA_KIND, DATA_FORMAT)?);
@@ -173,6 +177,7 @@ fn set_aside(data: &Path, folder: &Path, reason: &str, id: ReplicaId, cluster_id
             fs::rename(from, to)?;
         }
     }
+    // The moves must be durable first. Otherwise a power failure could leave the new identity beside the old log.
     sync()?;
     Identity::create_rejoining(data, id, cluster_id)?;
     fs::rename(data.join(REASON_FILE), folder.join(REASON_FILE))?;

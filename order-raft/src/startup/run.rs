@@ -66,13 +66,19 @@ pub async fn run(
     let tls = Tls::load(config.tls.as_ref(), ProcessIdentity::Replica(options.id))?;
     let auth = Auth::load(config.auth.as_ref())?;
     let data = lock_directory(&options.data)?;
+    // A repair leaves a new identity and no data, so the round after it opens empty stores.
     let stores = loop {
         let reason = match recorded_reason(data.path())? {
+            // An earlier run found damage. Do not open the stores: the checks at the start might not find it again.
             Some(reason) => reason,
             None => match open_stores(&listeners, &tls, &auth, &options, &shutdown).await {
                 Ok(Some(stores)) => break stores,
+                // The replica was stopped while it waited to join a cluster.
                 Ok(None) => return Ok(()),
+                // Files are damaged or missing. The replica may have forgotten votes or entries, so it must not run
+                // Raft under its old id (ADR 0014).
                 Err(error) if disk_errors::is_untrusted(&format!("{error:#}")) => format!("{error:#}"),
+                // A full disk or a wrong option leaves the data intact, and a repair would not help.
                 Err(error) => return Err(error),
             },
         };
@@ -175,6 +181,7 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
     let own = LogOwner { cluster_id: cluster_id.clone(), id: identity.raft_id() };
     match log.owner()? {
         Some(owner) if owner == own => {}
+        // The files come from different directories. The votes in this log are those of another replica.
         Some(owner) => bail!(
             "the log in {} belongs to replica {} of cluster {}, but identity.json names replica {} of cluster \
              {cluster_id}; {DAMAGED}",
@@ -183,12 +190,15 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
             owner.cluster_id,
             own.id
         ),
+        // RocksDB has created an empty log in place of a lost one.
         None if identity.has_log => bail!(
             "the log in {} is new, but this replica had one before: its votes are lost, and it must not vote; {DAMAGED}",
             data.display()
         ),
+        // This is the first start, or the first start crashed before this point. Raft has never run.
         None => log.claim(&own).await?,
     }
+    // Only after the owner is durable. In the other order, a crash in between would look like a lost log.
     if !identity.has_log {
         identity.note_log(data)?;
     }
@@ -197,6 +207,8 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
 
 /// Checks that the state, or a checkpoint of it, reaches the start of the log. Entries in a gap would be lost.
 fn check_state_reaches_log(state: &State, log: &LogStore, data: &Path) -> Result<()> {
+    // The state has no write-ahead log, so it may be behind after a crash, and Raft applies the rest again (ADR 0005).
+    // A log that was never purged can rebuild all of it.
     let Some(purged) = log.positions().purged.map(|id| id.index) else { return Ok(()) };
     match state.reaches() {
         Some(reached) if reached >= purged => Ok(()),

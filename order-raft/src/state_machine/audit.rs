@@ -101,6 +101,7 @@ pub(crate) fn differs(own: &Summary, db: &StateDb, other: &Summary) -> Result<Op
     if own_id.cmp(&other_id) != own_id.map(|id| id.index).cmp(&other_id.map(|id| id.index)) {
         return Ok(Some(true));
     }
+    // Only the replica that is ahead can compute the digest at the other's position.
     if own_id < other_id {
         return Ok(None);
     }

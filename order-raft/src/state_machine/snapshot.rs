@@ -74,6 +74,7 @@ impl Generations {
         };
         this.remove_temporary()?;
         let found = folders(&this.state)?;
+        // The directory is new, or the whole state is lost. The caller checks whether the log can rebuild it.
         if found.is_empty() {
             this.switch_to(&this.state.join(generation_name(1)))?;
         }
@@ -82,6 +83,8 @@ impl Generations {
         if !found.is_empty() && !found.contains(&current) {
             bail!("{} names {}, which does not exist; {DAMAGED}", this.current_file().display(), current.display());
         }
+        // A crash during an installation leaves two generations. Before the switch, the received one is deleted here
+        // and the leader sends it again. After the switch, the replaced one is.
         for folder in found {
             if folder != current {
                 remove(&folder)?;
@@ -95,6 +98,7 @@ impl Generations {
     pub fn find_newest_checkpoint(&self) -> Result<()> {
         let mut found: Vec<(Position, PathBuf)> = Vec::new();
         for folder in folders(&self.snapshots)? {
+            // A crash interrupted its creation or its deletion. Raft does not rely on it in either case.
             if is_incomplete(&folder) {
                 tracing::warn!(folder = %folder.display(), "deleting an incomplete checkpoint");
                 remove(&folder)?;
@@ -114,16 +118,12 @@ impl Generations {
             }
         }
         found.sort_by_key(|(position, _)| position.last_applied);
-        *self.newest_lock() = found.pop();
+        *self.newest.lock() = found.pop();
         Ok(())
     }
 
     fn current_file(&self) -> PathBuf {
         self.state.join(CURRENT)
-    }
-
-    fn newest_lock(&self) -> parking_lot::MutexGuard<'_, Option<(Position, PathBuf)>> {
-        self.newest.lock()
     }
 
     /// The directory of the generation in use.
@@ -137,12 +137,14 @@ impl Generations {
         let path = self.state.join(generation_name(newest + 1));
         fs::rename(received, &path)
             .with_context(|| format!("cannot rename {} to {}", received.display(), path.display()))?;
+        // The new name must be durable before `CURRENT` refers to it.
         fs::File::open(&self.state)?.sync_all()?;
         Ok(path)
     }
 
     /// Durably makes `generation` the current one.
     pub fn switch_to(&self, generation: &Path) -> Result<()> {
+        assert_eq!(generation.parent(), Some(self.state.as_path()), "the next start would not find this generation");
         let name = generation.file_name().expect("generations have names").as_encoded_bytes();
         let file = self.current_file();
         write_durably(&file, name).with_context(|| format!("cannot write {}", file.display()))
@@ -151,6 +153,7 @@ impl Generations {
     /// Creates a checkpoint of the database, and deletes old ones.
     pub fn make_checkpoint(&self, db: &StateDb) -> Result<(Position, PathBuf)> {
         let _guard = self.creating.lock();
+        // A checkpoint gets its name only when it is complete, so a crash cannot leave a partial one that looks valid.
         let draft = self.snapshots.join("draft");
         if draft.exists() {
             remove(&draft)?;
@@ -159,14 +162,16 @@ impl Generations {
         // Entries may be applied while the checkpoint is created, so read the position from the checkpoint.
         let position = StateDb::position_in(&draft)?;
         let path = self.snapshots.join(checkpoint_name(position.last_applied));
+        // If nothing was applied since the last checkpoint, keep that one: a follower may be receiving its files.
         if path.exists() {
             remove(&draft)?;
         } else {
             fs::rename(&draft, &path)
                 .with_context(|| format!("cannot rename {} to {}", draft.display(), path.display()))?;
+            // Raft may purge the log up to this checkpoint next, so the name must survive a power failure.
             fs::File::open(&self.snapshots)?.sync_all()?;
         }
-        let mut newest = self.newest_lock();
+        let mut newest = self.newest.lock();
         // A snapshot that was installed in the meantime may be newer.
         if newest.as_ref().is_none_or(|(known, _)| known.last_applied <= position.last_applied) {
             *newest = Some((position.clone(), path.clone()));
@@ -189,7 +194,7 @@ impl Generations {
     }
 
     pub fn newest_checkpoint(&self) -> Option<(Position, PathBuf)> {
-        self.newest_lock().clone()
+        self.newest.lock().clone()
     }
 
     fn remove_old_checkpoints(&self) -> Result<()> {

@@ -23,7 +23,7 @@ use bazaar_service::{
 
 use super::restore::Draft;
 use crate::{
-    membership::identity::Identity,
+    membership::{identity::Identity, is_quorum},
     raft::{
         data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, copy_folders, recorded_reason},
         disk_errors,
@@ -55,6 +55,7 @@ struct Source {
 impl Source {
     /// Fails if `path` is not a replica's data directory of this format, or if it is in use. Damage is not an error.
     fn open(path: &Path) -> Result<Self> {
+        // The marker holds no data, so its loss must not keep a log from being read.
         let has_lost_marker = path.join(LOG_FOLDER).is_dir() && !has_marker(path, DATA_KIND);
         let dir = if has_lost_marker {
             DataDir::lock_stopped(path)?
@@ -114,9 +115,13 @@ fn without_advice(error: &anyhow::Error) -> String {
 /// in them can be used. Missing entries are not an error: the result names them.
 pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> Result<Recovered> {
     let mut sources = directories.iter().map(|path| Source::open(path)).collect::<Result<Vec<_>>>()?;
+    // The newest log comes first: by term, then by index. A longer log of an older term ends in entries that were never
+    // committed.
     sources.sort_by_key(|source| Reverse(source.log_end()));
     let from_cluster_id = common_cluster(&sources)?;
     let named = directories.iter().map(fs::canonicalize).collect::<Result<Vec<_>, _>>()?;
+    // The sources may be the last copies, so nothing is written into them. `data` need not exist yet, so resolve the
+    // links in its nearest existing parent.
     let existing = std::path::absolute(data)?.ancestors().find_map(|path| path.canonicalize().ok());
     let is_inside = existing.is_some_and(|path| named.iter().any(|source| path.starts_with(source)));
     ensure!(!is_inside, "{} is inside a directory to recover from; choose another --data", data.display());
@@ -133,6 +138,8 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     }
     let state = State::open(&work)?;
     let logs: Vec<&SalvagedLog> = sources.iter().filter_map(|source| source.log.as_ref()).collect();
+    // This is only a lower bound, because replicas store the commit index late. It does not limit the replay; it tells
+    // the operator which orders are certain.
     let committed = logs.iter().filter_map(|log| log.committed).chain(states.iter().map(|(last, _)| *last)).max();
     let committed_orders = replay(&state, &logs, committed, &mut skipped)?;
 
@@ -157,7 +164,8 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     if !has_majority {
         newest = newest.max(directories.iter().filter_map(|data| synced_end(&data.join(LOG_FOLDER))).max());
     }
-    let lost_through = newest.filter(|_| newest > last_applied).map(position);
+    // A later entry once existed, but the replay did not reach it: no log has the entries in between.
+    let lost_through = if newest > last_applied { newest.map(position) } else { None };
     Ok(Recovered {
         restored: draft.create_cluster(from_cluster_id.unwrap_or("unknown").to_owned(), config)?,
         complete: has_majority && lost_through.is_none(),
@@ -218,6 +226,8 @@ fn newest_intact(states: &[(LogId, PathBuf)], skipped: &mut Vec<String>) -> Resu
         };
         for older in paths {
             let Ok(Ok(totals)) = StateDb::open_read_only(older).map(|older| older.totals()) else { continue };
+            // Both states come from one committed log, so the older one's orders must be the first orders of the newer
+            // one. A difference counts only if the older state is intact; that check is slow, so it comes last.
             if db.digest_at(totals.orders)? != Some(totals.digest) && StateDb::open_intact(older).is_ok() {
                 bail!(
                     "{} and {} hold different orders; leave out the replica whose orders are wrong",
@@ -236,6 +246,7 @@ fn replay(state: &State, logs: &[&SalvagedLog], committed: Option<LogId>, skippe
     let mut last = state.db()?.position()?.last_applied;
     let mut committed_orders = state.totals().orders;
     while let Some(entry) = entry_after(last, logs, skipped) {
+        assert_eq!(entry.log_id.index, last.map_or(0, |id| id.index + 1), "the replay skips or repeats an entry");
         state.apply(&[&entry])?;
         last = Some(entry.log_id);
         // An entry of another term than the committed one may belong to a deposed leader, if a gap follows it.
@@ -256,8 +267,9 @@ fn entry_after(last: Option<LogId>, logs: &[&SalvagedLog], skipped: &mut Vec<Str
                 // Two logs with the same entry are equal up to it, and one term has one log (Raft, section 5.3). Any
                 // other entry continues another history, such as the longer log of a deposed leader.
                 let follows = last.is_none_or(|last| last.leader_id == entry.log_id.leader_id || log.has(last));
-                return follows.then_some(entry);
+                return if follows { Some(entry) } else { None };
             }
+            // This log has purged the entry, or ends before it.
             Ok(None) => {}
             Err(error) => {
                 // All entries in a damaged block have the same error.
@@ -272,13 +284,11 @@ fn entry_after(last: Option<LogId>, logs: &[&SalvagedLog], skipped: &mut Vec<Str
 }
 
 /// Whether the replicas with intact logs could elect a leader, and the other voters. If they could, the newest of their
-/// logs has every committed entry. During a membership change, that takes a majority of the old and of the new voters.
+/// logs has every committed entry.
 fn count_voters(sources: &[Source], membership: &StoredMembership) -> (bool, BTreeSet<ReplicaId>) {
     // By Raft id: two copies of a directory count once, and that of a replaced replica does not count.
     let intact: BTreeSet<RaftId> =
         sources.iter().filter(|source| source.damage.is_none()).filter_map(|source| source.id).collect();
-    let sets = membership.membership().get_joint_config();
-    let has_majority = sets.iter().all(|voters| voters.intersection(&intact).count() > voters.len() / 2);
-    let unread = sets.iter().flat_map(|voters| voters.difference(&intact)).map(|id| id.replica);
-    (has_majority && !sets.is_empty(), unread.collect())
+    let unread = membership.voter_ids().filter(|id| !intact.contains(id)).map(|id| id.replica);
+    (is_quorum(membership, &intact), unread.collect())
 }

@@ -103,6 +103,8 @@ fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bo
     let mut batch: Vec<Waiter> = Vec::new();
     while let Ok(first) = receiver.recv() {
         batch.push(first);
+        // Take the waiters before the sync. A waiter is submitted after its write, so the sync covers all of these, but
+        // perhaps not one that arrives while it runs.
         batch.extend(receiver.try_iter().take(FLUSH_WAITERS_MAX));
         let synced = flush(fatal, || sync(false));
         if synced.is_ok() {
@@ -115,10 +117,13 @@ fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bo
             });
         }
     }
+    // The log is closing. Nobody waits for this sync, and `fatal` reports its failure.
     let _ = flush(fatal, || sync(true));
 }
 
 fn flush(fatal: &Fatal, sync: impl FnOnce() -> Result<(), String>) -> io::Result<()> {
+    // After a failed fsync, Linux marks the unwritten pages as clean. Another fsync would succeed without them ("Can
+    // Applications Recover from fsync Failures?", USENIX ATC 2020).
     fatal.check()?;
     let started = Instant::now();
     let result = sync();

@@ -30,7 +30,7 @@ use openraft::{
     RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
@@ -80,7 +80,16 @@ impl LogPositions {
             Bound::Unbounded => u64::MAX,
         };
         let (start, end) = (start.max(self.first?), end.min(self.last?.index + 1));
-        (start < end).then_some((start, end))
+        if start < end { Some((start, end)) } else { None }
+    }
+
+    /// Panics unless both ends of the log exist or neither does, and they follow the purged entries.
+    fn assert_consistent(&self) {
+        assert_eq!(self.first.is_some(), self.last.is_some(), "the log has only one end: {self:?}");
+        if let (Some(first), Some(last)) = (self.first, self.last) {
+            assert!(first <= last.index, "the log ends before it begins: {self:?}");
+            assert!(self.purged.is_none_or(|id| id.index < first), "a purged entry is in the log: {self:?}");
+        }
     }
 
     /// The index of the next entry; `None` if the log is new and may begin anywhere.
@@ -149,20 +158,21 @@ impl LogStore {
         let (synced, unwritten, file) = (Arc::clone(&db), Arc::clone(&state), Arc::clone(&mark_file));
         let flusher = Flusher::start(Arc::clone(&fatal), move |is_last| {
             // Before the sync, which need not cover what is written while it runs.
-            let mark = lock(&unwritten).mark;
-            let written = if is_last {
+            let mark = unwritten.lock().mark;
+            let failed = |message| format!("cannot sync the Raft log in {}: {message}", synced.path().display());
+            // No append follows that could carry the committed log id.
+            if is_last {
                 let mut changes = Changes::default();
-                lock(&unwritten).take_committed(&synced, &mut changes);
-                synced.write(changes)
-            } else {
-                Ok(())
-            };
-            let result = written.and_then(|()| sync(&synced));
-            let result =
-                result.and_then(|()| file.write(mark, is_last).map_err(|error| disk_errors::io_with_advice(&error)));
-            result.map_err(|message| format!("cannot sync the Raft log in {}: {message}", synced.path().display()))
+                unwritten.lock().take_committed(&synced, &mut changes);
+                synced.write(changes).map_err(failed)?;
+            }
+            sync(&synced).map_err(failed)?;
+            // After the sync, so that the mark is never ahead of the log; before the waiters run, so that it covers
+            // every acknowledgement.
+            file.write(mark, is_last).map_err(|error| failed(disk_errors::io_with_advice(&error)))
         })?;
         let log = Self { state, fatal, flusher: Arc::new(flusher), mark_file, db };
+        // Only now that the file is durable. In the other order, a crash in between would look like a deleted mark.
         log.put_meta(HAS_SYNC_MARK, &())?;
         Ok(log)
     }
@@ -185,17 +195,13 @@ impl LogStore {
     /// Prepares for a write after which the log ends at `last`. If that is before the sync mark, the mark must go back
     /// first and durably; otherwise a crash after the write would look like damage.
     async fn lower_mark(&self, last: Option<LogId>) -> io::Result<()> {
-        let mark = self.state().mark;
+        let mark = self.state.lock().mark;
         let lowered = SyncMark { last, ..mark };
         if mark.missing_from(&lowered).is_none() {
             return Ok(());
         }
-        self.state().mark = lowered;
+        self.state.lock().mark = lowered;
         self.flushed().await
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
     }
 
     /// The owner; `None` in a new log.
@@ -223,7 +229,7 @@ impl LogStore {
     }
 
     pub fn positions(&self) -> LogPositions {
-        self.state().positions
+        self.state.lock().positions
     }
 
     /// Size of the entries on disk, without the newest ones, which are still in memory.
@@ -291,7 +297,7 @@ impl LogStore {
 
     /// Returns `None` if the disk must be read.
     fn read_memory(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> Option<Vec<Entry>> {
-        let state = self.state();
+        let state = self.state.lock();
         match state.positions.clamp(range) {
             Some((start, end)) => state.recent.range(start, end, bytes_max),
             None => Some(Vec::new()),
@@ -304,7 +310,7 @@ impl LogStore {
     }
 
     fn read_unchecked(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        let state = self.state();
+        let state = self.state.lock();
         let Some((start, end)) = state.positions.clamp(range) else { return Ok(Vec::new()) };
         // The iterator is a snapshot taken under the lock, so it still contains entries that are removed later.
         let mut stored = self.db.entries(start, end);
@@ -316,6 +322,7 @@ impl LogStore {
             if entry.log_id.index != expected {
                 return Err(self.missing(expected));
             }
+            // The first entry is returned whatever its size, or replication would never get past a large one.
             if bytes > bytes_left && !found.is_empty() {
                 break;
             }
@@ -343,15 +350,14 @@ impl LogStore {
     }
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock()
-}
-
 fn find_positions(db: &Database) -> io::Result<LogPositions> {
     let purged: Option<LogId> = db.meta_record(PURGED)?;
     let start = purged.map_or(0, |id| id.index + 1);
     let first = db.first_entry(start)?.map(|entry| entry.log_id.index);
-    if let Some(first) = first.filter(|first| *first != start) {
+    // A purge deletes entries and stores its position in one write, so no crash leaves a gap between them.
+    if let Some(first) = first
+        && first != start
+    {
         return Err(damaged(db.path(), &format!("it begins with entry {first} instead of {start}")));
     }
     let last = db.last_entry(start)?.map(|entry| entry.log_id);
@@ -366,6 +372,8 @@ fn check_complete(db: &Database) -> io::Result<SyncMark> {
         SyncMark { term: vote.map_or(0, |vote| vote.leader_id.term), last: positions.last.or(positions.purged) };
     let missing = match SyncMark::read(db.path())? {
         Some(mark) => mark.missing_from(&found),
+        // A log that never had a mark is accepted as it is. If the mark was deleted, nothing shows that the log is
+        // complete.
         None => db.meta_record(HAS_SYNC_MARK)?.map(|()| format!("the file '{SYNC_MARK_FILE}' beside it is missing")),
     };
     match missing {
@@ -428,19 +436,23 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        // The vote must be durable before Raft replies (Raft paper, figure 2). A replica that forgot it could vote
+        // twice in one term, and so elect two leaders.
         self.put_meta(VOTE, vote)?;
-        self.state().mark.term = vote.leader_id.term;
+        self.state.lock().mark.term = vote.leader_id.term;
         self.flushed().await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.fatal.check()?;
-        self.state().committed = committed;
+        // This needs no write of its own: the commit index may be lost, because the leader repeats it (figure 2).
+        // Storing it only lets a restarted replica apply entries before it hears from a leader.
+        self.state.lock().committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let unwritten = self.state().committed;
+        let unwritten = self.state.lock().committed;
         Ok(unwritten.or(self.db.meta_record::<Option<LogId>>(COMMITTED)?.flatten()))
     }
 
@@ -452,14 +464,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let started = Instant::now();
         let mut changes = Changes::default();
         let mut expected = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.take_committed(&self.db, &mut changes);
             state.positions.next()
         };
         let mut sized = Vec::new();
         for entry in entries {
             let index = entry.log_id.index;
-            if let Some(expected) = expected.filter(|expected| *expected != index) {
+            // Raft truncates before it replaces entries. A gap or an overwrite would break Log Matching (section 5.3).
+            if let Some(expected) = expected
+                && expected != index
+            {
                 let what = format!("entry {expected} must be appended next, not entry {index}");
                 return Err(damaged(self.db.path(), &what));
             }
@@ -467,20 +482,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             sized.push((self.db.put_entry(&mut changes, &entry), entry));
         }
         self.write(changes)?;
-        let mut state = self.state();
+        let mut state = self.state.lock();
         for (bytes, entry) in sized {
             state.positions.first.get_or_insert(entry.log_id.index);
             state.positions.last = Some(entry.log_id);
             state.mark.last = Some(entry.log_id);
             state.recent.push(entry, bytes);
         }
+        state.positions.assert_consistent();
         drop(state);
         crate::metrics::LOG_APPEND_SECONDS.histogram().record(started.elapsed());
+        // Raft counts the entries as stored only at the callback. They are readable already, so a leader sends them to
+        // its followers while its own disk syncs (Raft dissertation, section 10.2.1).
         self.flusher.submit(Box::new(move |result| callback.io_completed(result)));
         Ok(())
     }
 
-    /// Removes the entries after `last_kept`; `None` removes all.
+    /// Removes the entries after `last_kept`; `None` removes all. They conflict with the leader's log, so they were
+    /// never committed (Raft paper, section 5.3).
     async fn truncate_after(&mut self, last_kept: Option<LogId>) -> Result<(), io::Error> {
         let start = last_kept.map_or(0, |id| id.index + 1);
         let LogPositions { first: Some(first), last: Some(last), purged } = self.positions() else { return Ok(()) };
@@ -489,7 +508,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         self.lower_mark(last_kept.max(purged)).await?;
         {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             let mut changes = Changes::default();
             self.db.delete_entries(&mut changes, start.max(first), last.index + 1);
             self.write(changes)?;
@@ -499,6 +518,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             } else {
                 state.positions.last = last_kept;
             }
+            state.positions.assert_consistent();
         }
         // A snapshot may be installed next. After a crash, the old entries would contradict it, and Raft would not start.
         self.flushed().await
@@ -515,21 +535,26 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             // A snapshot replaces uncommitted entries of a later term. The mark must fit the log before and after that.
             self.lower_mark(positions.purged).await?;
         }
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let mut changes = Changes::default();
         self.db.put_meta(&mut changes, PURGED, &purged);
-        if let Some(first) = positions.first.filter(|first| *first <= purged.index) {
+        if let Some(first) = positions.first
+            && first <= purged.index
+        {
             self.db.delete_entries(&mut changes, first, purged.index + 1);
         }
         self.write(changes)?;
         state.recent.purge_through(purged.index);
         state.positions.purged = Some(purged);
         if positions.last.is_some_and(|last| last.index > purged.index) {
+            // The usual compaction: the log continues after the snapshot (Raft paper, section 7).
             state.positions.first = positions.first.max(Some(purged.index + 1));
         } else {
+            // The snapshot covers the whole log. Its last entry now stands for the end of the log in elections.
             (state.positions.first, state.positions.last) = (None, None);
             state.mark.last = Some(purged);
         }
+        state.positions.assert_consistent();
         drop(state);
         self.delete_purged_files(purged.index + 1);
         Ok(())

@@ -48,8 +48,10 @@ impl SalvagedLog {
         let start = purged.map_or(0, |id| id.index + 1);
         let last = db.last_entry(start).unwrap_or_else(|unreadable| {
             error.get_or_insert(unreadable.into());
+            // The end cannot be read. Read entry by entry, past damaged ones, until the first that does not exist.
             (start..).map_while(|index| db.entry(index).transpose()).flatten().last()
         });
+        // A log that reads without errors can still have lost its end. Only the sync mark shows that.
         let error = error.or_else(|| check_complete(&db).err().map(Into::into));
         Ok(Self { db, purged, owner, committed, end: last.map(|entry| entry.log_id).or(purged), error })
     }

@@ -52,11 +52,11 @@ pub fn read(
 fn entries(db: &Database, start: u64, last: u64, after: Option<u64>, limit: u64) -> Vec<StoppedEntry> {
     let after = after.map_or_else(|| (last + 1).saturating_sub(limit), |after| after.saturating_add(1));
     let from = after.max(start);
-    let to = last.min(from.saturating_add(limit - 1));
-    (from..=to).map(|index| found(index, db.entry(index))).collect()
+    let end = (last + 1).min(from.saturating_add(limit));
+    (from..end).map(|index| stopped_entry(index, db.entry(index))).collect()
 }
 
-fn found(index: u64, entry: io::Result<Option<Entry>>) -> StoppedEntry {
+fn stopped_entry(index: u64, entry: io::Result<Option<Entry>>) -> StoppedEntry {
     let unreadable = |error: String| StoppedEntry::Unreadable { index, error };
     match entry {
         Ok(Some(entry)) => entry_view(&entry).map_or_else(|error| unreadable(error.to_string()), StoppedEntry::Entry),

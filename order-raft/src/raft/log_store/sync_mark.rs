@@ -21,7 +21,7 @@ use std::{
 
 use bazaar_domain::codec;
 use bazaar_service::storage::data_dir::write_durably;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{database::damaged, flusher::Fatal};
@@ -71,6 +71,7 @@ impl SyncMark {
             };
             Some(format!("it ends with {}, but was synced up to {}", name(found), name(self)))
         } else if found.term < self.term {
+            // With an older vote, the replica could vote a second time in a term (Raft paper, section 5.2).
             Some(format!("its vote is of term {}, but one of term {} was synced", found.term, self.term))
         } else {
             None
@@ -91,7 +92,8 @@ impl SyncMark {
     fn decode(bytes: &[u8]) -> Option<Self> {
         let (length, record) = bytes.get(CHECKSUM_BYTES..)?.split_first()?;
         let mark: Self = codec::decode(record.get(..usize::from(*length))?).ok()?;
-        (mark.encode() == bytes).then_some(mark)
+        // Encoding it again checks the checksum, the length and the padding at once.
+        if mark.encode() == bytes { Some(mark) } else { None }
     }
 }
 
@@ -134,13 +136,13 @@ impl SyncMarkFile {
 
     /// How long a sync takes now: the shorter of the last two, because a single slow one means little.
     pub(super) fn sync_time(&self) -> Duration {
-        let [before, last] = *lock(&self.shared.sync_times);
+        let [before, last] = *self.shared.sync_times.lock();
         before.min(last)
     }
 
     /// Records that the log is durable up to `mark`. `is_last` says that the log is being closed.
     pub(super) fn write(&self, mark: SyncMark, is_last: bool) -> io::Result<()> {
-        let mut written = lock(&self.shared.written);
+        let mut written = self.shared.written.lock();
         self.shared.file.write_all_at(&mark.encode(), 0)?;
         let before = std::mem::replace(&mut *written, mark);
         drop(written);
@@ -154,7 +156,7 @@ impl SyncMarkFile {
 
     /// The time since the disk last completed a sync of the mark.
     pub(super) fn unsynced_for(&self) -> Duration {
-        lock(&self.shared.synced_at).elapsed()
+        self.shared.synced_at.lock().elapsed()
     }
 }
 
@@ -178,9 +180,9 @@ impl Shared {
             if self.is_log_deleted() && self.is_log_deleted() {
                 return Err(damaged(&self.log, "its files were deleted while it was in use").to_string());
             }
-            let written = lock(&self.written);
+            let written = self.written.lock();
             if *written == synced {
-                if lock(&self.synced_at).elapsed() < IDLE_SYNC_EVERY {
+                if self.synced_at.lock().elapsed() < IDLE_SYNC_EVERY {
                     continue;
                 }
                 // Without a write, the sync would not reach the disk.
@@ -190,16 +192,12 @@ impl Shared {
             drop(written);
             let started = Instant::now();
             self.file.sync_data().map_err(failed)?;
-            let mut times = lock(&self.sync_times);
+            let mut times = self.sync_times.lock();
             *times = [times[1], started.elapsed()];
-            *lock(&self.synced_at) = Instant::now();
+            *self.synced_at.lock() = Instant::now();
         }
         Ok(())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use bazaar_order_raft::{
     network::{
         client::append_item,
         frame::{
-            self, Answer, Call, Channel, FrameCodec, Hello, HelloReply, LeaderLost, Request, Response, SnapshotOffer,
+            self, Call, Channel, FrameCodec, Hello, HelloReply, LeaderLost, Reply, Request, Response, SnapshotOffer,
         },
     },
     raft::types::{LogId, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
@@ -34,9 +34,9 @@ pub(crate) fn peer_messages(bytes: &[u8]) -> bool {
     let Some((kind, received)) = selected(bytes, KINDS) else { return false };
     match kind {
         0 => connection(received, hello, request),
-        1 => connection(received, reply, response),
+        1 => connection(received, hello_reply, response),
         2 => hello(received),
-        3 => reply(received),
+        3 => hello_reply(received),
         4 => request(received),
         _ => response(received),
     }
@@ -80,7 +80,7 @@ fn hello(frame: &[u8]) -> bool {
     round_trip::<Hello>(frame).is_some()
 }
 
-fn reply(frame: &[u8]) -> bool {
+fn hello_reply(frame: &[u8]) -> bool {
     round_trip::<HelloReply>(frame).is_some()
 }
 
@@ -97,15 +97,15 @@ fn request(frame: &[u8]) -> bool {
     true
 }
 
-/// Also converts the answer to an append, for several log positions of the append.
+/// Also converts the reply to an append, for several log positions of the append.
 fn response(frame: &[u8]) -> bool {
-    let Some(Response { answer, .. }) = round_trip_bytes::<Response>(frame) else { return false };
-    if let Ok(Answer::Append(answer)) = answer {
+    let Some(Response { reply, .. }) = round_trip_bytes::<Response>(frame) else { return false };
+    if let Ok(Reply::Append(reply)) = reply {
         let positions: [(Option<LogId>, Option<LogId>); 3] =
             [(None, None), (None, Some(log_id(2, 7))), (Some(log_id(2, 7)), Some(log_id(2, 9)))];
         for (previous, last) in positions {
-            let answer: AppendEntriesResponse<TypeConfig> = answer.clone();
-            let (item, is_complete) = append_item(answer, previous, last);
+            let reply: AppendEntriesResponse<TypeConfig> = reply.clone();
+            let (item, is_complete) = append_item(reply, previous, last);
             assert!(!is_complete || item.is_ok_and(|accepted| accepted == Ok(last)), "not all entries were accepted");
         }
     }
@@ -147,20 +147,20 @@ fn calls() -> Vec<Call> {
     ]
 }
 
-fn answers() -> Vec<Result<Answer, String>> {
+fn replies() -> Vec<Result<Reply, String>> {
     vec![
-        Ok(Answer::Append(AppendEntriesResponse::Success)),
-        Ok(Answer::Append(AppendEntriesResponse::PartialSuccess(Some(log_id(2, 8))))),
-        Ok(Answer::Append(AppendEntriesResponse::Conflict)),
-        Ok(Answer::Append(AppendEntriesResponse::HigherVote(vote()))),
-        Ok(Answer::Vote(VoteResponse::new(vote(), Some(log_id(2, 7)), true))),
-        Ok(Answer::TransferLeader(TransferLeaderResponse::Ok(()))),
-        Ok(Answer::TransferLeader(Err(TransferLeaderError::VoteChanged { expected: vote(), actual: vote() }))),
-        Ok(Answer::SnapshotTaken),
-        Ok(Answer::SnapshotInstalled(SnapshotResponse::new(vote()))),
-        Ok(Answer::LeaderLost(LeaderLost { agrees: true, last_log_id: Some(log_id(2, 7)) })),
-        Ok(Answer::Noted),
-        Ok(Answer::Summary(Box::default())),
+        Ok(Reply::Append(AppendEntriesResponse::Success)),
+        Ok(Reply::Append(AppendEntriesResponse::PartialSuccess(Some(log_id(2, 8))))),
+        Ok(Reply::Append(AppendEntriesResponse::Conflict)),
+        Ok(Reply::Append(AppendEntriesResponse::HigherVote(vote()))),
+        Ok(Reply::Vote(VoteResponse::new(vote(), Some(log_id(2, 7)), true))),
+        Ok(Reply::TransferLeader(TransferLeaderResponse::Ok(()))),
+        Ok(Reply::TransferLeader(Err(TransferLeaderError::VoteChanged { expected: vote(), actual: vote() }))),
+        Ok(Reply::SnapshotAccepted),
+        Ok(Reply::SnapshotInstalled(SnapshotResponse::new(vote()))),
+        Ok(Reply::LeaderLost(LeaderLost { agrees: true, last_log_id: Some(log_id(2, 7)) })),
+        Ok(Reply::Ack),
+        Ok(Reply::Summary(Box::default())),
         Err("the replica is stopping".into()),
     ]
 }
@@ -183,9 +183,9 @@ pub(crate) fn peer_message_seeds() -> Vec<Vec<u8>> {
     let refused = frame::encode(&HelloReply::Refused("wrong cluster".into())).to_vec();
     let requests = calls().into_iter().zip(1..).map(|(call, id)| frame::encode(&Request { id, call }).to_vec());
     let requests: Vec<Vec<u8>> = requests.collect();
-    let responses = answers().into_iter().zip(1..);
+    let responses = replies().into_iter().zip(1..);
     let responses: Vec<Vec<u8>> =
-        responses.map(|(answer, id)| frame::encode(&Response { id, answer }).to_vec()).collect();
+        responses.map(|(reply, id)| frame::encode(&Response { id, reply }).to_vec()).collect();
     let stream = |first: &Vec<u8>, later: &[Vec<u8>]| {
         let frames: Vec<u8> = [first].into_iter().chain(later).flat_map(|record| framed(record)).collect();
         [&[7][..], &frames].concat()
