@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, IdempotencyKey, Listing, ReplicaId,
+    ApiError, CommitStatus, ErrorKind, IdempotencyKey, Listing, Operation, ReplicaId,
     api::{Data, Health, ServiceAddress},
     config::ClusterConfig,
     internal::{LeaseGrant, LeaseRequest, Submitted},
@@ -189,9 +189,10 @@ impl Leader {
     }
 
     async fn submit(&self, listings: &[Listing], timeout: Duration) -> Result<Submitted, CallError> {
-        let url = self.known().and_then(|id| self.url(id, "listings"));
+        let url = self.known().and_then(|id| self.url(id, "operations"));
         let url = url.ok_or_else(|| CallError::Answered(no_leader()))?;
-        let answer = self.caller.post(&url, &listings, timeout, RequestId::current().as_ref()).await;
+        let operations: Vec<Operation> = listings.iter().cloned().map(Operation::from).collect();
+        let answer = self.caller.post(&url, &operations, timeout, RequestId::current().as_ref()).await;
         if let Err(CallError::Answered(ApiError { leader: Some(leader), .. })) = &answer {
             self.set_known(Some(*leader));
         }

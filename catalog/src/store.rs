@@ -9,6 +9,8 @@ use std::{
 use bazaar_domain::{
     Stock,
     codec::{self, DecodeError},
+    records::Record,
+    version,
 };
 use bazaar_service::process::open_files;
 use rocksdb::{
@@ -84,7 +86,7 @@ impl RocksStore {
         let mut stocks = HashMap::new();
         for entry in self.db.iterator_cf(self.family(STOCKS), IteratorMode::Start) {
             let (key, record) = entry.map_err(|cause| self.failed("read", cause))?;
-            let stock: Stock = codec::decode(&record).map_err(|cause| self.corrupt(&key, cause))?;
+            let stock = Stock::from_record(&record).map_err(|cause| self.corrupt(&key, cause))?;
             stocks.insert(stock.name, stock);
         }
         Ok(InventoryCopy { cluster_id: Some(position.cluster_id), applied: position.applied, stocks })
@@ -95,7 +97,7 @@ impl RocksStore {
     }
 
     fn put(&self, batch: &mut WriteBatch, stock: &Stock) {
-        batch.put_cf(self.family(STOCKS), stock.name.as_str(), codec::encode(stock));
+        batch.put_cf(self.family(STOCKS), stock.name.as_str(), stock.to_record(version::NEWEST));
     }
 
     fn failed(&self, action: &'static str, cause: rocksdb::Error) -> StoreError {
@@ -155,7 +157,15 @@ mod tests {
 
     fn stock(name: &str, quantity: u64) -> Stock {
         let name = StockName::new(name).unwrap();
-        Stock { name, price: Cents::new(1_599).unwrap(), quantity, trade_volume: 3, version: 4, max_quantity: Some(9) }
+        Stock {
+            name,
+            price: Cents::new(1_599).unwrap(),
+            quantity,
+            trade_volume: 3,
+            version: 4,
+            max_quantity: Some(9),
+            is_removed: false,
+        }
     }
 
     fn change(through: u64, update: StockUpdate) -> Change {
@@ -199,7 +209,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(folder.path()).unwrap();
         store.write(&change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
-        let record = codec::encode(&stock("A", 1));
+        let record = stock("A", 1).to_record(version::NEWEST);
         store.db.put_cf(store.family(STOCKS), "A", &record[..record.len() - 1]).unwrap();
         drop(store);
         let message = RocksStore::open(folder.path()).err().expect("a corrupt record").to_string();

@@ -80,7 +80,7 @@ def over_limit(random, request):
 def of_another_cluster(random, request):
     """A publish from the leader of another cluster (common/domain/src/internal.rs)."""
     request.target = "/orders"
-    request.headers = [("content-type", "application/vnd.bazaar.record")]
+    request.headers = [("content-type", "application/vnd.bazaar.record.v4")]
     request.body = b"\x01\x05other" + bytes([random.randrange(128), random.randrange(128), 0])
     return request.plain()
 
@@ -157,7 +157,7 @@ TYPES = [b'"BUY"', b'""', b"null", b"1", b'"buy "']
 KEYS = ["", "x" * 256, "\xe9", "a\tb", ["a", "b"], ["same", "same"]]
 MEDIA_TYPES = [
     "text/plain", "application/xml", "", "application/jsonx", "application/json, text/plain",
-    "multipart/form-data; boundary=x", ["application/json", "text/plain"], "application/vnd.bazaar.record", "\xff",
+    "multipart/form-data; boundary=x", ["application/json", "text/plain"], "application/vnd.bazaar.record.v4", "\xff",
     "application", "text/plain; application/json",
 ]
 CHARACTER_SETS = [in_characters(name) for name in ("utf-16", "utf-16-be", "utf-32")]

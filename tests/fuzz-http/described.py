@@ -33,7 +33,7 @@ ignored = collections.Counter()
 failures = collections.Counter()
 
 
-@schemathesis.serializer("application/vnd.bazaar.record")
+@schemathesis.serializer("application/vnd.bazaar.record.v4")
 def record(context, value):
     """Sends any bytes, because the binary record format has no schema."""
     return value if isinstance(value, bytes) else str(value).encode()

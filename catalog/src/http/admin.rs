@@ -118,17 +118,13 @@ fn request_key(headers: &HeaderMap, in_body: Option<IdempotencyKey>) -> Result<I
 }
 
 fn listing_answer(name: StockName, decision: Decision) -> (bool, Result<ListingReceipt, ApiError>) {
-    let answer = |outcome| match outcome {
-        Outcome::Listed { stock_version } => Ok(ListingReceipt { name, stock_version }),
-        Outcome::Rejected(rejection) => Err(ApiError::from(rejection)),
-        // The key belongs to a trade.
-        Outcome::Accepted { .. } => Err(listing_key_reused()),
+    let result = match decision.outcome() {
+        Some(Outcome::Listed { stock_version }) => Ok(ListingReceipt { name, stock_version }),
+        Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
+        // The key belongs to another operation.
+        _ => Err(listing_key_reused()),
     };
-    match decision {
-        Decision::Fresh(outcome) => (false, answer(outcome)),
-        Decision::Replayed(outcome) => (true, answer(outcome)),
-        Decision::KeyReused | Decision::Ordered { .. } => (false, Err(listing_key_reused())),
-    }
+    (decision.is_replay(), result)
 }
 
 fn listing_key_reused() -> ApiError {

@@ -139,26 +139,7 @@ async fn grant(
 /// Both replicas return this; only the cluster id matters.
 async fn health(State(leader): State<Arc<FakeLeader>>) -> Json<Data<Health>> {
     let cluster_id = Some(leader.cluster_id.lock().clone());
-    Json(Data {
-        data: Health {
-            id: 3,
-            role: Role::Leader,
-            leader: Some(3),
-            term: 1,
-            ready: true,
-            quorum_ack_age_ms: None,
-            last_log_index: None,
-            committed: None,
-            applied: None,
-            orders: 0,
-            accepts_terms: Some(true),
-            problems: Vec::new(),
-            damaged_copies: 0,
-            entry_version: None,
-            cluster_id,
-            voters: Vec::new(),
-        },
-    })
+    Json(Data { data: Health { leader: Some(3), term: 1, ready: true, cluster_id, ..Health::new(3, Role::Leader) } })
 }
 
 async fn take_listings(

@@ -1,19 +1,14 @@
 //! The format of records on disk and between processes: a version byte, then postcard.
 //!
-//! A type that gains a field must still read its old records, and write them while older programs may read them: see
-//! [`crate::command::Trade`] and [`encode_stamped`].
+//! Postcard stores neither the names of fields nor their number, so a type that gains a field has a new layout. See
+//! [`crate::records`] for such types. A new variant at the end of an enum changes no existing record.
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::values::Timestamp;
-
+/// The first byte of a record whose type has its first layout.
 pub const RECORD_VERSION: u8 = 1;
-/// A record that follows a time.
-const STAMPED_VERSION: u8 = 2;
-/// The newest version of log entries. It has the layout of version 2, but from the first such entry on, the trade volume
-/// rejects no trade. A replica with the earlier rule stops at it, instead of storing other orders than the rest.
-pub const ENTRY_VERSION: u8 = 3;
-pub const RECORD_MEDIA_TYPE: &str = "application/vnd.bazaar.record";
+/// Names the oldest cluster version with today's messages, so that older programs reject them instead of misreading them.
+pub const RECORD_MEDIA_TYPE: &str = "application/vnd.bazaar.record.v4";
 
 /// Callers must not replace a record that they cannot read with a default: they reject the message, or stop.
 #[derive(Debug, thiserror::Error)]
@@ -29,26 +24,13 @@ pub enum DecodeError {
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    encode_into(value, Vec::with_capacity(128))
+    encode_as(RECORD_VERSION, value)
 }
 
-pub fn encode_into<T: Serialize>(value: &T, mut bytes: Vec<u8>) -> Vec<u8> {
-    bytes.push(RECORD_VERSION);
-    postcard::to_extend(value, bytes).expect("all records can be serialized")
-}
-
-/// Encodes a value with the time at which it was made. The first versions reject such a record.
-pub fn encode_stamped<T: Serialize>(time: Timestamp, value: &T) -> Vec<u8> {
+pub(crate) fn encode_as<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
-    bytes.push(STAMPED_VERSION);
-    postcard::to_extend(&(time, value), bytes).expect("all records can be serialized")
-}
-
-/// Like [`encode_stamped`], as [`ENTRY_VERSION`].
-pub fn encode_entry<T: Serialize>(time: Timestamp, value: &T) -> Vec<u8> {
-    let mut bytes = encode_stamped(time, value);
-    bytes[0] = ENTRY_VERSION;
-    bytes
+    bytes.push(version);
+    postcard::to_extend(value, bytes).expect("all records can be serialized")
 }
 
 /// Decodes a record that fills `bytes`.
@@ -59,15 +41,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     }
 }
 
-/// Decodes a record with or without a time.
-pub fn decode_stamped<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Option<Timestamp>, T), DecodeError> {
-    match bytes.split_first() {
-        Some((&(STAMPED_VERSION | ENTRY_VERSION), body)) => decode_body(body).map(|(time, value)| (Some(time), value)),
-        _ => decode(bytes).map(|value| (None, value)),
-    }
-}
-
-fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
+pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
     let (value, rest) = postcard::take_from_bytes(body)?;
     if rest.is_empty() { Ok(value) } else { Err(DecodeError::Trailing(rest.len())) }
 }

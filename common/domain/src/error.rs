@@ -177,7 +177,7 @@ impl ApiError {
         Self::new(ErrorKind::InvalidRequest, message)
     }
 
-    /// For requests that replicas of the first versions cannot store.
+    /// For requests that need a newer cluster version.
     pub fn upgrading() -> Self {
         let message = "the cluster is being upgraded; this request works when all replicas run the new version";
         Self::new(ErrorKind::Upgrading, message).with_outcome(CommitStatus::NotApplied)

@@ -2,97 +2,29 @@
 //!
 //! `docs/leases.md` explains the numbered lease rules (R1, R2 and so on).
 
-use std::{ops::Bound, time::Duration};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     api::ServiceAddress,
     inventory::{Stock, StockChange},
-    order::{Decision, Order, StoredOutcome},
-    values::{IdempotencyKey, ReplicaId, StockName},
+    order::Decision,
+    values::{ReplicaId, StockName},
 };
 
-/// The leader's answer to a list of trades ([`ORDERS_PATH`]) or listings (`POST /listings`), after their entry is
-/// committed, applied and released. The leader decides them in order.
+/// The leader's response to a list of operations ([`OPERATIONS_PATH`]), after their entry is committed, applied and
+/// released.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submitted {
     pub log_index: u64,
-    /// One decision for each trade or change, in order.
+    /// One decision for each operation, in order.
     pub decisions: Vec<Decision>,
 }
 
-impl Submitted {
-    /// The form for frontends of the first versions.
-    #[must_use]
-    pub fn plain(mut self) -> Self {
-        self.decisions.iter_mut().for_each(|decision| *decision = decision.plain());
-        self
-    }
-}
-
-/// Frontend to leader, [`READS_PATH`]: reads that share one read index.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OrderRead {
-    ByNumber(u64),
-    /// The outcome stored for a key.
-    ByKey(IdempotencyKey),
-    /// Up to `limit` orders with numbers above `after`.
-    After {
-        after: u64,
-        limit: usize,
-    },
-    /// The order with the highest number.
-    Newest,
-    /// Up to `limit` stocks in name order. For lookups that the catalog cannot answer.
-    Stocks {
-        from: Bound<StockName>,
-        limit: usize,
-    },
-}
-
-impl OrderRead {
-    /// The largest number of orders or stocks in the answer.
-    pub fn items_max(&self) -> usize {
-        match self {
-            Self::ByNumber(_) | Self::ByKey(_) | Self::Newest => 1,
-            Self::After { limit, .. } | Self::Stocks { limit, .. } => *limit,
-        }
-    }
-}
-
-/// The leader's answer to one [`OrderRead`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum OrderReadAnswer {
-    Order(Option<Order>),
-    /// The outcome stored for a key, with its order if the trade was accepted.
-    Key(Option<(StoredOutcome, Option<Order>)>),
-    Page {
-        orders: Vec<Order>,
-        /// Whether more orders follow.
-        more: bool,
-        /// The log index at which the page was read.
-        log_index: u64,
-    },
-    Stocks {
-        stocks: Vec<Stock>,
-        /// The log index at which the stocks were current.
-        log_index: u64,
-    },
-}
-
-impl OrderReadAnswer {
-    /// The form for frontends of the first versions.
-    #[must_use]
-    pub fn plain(self) -> Self {
-        match self {
-            Self::Order(order) => Self::Order(order.map(Order::plain)),
-            Self::Key(found) => Self::Key(found.map(|(stored, order)| (stored, order.map(Order::plain)))),
-            Self::Page { orders, more, log_index } => {
-                Self::Page { orders: orders.into_iter().map(Order::plain).collect(), more, log_index }
-            }
-            Self::Stocks { .. } => self,
-        }
+impl From<Submitted> for Vec<Decision> {
+    fn from(submitted: Submitted) -> Self {
+        submitted.decisions
     }
 }
 
@@ -264,13 +196,10 @@ pub struct InvalidationAck {
     pub batch: u64,
 }
 
-/// The query of frontends that can read [`Decision::Ordered`], and the time and reference of orders. Those of the first
-/// versions do not send it.
-pub const WITH_DETAILS: &str = "details";
-/// Path and query of the frontend's trades.
-pub const ORDERS_PATH: &str = "/orders?details";
-/// Path and query of the frontend's reads.
-pub const READS_PATH: &str = "/reads?details";
+/// Takes a list of [`crate::Operation`]s, and returns [`Submitted`].
+pub const OPERATIONS_PATH: &str = "/operations";
+/// Takes a list of [`crate::query::Query`]s, and returns a [`crate::query::QueryResult`] for each.
+pub const QUERIES_PATH: &str = "/queries";
 
 /// The query of a frontend's `GET /health`. It tells the leader that a frontend can reach it.
 pub const FROM_FRONTEND: &str = "from=frontend";

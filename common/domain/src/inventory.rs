@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{Listing, ListingChange, Trade},
     error::ErrorKind,
     limits::{STOCK_QUANTITY_MAX, STOCKS_MAX},
+    operation::{Listing, ListingChange, Trade},
     values::{Cents, Side, StockName},
 };
 
@@ -23,15 +23,26 @@ pub struct Stock {
     pub trade_volume: u64,
     /// 1 when first listed, plus one for each accepted trade or listing change of this stock, also after a removal.
     pub version: u64,
-    /// 0 if the stock was removed.
+    /// Sells and restocks that would exceed it are rejected. `None` stands for [`STOCK_QUANTITY_MAX`].
     pub max_quantity: Option<u64>,
+    pub is_removed: bool,
+}
+
+/// A stock as a replica stores it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StockRecord {
+    pub stock: Stock,
+    /// The total quantity that was listed or restocked, without what was left when the stock was removed. Negative if
+    /// clients had sold more than was listed.
+    /// Invariant: `stock.quantity == listed + sold by clients - bought by clients`, modulo 2^64.
+    pub listed: i64,
 }
 
 impl Stock {
     /// Whether clients find the stock. A removed one keeps its record, so that no version is used again when it is listed
     /// again.
     pub fn is_listed(&self) -> bool {
-        self.max_quantity != Some(0)
+        !self.is_removed
     }
 }
 
@@ -55,7 +66,8 @@ impl StockChange {
     }
 }
 
-/// Why a trade or a listing change was rejected. Retries with the same key get the same rejection.
+/// Why a trade or a listing change was rejected. Retries with the same key get the same rejection. Add new
+/// variants at the end, because their position is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
     #[error("stock not found")]
@@ -92,7 +104,7 @@ impl Rejection {
 
 /// Decides a trade and returns the new state of the stock.
 pub fn decide(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> {
-    let stock = stock.ok_or(Rejection::StockNotFound)?;
+    let stock = stock.filter(|stock| stock.is_listed()).ok_or(Rejection::StockNotFound)?;
     if trade.stock_version.is_some_and(|version| version != stock.version) {
         return Err(Rejection::StockChanged { version: stock.version });
     }
@@ -115,16 +127,6 @@ pub fn decide(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> 
     Ok(Stock { quantity, trade_volume, version: stock.version + 1, ..*stock })
 }
 
-/// The rule of earlier versions: like [`decide`], but it rejects a trade that the volume cannot count. Their log entries
-/// must keep their outcomes when they are applied again (ADR 0012).
-pub fn decide_with_volume_limit(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> {
-    let next = decide(stock, trade)?;
-    if stock.is_some_and(|stock| stock.trade_volume > STOCK_QUANTITY_MAX - trade.quantity.get()) {
-        return Err(Rejection::QuantityLimit { max: STOCK_QUANTITY_MAX });
-    }
-    Ok(next)
-}
-
 /// Decides a listing change and returns the new state of the stock. `records` is the number of stocks, including removed
 /// ones.
 pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) -> Result<Stock, Rejection> {
@@ -143,6 +145,7 @@ pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) 
                 trade_volume: stock.map_or(0, |removed| removed.trade_volume),
                 version: stock.map_or(0, |removed| removed.version) + 1,
                 max_quantity: *max_quantity,
+                is_removed: false,
             })
         }
         (_, None) => Err(Rejection::StockNotFound),
@@ -153,7 +156,7 @@ pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) 
             Ok(Stock { quantity: add_quantity(stock, *quantity)?, version: stock.version + 1, ..*stock })
         }
         (ListingChange::Remove, Some(stock)) => {
-            Ok(Stock { quantity: 0, max_quantity: Some(0), version: stock.version + 1, ..*stock })
+            Ok(Stock { quantity: 0, max_quantity: None, is_removed: true, version: stock.version + 1, ..*stock })
         }
     }
 }

@@ -5,21 +5,24 @@
 
 pub mod api;
 pub mod codec;
-pub mod command;
 pub mod config;
 pub mod error;
 pub mod internal;
 pub mod inventory;
 pub mod limits;
 pub mod monotonic_time;
+pub mod operation;
 pub mod order;
+pub mod query;
+pub mod records;
 pub mod status;
 pub mod values;
+pub mod version;
 
 pub use crate::{api::position::Position, config::address::Address};
-pub use command::{Command, Listing, ListingChange, Trade};
 pub use error::{ApiError, CommitStatus, ErrorKind};
 pub use inventory::{Rejection, Stock, StockChange};
 pub use monotonic_time::MonotonicTime;
+pub use operation::{Command, Listing, ListingChange, Operation, Trade};
 pub use order::{Order, Outcome};
 pub use values::{Cents, IdempotencyKey, KeyScope, Quantity, Reference, ReplicaId, Side, StockName, Timestamp};

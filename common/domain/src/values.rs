@@ -450,36 +450,6 @@ impl FromStr for Side {
     }
 }
 
-/// How records store the side of a trade or an order, with details that newer versions added. Without details, a record
-/// has the layout of the first versions, so that they can read it.
-#[derive(Serialize, Deserialize)]
-pub(crate) enum SideRecord<T> {
-    Buy,
-    Sell,
-    BuyWith(T),
-    SellWith(T),
-}
-
-impl<T> SideRecord<T> {
-    pub(crate) fn new(side: Side, details: Option<T>) -> Self {
-        match (side, details) {
-            (Side::Buy, None) => Self::Buy,
-            (Side::Sell, None) => Self::Sell,
-            (Side::Buy, Some(details)) => Self::BuyWith(details),
-            (Side::Sell, Some(details)) => Self::SellWith(details),
-        }
-    }
-
-    pub(crate) fn split(self) -> (Side, Option<T>) {
-        match self {
-            Self::Buy => (Side::Buy, None),
-            Self::Sell => (Side::Sell, None),
-            Self::BuyWith(details) => (Side::Buy, Some(details)),
-            Self::SellWith(details) => (Side::Sell, Some(details)),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

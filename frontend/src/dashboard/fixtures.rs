@@ -25,8 +25,6 @@ pub(crate) fn entries(indexes: RangeInclusive<u64>, term: u64) -> BTreeMap<u64, 
 /// A replica of a cluster that replica 3 leads in term 7, with 40 entries.
 pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
     let health = Health {
-        id,
-        role: if id == 3 { Role::Leader } else { Role::Follower },
         leader: Some(3),
         term: 7,
         ready: true,
@@ -35,12 +33,7 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         committed: Some(40),
         applied: Some(40),
         orders: 38,
-        accepts_terms: Some(true),
-        problems: Vec::new(),
-        damaged_copies: 0,
-        entry_version: None,
-        cluster_id: None,
-        voters: Vec::new(),
+        ..Health::new(id, if id == 3 { Role::Leader } else { Role::Follower })
     };
     let last = Some(LogPosition { term: 7, index: 40 });
     let raft = RaftView {
@@ -80,6 +73,7 @@ pub(crate) fn stock(name: &str) -> Stock {
         trade_volume: 0,
         version: 1,
         max_quantity: None,
+        is_removed: false,
     }
 }
 

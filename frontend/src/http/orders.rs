@@ -8,11 +8,12 @@ use axum::{
     response::Response,
 };
 use bazaar_domain::{
-    ApiError, ErrorKind, IdempotencyKey, KeyScope, Order, StockName,
+    ErrorKind, IdempotencyKey, KeyScope, Order, StockName,
     api::{Data, KeyAnswer, OrderPage, OrderView},
-    internal::{OrderRead, OrderReadAnswer, headers},
+    internal::headers,
     limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     order::{Outcome, StoredOutcome},
+    query::{OrderByNumber, OrdersAfter, OutcomeByKey, Page, TypedQuery},
 };
 use bazaar_service::{
     ApiFailure, Query,
@@ -60,14 +61,11 @@ impl<'a> Reader<'a> {
         let _timer = Timer::start(&self.app.timings.order);
         let not_found = || ApiFailure::new(ErrorKind::OrderNotFound, "order not found");
         let number = order_number(number)?.ok_or_else(not_found)?;
-        match self.read(OrderRead::ByNumber(number)).await? {
-            OrderReadAnswer::Order(order) => order.ok_or_else(not_found),
-            _ => Err(unexpected_answer()),
-        }
+        self.read(OrderByNumber(number)).await?.ok_or_else(not_found)
     }
 
-    async fn read(&mut self, read: OrderRead) -> Result<OrderReadAnswer, ApiFailure> {
-        let (cluster, answer) = self.app.gateway.read_with_cluster(read).await?;
+    async fn read<Q: TypedQuery>(&mut self, query: Q) -> Result<Q::Output, ApiFailure> {
+        let (cluster, answer) = self.app.gateway.query_with_cluster(query).await?;
         if let (Some(named), Some(current)) = (&self.cluster, &cluster)
             && named != current
         {
@@ -145,10 +143,7 @@ async fn read_page(
     let read_limit = if name.is_some() { PAGE_ORDERS_MAX } else { limit };
     let (mut found, mut searched) = (Vec::new(), 0);
     loop {
-        let read = OrderRead::After { after, limit: read_limit };
-        let OrderReadAnswer::Page { orders, more, log_index } = reader.read(read).await? else {
-            return Err(unexpected_answer());
-        };
+        let Page { items: orders, more, log_index } = reader.read(OrdersAfter { after, limit: read_limit }).await?;
         searched += orders.len();
         let last = orders.last().map_or(after, |order| order.number);
         found.extend(orders.into_iter().filter(|order| name.is_none_or(|name| order.name == name)));
@@ -173,24 +168,18 @@ pub(super) async fn by_key(
     let key = IdempotencyKey::new(&path_text(path)?)?.scoped(sender.scope());
     // A key means the same trade in every cluster, so this is how a client finds its orders after a restore.
     let mut reader = Reader { app: &app, cluster: None };
-    match reader.read(OrderRead::ByKey(key)).await? {
-        OrderReadAnswer::Key(Some(found)) => {
-            Ok(reader.onto(json(StatusCode::OK, &Data { data: key_answer(found, &sender)? })))
-        }
-        OrderReadAnswer::Key(None) => Err(ApiFailure::new(ErrorKind::KeyNotFound, "key not found")),
-        _ => Err(unexpected_answer()),
-    }
+    let found = reader.read(OutcomeByKey(key)).await?;
+    let found = found.ok_or_else(|| ApiFailure::new(ErrorKind::KeyNotFound, "key not found"))?;
+    Ok(reader.onto(json(StatusCode::OK, &Data { data: key_answer(found, &sender)? })))
 }
 
 fn key_answer((stored, order): (StoredOutcome, Option<Order>), sender: &Sender) -> Result<KeyAnswer, ApiFailure> {
     match (stored.outcome, order) {
         (Outcome::Accepted { .. }, Some(order)) => Ok(KeyAnswer::Order(OrderView::seen_by(&order, sender.scope()))),
-        (Outcome::Accepted { .. }, None) => Err(unexpected_answer()),
+        (Outcome::Accepted { number, .. }, None) => {
+            Err(ApiFailure::new(ErrorKind::Internal, format!("the leader lacks order {number}; run: bazaar check")))
+        }
         (Outcome::Rejected(rejection), _) => Ok(KeyAnswer::Rejected { rejection: rejection.into() }),
         (Outcome::Listed { stock_version }, _) => Ok(KeyAnswer::Listed { stock_version }),
     }
-}
-
-fn unexpected_answer() -> ApiFailure {
-    ApiError::new(ErrorKind::Internal, "unexpected answer from the leader").into()
 }

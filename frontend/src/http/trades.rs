@@ -11,9 +11,10 @@ use axum::{
 use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, IdempotencyKey, KeyScope, Position,
     api::{BatchAnswer, Data, OrderView, TradeBatchBody, TradeBody},
-    internal::{OrderRead, OrderReadAnswer, headers},
+    internal::headers,
     limits::{BATCH_BODY_BYTES_MAX, BATCH_TRADES_MAX, TRADE_BODY_BYTES_MAX},
     order::Decision,
+    query::OutcomeByKey,
 };
 use bazaar_service::{
     ApiFailure, Payload, offload,
@@ -150,8 +151,8 @@ pub(crate) async fn trade_once(app: &App, head: &TradeHead, body: TradeBody) -> 
 
 /// The order of an accepted trade. Reads it by its key, because a restore can give its number to another order.
 async fn read_order(app: &App, head: &TradeHead, number: u64) -> Result<OrderView, ApiError> {
-    let error = match app.gateway.read(OrderRead::ByKey(head.scoped_key())).await {
-        Ok(OrderReadAnswer::Key(Some((_, Some(order))))) if order.number == number => {
+    let error = match app.gateway.query(OutcomeByKey(head.scoped_key())).await {
+        Ok(Some((_, Some(order)))) if order.number == number => {
             return Ok(OrderView {
                 transaction_number: Some(number),
                 ..OrderView::seen_by(&order, head.scope.as_ref())

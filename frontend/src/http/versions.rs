@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bazaar_domain::{
-    ApiError, ErrorKind, Trade,
+    ApiError, ErrorKind, Operation, Trade,
     api::{TradeReceipt, position::is_own, trade_answer},
-    internal::{OrderRead, OrderReadAnswer},
     order::Decision,
+    query::{NewestOrder, OutcomeByKey},
 };
 use futures::future::try_join_all;
 
@@ -48,7 +48,7 @@ impl Decided {
 /// Executes trades. `named` is the cluster from which the client has the versions that they require.
 ///
 /// # Errors
-/// As [`Gateway::batch`], except `wrong_cluster`.
+/// As [`Gateway::execute`], except `wrong_cluster`.
 pub(super) async fn execute(
     gateway: &Gateway,
     trades: Vec<Trade>,
@@ -75,7 +75,7 @@ async fn execute_once(
     let mut current = gateway.cluster();
     if current.is_none() || !is_own(named.as_deref(), current.as_deref()) {
         // The client can know of a new cluster before the gateway does. A read makes the gateway find it.
-        (current, _) = gateway.read_with_cluster(OrderRead::Newest).await?;
+        (current, _) = gateway.query_with_cluster(NewestOrder).await?;
     }
     if is_own(named.as_deref(), current.as_deref()) {
         // If the cluster changes while the trades wait, even versions that named no cluster are those of the old one.
@@ -92,8 +92,8 @@ async fn execute_once(
 /// that was decided before the backup stays as it is: its retry must get the first result, or the client would buy again.
 async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiError> {
     if trade.stock_version.is_some() {
-        match gateway.read(OrderRead::ByKey(trade.key.clone())).await? {
-            OrderReadAnswer::Key(Some((stored, _))) if stored.fingerprint == trade.fingerprint() => {}
+        match gateway.query(OutcomeByKey(trade.key.clone())).await? {
+            Some((stored, _)) if stored.fingerprint == trade.fingerprint() => {}
             _ => trade.stock_version = Some(NO_VERSION),
         }
     }
@@ -102,6 +102,6 @@ async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiErr
 
 async fn submit(gateway: &Gateway, trades: Vec<Trade>) -> Result<Decided, ApiError> {
     let voided = (0..trades.len()).filter(|position| trades[*position].stock_version == Some(NO_VERSION)).collect();
-    let decisions = gateway.batch(trades).await?;
+    let decisions = gateway.execute(trades.into_iter().map(Operation::Trade).collect()).await?;
     Ok(Decided { decisions, cluster: gateway.cluster(), voided })
 }

@@ -5,10 +5,15 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{ApiError, CommitStatus, ErrorKind, MonotonicTime, Outcome, ReplicaId, order::Decision};
+use bazaar_domain::{
+    ApiError, CommitStatus, ErrorKind, MonotonicTime, Operation, ReplicaId,
+    limits::{BATCH_TRADES_MAX, READS_ORDERS_MAX},
+    order::Decision,
+    query::{Query, QueryResult},
+};
+use bazaar_service::CallError;
 
-use super::outages::TradeCounts;
-use crate::leader_client::state::{Answer, CallId, Effect, Work, WorkId};
+use super::{outages::TradeCounts, state::Effect};
 
 /// Concurrent calls to the leader, per queue.
 pub const CONCURRENT_CALLS_MAX: usize = 2;
@@ -17,57 +22,159 @@ pub const SMALL_CALL_REQUESTS_MAX: usize = 4;
 /// Timeout of a call to the leader.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A client's request that is not answered yet.
-#[derive(Debug)]
-pub struct PendingRequest {
-    pub id: WorkId,
-    pub work: Work,
-    /// When the client gets an error.
-    pub deadline: MonotonicTime,
-    /// Whether an earlier call with this request may have been executed although it failed.
-    pub maybe_applied: bool,
+/// Identifies a client's request.
+pub type WorkId = u64;
+/// Identifies a call to a leader.
+pub type CallId = u64;
+
+/// What requests to the leader consist of: operations or queries.
+pub trait Item: Clone {
+    /// What the leader returns for one item.
+    type Response: Clone + std::fmt::Debug + Eq;
+    /// The largest total [`Self::size`] of one call.
+    const CALL_SIZE_MAX: usize;
+    /// Whether a call that has failed may nevertheless have changed something.
+    const IS_WRITE: bool;
+
+    fn size(&self) -> usize;
+
+    /// Addresses an output to the driver's lane for this kind of item.
+    fn effect(output: Output<Self>) -> Effect;
+
+    /// Updates the counts for the dashboard. `was_resent` says that an earlier call with the item may have been applied.
+    fn count(_counts: &mut TradeCounts, _response: &Self::Response, _was_resent: bool) {}
 }
 
-/// A call to the leader that is not answered yet.
+impl Item for Operation {
+    type Response = Decision;
+    const CALL_SIZE_MAX: usize = BATCH_TRADES_MAX;
+    const IS_WRITE: bool = true;
+
+    fn size(&self) -> usize {
+        1
+    }
+
+    fn effect(output: Output<Self>) -> Effect {
+        Effect::Operations(output)
+    }
+
+    fn count(counts: &mut TradeCounts, decision: &Decision, was_resent: bool) {
+        match decision {
+            Decision::Ordered { number, .. } => counts.newest_order = counts.newest_order.max(*number),
+            Decision::Replayed(_) if was_resent => counts.replayed += 1,
+            _ => {}
+        }
+    }
+}
+
+impl Item for Query {
+    type Response = QueryResult;
+    const CALL_SIZE_MAX: usize = READS_ORDERS_MAX;
+    const IS_WRITE: bool = false;
+
+    fn size(&self) -> usize {
+        self.items_max()
+    }
+
+    fn effect(output: Output<Self>) -> Effect {
+        Effect::Queries(output)
+    }
+}
+
+#[derive(Debug, Clone)]
+pub enum Input<I: Item> {
+    /// Clients sent requests. IDs are increasing. A request is never split over several calls.
+    Arrived(Vec<(WorkId, Vec<I>)>),
+    CallDone {
+        call: CallId,
+        result: Result<Vec<I::Response>, CallError>,
+    },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Output<I: Item> {
+    /// Call a leader with the items of the requests `works`. The driver must report [`Input::CallDone`].
+    Call { call: CallId, replica: ReplicaId, items: Vec<I>, timeout: Duration, works: Vec<WorkId> },
+    /// Respond to a client, with one response for each of its items.
+    Respond { id: WorkId, result: Result<Vec<I::Response>, ApiError> },
+}
+
+/// A call whose requests wait again.
 #[derive(Debug)]
-struct Call {
+pub struct FailedCall {
+    pub call: CallId,
+    pub replica: ReplicaId,
+    pub error: CallError,
+}
+
+/// A client's request that has no response yet.
+#[derive(Debug)]
+struct PendingRequest<I> {
+    id: WorkId,
+    items: Vec<I>,
+    /// When the client gets an error.
+    deadline: MonotonicTime,
+    /// Whether an earlier call with this request may have been executed although it failed.
+    maybe_applied: bool,
+}
+
+/// A call to the leader that is in flight.
+#[derive(Debug)]
+struct Call<I> {
     replica: ReplicaId,
     sent: MonotonicTime,
-    requests: Vec<PendingRequest>,
-    /// The number of requests, from the first one, that were already answered at their deadline.
+    requests: Vec<PendingRequest<I>>,
+    /// The number of requests, from the first one, that have already failed at their deadline.
     expired: usize,
 }
 
 /// Invariant: the waiting requests and those of each call are sorted by ID, and thereby by deadline.
 #[derive(Debug)]
-pub struct RequestQueue {
-    waiting: VecDeque<PendingRequest>,
-    calls: BTreeMap<CallId, Call>,
+pub struct Batcher<I> {
+    waiting: VecDeque<PendingRequest<I>>,
+    calls: BTreeMap<CallId, Call<I>>,
     counts: TradeCounts,
-    /// Maximum number of trades, or of orders to read, in one call.
-    size_max: usize,
-    /// Whether this queue is for order reads. Otherwise it is for trades.
-    reads: bool,
+    /// How long a request is retried.
+    timeout: Duration,
 }
 
-impl RequestQueue {
-    pub fn for_trades(size_max: usize) -> Self {
-        Self {
-            waiting: VecDeque::new(),
-            calls: BTreeMap::new(),
-            counts: TradeCounts::default(),
-            size_max,
-            reads: false,
+impl<I: Item> Batcher<I> {
+    pub fn new(timeout: Duration) -> Self {
+        Self { waiting: VecDeque::new(), calls: BTreeMap::new(), counts: TradeCounts::default(), timeout }
+    }
+
+    /// Returns how a call has ended, if the input ends one.
+    pub fn step(
+        &mut self,
+        input: Input<I>,
+        now: MonotonicTime,
+        effects: &mut Vec<Effect>,
+    ) -> Option<Result<(), FailedCall>> {
+        match input {
+            Input::Arrived(requests) => {
+                let deadline = now.plus(self.timeout);
+                for (id, items) in requests {
+                    self.waiting.push_back(PendingRequest { id, items, deadline, maybe_applied: false });
+                }
+                None
+            }
+            Input::CallDone { call: id, result } => {
+                // If the call was given up earlier, its requests were already queued again.
+                let call = self.calls.remove(&id)?;
+                let items: usize = call.requests.iter().map(|request| request.items.len()).sum();
+                let error = match result {
+                    Ok(responses) if responses.len() == items => {
+                        self.respond(&call, responses, effects);
+                        return Some(Ok(()));
+                    }
+                    Ok(responses) => CallError::Broken(format!("{} responses for {items} items", responses.len())),
+                    Err(error) => error,
+                };
+                let replica = call.replica;
+                self.requeue(call, may_have_been_applied(&error));
+                Some(Err(FailedCall { call: id, replica, error }))
+            }
         }
-    }
-
-    pub fn for_reads(size_max: usize) -> Self {
-        Self { reads: true, ..Self::for_trades(size_max) }
-    }
-
-    /// Adds a request. Its ID must be the highest so far, and its deadline not before any other.
-    pub fn push(&mut self, request: PendingRequest) {
-        self.waiting.push_back(request);
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -82,7 +189,7 @@ impl RequestQueue {
     /// Whether every running call is small, or no larger than the next one would be. Under load this leads to few large
     /// calls; otherwise requests are sent immediately.
     fn is_batch_large_enough(&self) -> bool {
-        let open = |call: &Call| call.requests.len() - call.expired;
+        let open = |call: &Call<I>| call.requests.len() - call.expired;
         self.calls
             .values()
             .map(open)
@@ -91,27 +198,22 @@ impl RequestQueue {
 
     /// Sends as many waiting requests as fit into one call.
     pub fn send(&mut self, call: CallId, replica: ReplicaId, now: MonotonicTime) -> Effect {
-        let mut requests: Vec<PendingRequest> = Vec::new();
+        let mut requests: Vec<PendingRequest<I>> = Vec::new();
         let mut size = 0;
         while let Some(request) = self.waiting.front() {
-            size += request.work.size();
+            size += request.items.iter().map(I::size).sum::<usize>();
             // The first request always fits: a client's batch is never larger than a call.
-            if size > self.size_max && !requests.is_empty() {
+            if size > I::CALL_SIZE_MAX && !requests.is_empty() {
                 break;
             }
             requests.extend(self.waiting.pop_front());
         }
-        let works = requests.iter().map(|request| &request.work);
-        let request = if self.reads {
-            Work::Reads(works.flat_map(Work::reads).cloned().collect())
-        } else {
-            Work::Trades(works.flat_map(Work::trades).cloned().collect())
-        };
+        let items = requests.iter().flat_map(|request| &request.items).cloned().collect();
         let last_deadline = requests.last().map_or(now, |request| request.deadline);
         let timeout = CALL_TIMEOUT.min(last_deadline.since(now));
         let works = requests.iter().map(|request| request.id).collect();
         self.calls.insert(call, Call { replica, sent: now, requests, expired: 0 });
-        Effect::Call { call, replica, request, timeout, works }
+        I::effect(Output::Call { call, replica, items, timeout, works })
     }
 
     /// When the oldest unanswered call was sent.
@@ -123,64 +225,58 @@ impl RequestQueue {
         self.calls.contains_key(&call)
     }
 
-    /// Answers the requests of a call. Returns false and changes nothing if the reply does not match the call.
-    pub fn succeed(&mut self, id: CallId, reply: Answer, effects: &mut Vec<Effect>) -> bool {
-        let Some(call) = self.calls.get(&id) else { return false };
-        let count: usize = call.requests.iter().map(|request| request.work.count()).sum();
-        let is_match = match &reply {
-            Answer::Trades(decisions) => !self.reads && decisions.len() == count,
-            Answer::Reads(answers) => self.reads && answers.len() == count,
-            Answer::Leader(_) => false,
-        };
-        let Some(call) = is_match.then(|| self.calls.remove(&id)).flatten() else { return false };
-        if let Answer::Trades(decisions) = &reply {
-            self.count(&call.requests, decisions);
+    /// Splits the leader's responses among the requests of a call.
+    fn respond(&mut self, call: &Call<I>, responses: Vec<I::Response>, effects: &mut Vec<Effect>) {
+        let mut rest = responses.into_iter();
+        for (position, request) in call.requests.iter().enumerate() {
+            let own: Vec<I::Response> = rest.by_ref().take(request.items.len()).collect();
+            own.iter().for_each(|response| I::count(&mut self.counts, response, request.maybe_applied));
+            if position >= call.expired {
+                effects.push(I::effect(Output::Respond { id: request.id, result: Ok(own) }));
+            }
         }
-        let answers = split(&call.requests, reply);
-        for (request, answer) in call.requests.iter().zip(answers).skip(call.expired) {
-            effects.push(Effect::Answer { id: request.id, result: Ok(answer) });
-        }
-        true
     }
 
-    /// Returns the requests of a failed call to the front of the queue. `not_applied` means that the leader certainly
-    /// did not execute them. Returns the replica that was called, or `None` if the call is unknown.
-    pub fn fail(&mut self, id: CallId, not_applied: bool) -> Option<ReplicaId> {
-        let call = self.calls.remove(&id)?;
+    /// Returns the requests of a failed call to the queue. They keep their keys, which makes another call safe.
+    fn requeue(&mut self, call: Call<I>, maybe_applied: bool) {
         for mut request in call.requests.into_iter().skip(call.expired) {
-            request.maybe_applied |= !not_applied;
-            self.counts.resent += request.work.count() as u64;
+            // Never reset: a later rejection says nothing about an earlier call whose response was lost.
+            request.maybe_applied |= maybe_applied;
+            self.counts.resent += request.items.len() as u64;
             self.waiting.push_back(request);
         }
         // Calls can fail in any order, so sort to restore the order of arrival.
         self.waiting.make_contiguous().sort_by_key(|request| request.id);
-        Some(call.replica)
     }
 
-    /// Gives up all calls to replicas other than the leader, so that their requests are sent to the leader. The keys
-    /// make this safe.
-    pub fn abandon_other_calls(&mut self, leader: ReplicaId) {
-        let others: Vec<CallId> =
-            self.calls.iter().filter(|(_, call)| call.replica != leader).map(|(id, _)| *id).collect();
-        for id in others {
-            self.fail(id, false);
+    /// Gives up all calls except those to `leader`, so that their requests are sent again without waiting for a timeout.
+    pub fn abandon_calls_except(&mut self, leader: Option<ReplicaId>) {
+        let others: Vec<_> = self.calls.extract_if(.., |_, call| Some(call.replica) != leader).collect();
+        for (_, call) in others {
+            self.requeue(call, true);
         }
     }
 
-    /// Answers requests that have reached their deadline.
+    /// Fails the requests that have reached their deadline.
     pub fn expire(&mut self, now: MonotonicTime, unavailable: impl Fn() -> ApiError, effects: &mut Vec<Effect>) {
+        let mut fail = |request: &PendingRequest<I>, maybe_applied: bool| {
+            self.counts.expired += request.items.len() as u64;
+            let error = match (I::IS_WRITE, maybe_applied) {
+                (false, _) => unavailable(),
+                // The entry may be committed, now or later. A client that took this for a failure would buy twice.
+                (true, true) => outcome_unknown(),
+                (true, false) => unavailable().with_outcome(CommitStatus::NotApplied),
+            };
+            effects.push(I::effect(Output::Respond { id: request.id, result: Err(error) }));
+        };
         while let Some(request) = self.waiting.pop_front_if(|request| request.deadline <= now) {
-            self.counts.expired += request.work.count() as u64;
-            let error =
-                if request.maybe_applied && !self.reads { outcome_unknown() } else { self.with_outcome(unavailable()) };
-            effects.push(Effect::Answer { id: request.id, result: Err(error) });
+            fail(&request, request.maybe_applied);
         }
         for call in self.calls.values_mut() {
+            // The request stays in its call, whose responses are assigned by position.
             while let Some(request) = call.requests.get(call.expired).filter(|request| request.deadline <= now) {
                 call.expired += 1;
-                self.counts.expired += request.work.count() as u64;
-                let error = if self.reads { unavailable() } else { outcome_unknown() };
-                effects.push(Effect::Answer { id: request.id, result: Err(error) });
+                fail(request, true);
             }
         }
     }
@@ -191,47 +287,38 @@ impl RequestQueue {
             self.calls.values().filter_map(|call| call.requests.get(call.expired)).map(|request| request.deadline);
         sent.chain(waiting).min()
     }
+}
 
+impl Batcher<Operation> {
     pub fn counts(&self) -> TradeCounts {
         self.counts
+    }
+
+    /// When the oldest request without a response arrived.
+    pub fn waiting_since(&self) -> Option<MonotonicTime> {
+        Some(MonotonicTime::from_origin(self.next_deadline()?.since_origin().saturating_sub(self.timeout)))
     }
 
     /// Called when another cluster has replaced this one, so that order numbers and versions repeat. Trades that require a
     /// version fail, because it can stand for another price now. All other requests go to the new cluster.
     pub fn change_cluster(&mut self, effects: &mut Vec<Effect>) {
         self.counts.newest_order = 0;
-        // A late answer of the old cluster must not pass for one of the new cluster.
-        while let Some(call) = self.calls.keys().next().copied() {
-            self.fail(call, false);
-        }
         self.waiting.retain(|request| {
-            let requires_version = request.work.requires_version();
-            if requires_version {
-                effects.push(Effect::Answer { id: request.id, result: Err(cluster_changed()) });
+            let is_bound = request.items.iter().any(Operation::is_bound_to_cluster);
+            if is_bound {
+                effects.push(Effect::Operations(Output::Respond { id: request.id, result: Err(cluster_changed()) }));
             }
-            !requires_version
+            !is_bound
         });
     }
+}
 
-    fn count(&mut self, requests: &[PendingRequest], decisions: &[Decision]) {
-        let newest = decisions.iter().rev().find_map(|decision| match decision.plain() {
-            Decision::Fresh(Outcome::Accepted { number, .. }) => Some(number),
-            _ => None,
-        });
-        self.counts.newest_order = self.counts.newest_order.max(newest.unwrap_or(0));
-        let mut rest = decisions;
-        for request in requests {
-            let (own, others) = rest.split_at(request.work.count());
-            rest = others;
-            if request.maybe_applied {
-                self.counts.replayed +=
-                    own.iter().filter(|decision| matches!(decision, Decision::Replayed(_))).count() as u64;
-            }
-        }
-    }
-
-    fn with_outcome(&self, error: ApiError) -> ApiError {
-        if self.reads { error } else { error.with_outcome(CommitStatus::NotApplied) }
+/// False only if the call did not reach the leader, or the leader rejected it before the log.
+fn may_have_been_applied(error: &CallError) -> bool {
+    match error {
+        CallError::Refused | CallError::Untrusted(_) => false,
+        CallError::Answered(ApiError { outcome, .. }) => *outcome != Some(CommitStatus::NotApplied),
+        CallError::Timeout | CallError::Broken(_) => true,
     }
 }
 
@@ -247,20 +334,4 @@ fn outcome_unknown() -> ApiError {
         "the outcome of the trade is unknown; send it again with the same idempotency key",
     )
     .with_outcome(CommitStatus::Unknown)
-}
-
-/// Splits the reply to a call into the answers to its requests.
-fn split(requests: &[PendingRequest], reply: Answer) -> Vec<Answer> {
-    let counts = requests.iter().map(|request| request.work.count());
-    match reply {
-        Answer::Trades(decisions) => {
-            let mut rest = decisions.into_iter();
-            counts.map(|count| Answer::Trades(rest.by_ref().take(count).collect())).collect()
-        }
-        Answer::Reads(answers) => {
-            let mut rest = answers.into_iter();
-            counts.map(|count| Answer::Reads(rest.by_ref().take(count).collect())).collect()
-        }
-        Answer::Leader(_) => vec![reply],
-    }
 }

@@ -2,36 +2,37 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    future::Future,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use ::metrics::{Counter, Histogram};
 use bazaar_domain::{
-    ApiError, MonotonicTime, ReplicaId,
-    api::{Data, Health, Role},
+    ApiError, MonotonicTime, Operation, ReplicaId,
+    api::{Data, Health, LeaderView, Role},
     config::ClusterConfig,
-    internal::{FROM_FRONTEND, ORDERS_PATH, READS_PATH, Submitted},
+    internal::{FROM_FRONTEND, OPERATIONS_PATH, QUERIES_PATH, Submitted},
+    query::{Query, QueryResult},
 };
 use bazaar_service::{
-    CallError, Caller, Clock, RequestContext, RequestId,
+    CallError, Caller, Clock, RequestContext,
     server::fair::Share,
     telemetry::{request_log, traces::Span},
 };
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     sync::{mpsc, oneshot},
-    task::JoinSet,
+    task::{JoinHandle, JoinSet},
 };
 
 use super::{
-    SharedStatus, locked,
+    SharedStatus,
     outages::{Outages, Signal},
 };
 use crate::{
     leader_client::{
-        batcher::cluster_changed,
-        state::{Answer, Effect, Event, Machine, Settings, Work, WorkId},
+        batcher::{Input, Item, Output, WorkId, cluster_changed},
+        state::{Effect, Event, Machine, Settings},
     },
     metrics,
 };
@@ -43,30 +44,49 @@ const ASK_TO_LEAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest sleep when the state machine needs no tick.
 const IDLE_SLEEP: Duration = Duration::from_secs(1);
 
-/// The service address of a replica, and the URLs there.
-struct Addresses {
-    service: String,
-    health: String,
-    lead: String,
-    orders: String,
-    reads: String,
+type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
+pub(super) type Submission<I> = (Vec<I>, PendingResponse<I>);
+
+/// The queues of the driver. They are bounded by the gateway's places, and `leader` by the number of connections.
+#[derive(Clone)]
+pub(super) struct Inboxes {
+    pub(super) operations: mpsc::UnboundedSender<Submission<Operation>>,
+    pub(super) queries: mpsc::UnboundedSender<Submission<Query>>,
+    pub(super) leader: mpsc::UnboundedSender<Reply<LeaderView>>,
 }
 
-impl Addresses {
-    fn of(service: &str, caller: &Caller) -> Self {
-        let url = |path: &str| caller.url(service, path);
-        Self {
-            service: service.to_owned(),
-            health: url(&format!("/health?{FROM_FRONTEND}")),
-            lead: url("/lead"),
-            orders: url(ORDERS_PATH),
-            reads: url(READS_PATH),
-        }
+/// What the driver needs to know to send one kind of item.
+trait Lane: Item<Response: Send> + Serialize + Send + Sync + 'static {
+    const PATH: &str;
+    const EVENT: fn(Input<Self>) -> Event;
+    /// The body of the leader's response.
+    type Body: DeserializeOwned + Send + Into<Vec<Self::Response>>;
+
+    fn pending(driver: &mut Driver) -> &mut HashMap<WorkId, PendingResponse<Self>>;
+}
+
+impl Lane for Operation {
+    const PATH: &str = OPERATIONS_PATH;
+    const EVENT: fn(Input<Self>) -> Event = Event::Operations;
+    type Body = Submitted;
+
+    fn pending(driver: &mut Driver) -> &mut HashMap<WorkId, PendingResponse<Self>> {
+        &mut driver.pending_operations
     }
 }
 
-/// A client's request that is not answered yet.
-pub(super) struct PendingAnswer {
+impl Lane for Query {
+    const PATH: &str = QUERIES_PATH;
+    const EVENT: fn(Input<Self>) -> Event = Event::Queries;
+    type Body = Vec<QueryResult>;
+
+    fn pending(driver: &mut Driver) -> &mut HashMap<WorkId, PendingResponse<Self>> {
+        &mut driver.pending_queries
+    }
+}
+
+/// A client's request that has no response yet.
+pub(super) struct PendingResponse<I: Item> {
     arrived: Instant,
     /// The gateway's cluster when the request was submitted.
     cluster: Option<Arc<str>>,
@@ -76,25 +96,21 @@ pub(super) struct PendingAnswer {
     shared: Option<Arc<RequestContext>>,
     /// The number of calls that have contained this request.
     attempts: u32,
-    reply: oneshot::Sender<Result<Answer, ApiError>>,
+    reply: Reply<Vec<I::Response>>,
     /// Held until there is an answer, even if the client has disconnected.
-    _places: Option<Share>,
+    _places: Share,
 }
 
-impl PendingAnswer {
+impl<I: Item> PendingResponse<I> {
     /// For the current request.
-    pub(super) fn new(
-        reply: oneshot::Sender<Result<Answer, ApiError>>,
-        places: Option<Share>,
-        cluster: Option<Arc<str>>,
-    ) -> Self {
+    pub(super) fn new(reply: Reply<Vec<I::Response>>, places: Share, cluster: Option<Arc<str>>) -> Self {
         let context = RequestContext::current();
         Self { arrived: Instant::now(), cluster, context, shared: None, attempts: 0, reply, _places: places }
     }
 
     /// Logs slow and failed requests, and ends their spans. The log line connects the ID of the client's request with
     /// that of the call, which the leader and the catalog log.
-    fn log_result(&self, result: &Result<Answer, ApiError>) {
+    fn log_result(&self, error: Option<&ApiError>) {
         let (Some(context), took) = (&self.context, self.arrived.elapsed()) else { return };
         if let Some(trace) = &context.trace {
             let shared = self.shared.as_ref().and_then(|shared| shared.trace.as_ref());
@@ -104,7 +120,7 @@ impl PendingAnswer {
             // The HTTP server's log line for the request is enough.
             return;
         }
-        let failed = result.as_ref().err().filter(|error| error.code >= 500);
+        let failed = error.filter(|error| error.code >= 500);
         if (failed.is_none() && !request_log::is_slow(took)) || !request_log::may_log() {
             return;
         }
@@ -120,14 +136,11 @@ impl PendingAnswer {
 }
 
 /// Ends the span of a call, and logs a failure.
-fn end_call(
-    span: Option<Span>,
-    leader: ReplicaId,
-    shared: Option<&RequestContext>,
-    result: &Result<Answer, CallError>,
-) {
-    let failure = result.as_ref().err().map(ToString::to_string);
-    if let Some(error) = failure.as_deref().filter(|_| request_log::may_log()) {
+fn end_call(span: Option<Span>, leader: ReplicaId, shared: Option<&RequestContext>, error: Option<&CallError>) {
+    let failure = error.map(ToString::to_string);
+    if let Some(error) = &failure
+        && request_log::may_log()
+    {
         let request = shared.map(|context| context.id.as_str());
         tracing::info!(request, error, leader, "a call to the leader failed; retrying");
     }
@@ -153,9 +166,12 @@ pub(super) struct Driver {
     machine: Machine,
     caller: Caller,
     clock: Clock,
-    addresses: BTreeMap<ReplicaId, Addresses>,
+    /// The service address of each replica.
+    addresses: BTreeMap<ReplicaId, String>,
     /// Bounded by the places that they hold.
-    pending: HashMap<WorkId, PendingAnswer>,
+    pending_operations: HashMap<WorkId, PendingResponse<Operation>>,
+    pending_queries: HashMap<WorkId, PendingResponse<Query>>,
+    pending_leader: Vec<Reply<LeaderView>>,
     next_work: WorkId,
     /// Running health checks and calls. Bounded by the state machine.
     tasks: JoinSet<Event>,
@@ -165,7 +181,7 @@ pub(super) struct Driver {
     cluster: Option<Arc<str>>,
     outages: Outages,
     status: SharedStatus,
-    metrics: GatewayMetrics,
+    metrics: Arc<GatewayMetrics>,
 }
 
 impl Driver {
@@ -175,9 +191,7 @@ impl Driver {
             trade_deadline: Duration::from_millis(config.frontend.trade_deadline_ms),
             health_check_interval: Duration::from_millis(config.frontend.health_check_interval_ms.max(1)),
         };
-        let addresses = config.replicas.iter();
-        let addresses = addresses.map(|replica| (replica.id, Addresses::of(&replica.service.to_string(), &caller)));
-        let addresses = addresses.collect();
+        let addresses = config.replicas.iter().map(|replica| (replica.id, replica.service.to_string())).collect();
         let metrics = GatewayMetrics {
             sent_trades: metrics::GATEWAY_SENT_TRADES.counter(),
             sent_requests: metrics::GATEWAY_SENT_REQUESTS.counter(),
@@ -191,7 +205,9 @@ impl Driver {
             caller,
             clock,
             addresses,
-            pending: HashMap::new(),
+            pending_operations: HashMap::new(),
+            pending_queries: HashMap::new(),
+            pending_leader: Vec::new(),
             next_work: 0,
             tasks: JoinSet::new(),
             leader: None,
@@ -199,85 +215,136 @@ impl Driver {
             cluster: None,
             outages: Outages::default(),
             status,
-            metrics,
+            metrics: Arc::new(metrics),
         }
     }
 
-    /// Runs until the last handle is dropped.
-    pub(super) async fn run(mut self, mut submissions: mpsc::UnboundedReceiver<(Work, PendingAnswer)>) {
-        let mut arrivals = Vec::with_capacity(ARRIVALS_PER_STEP_MAX);
-        loop {
-            let now = self.clock.now();
-            let wake = self.machine.next_wake().unwrap_or_else(|| now.plus(IDLE_SLEEP));
-            let event = tokio::select! {
-                taken = submissions.recv_many(&mut arrivals, ARRIVALS_PER_STEP_MAX) => {
-                    if taken == 0 {
-                        return;
+    /// Runs in a new task until the inboxes are dropped.
+    pub(super) fn spawn(mut self) -> (Inboxes, JoinHandle<()>) {
+        let (operations, mut new_operations) = mpsc::unbounded_channel();
+        let (queries, mut new_queries) = mpsc::unbounded_channel();
+        let (leader, mut leader_requests) = mpsc::unbounded_channel();
+        let task = tokio::spawn(async move {
+            let (mut operations, mut queries) = (Vec::new(), Vec::new());
+            loop {
+                let wake = self.machine.next_wake().unwrap_or_else(|| self.clock.now().plus(IDLE_SLEEP));
+                let event = tokio::select! {
+                    1.. = new_operations.recv_many(&mut operations, ARRIVALS_PER_STEP_MAX) => {
+                        self.fail_outdated(&mut operations);
+                        self.accept(&mut operations)
                     }
-                    self.accept(&mut arrivals)
-                }
-                Some(done) = self.tasks.join_next() => match done {
-                    Ok(event) => event,
-                    Err(error) => std::panic::resume_unwind(error.into_panic()),
-                },
-                () = tokio::time::sleep_until(self.clock.instant(wake).into()) => Event::Tick,
-            };
-            self.count_failure(&event);
-            self.update_addresses(&event);
-            let signal = self.signal(&event);
-            let now = self.clock.now();
-            let effects = self.machine.step(event, now);
-            // Before clients get answers of another cluster.
-            self.update_cluster();
-            self.update_status(now, signal);
-            for effect in effects {
-                self.perform(effect);
+                    1.. = new_queries.recv_many(&mut queries, ARRIVALS_PER_STEP_MAX) => self.accept(&mut queries),
+                    reply = leader_requests.recv() => {
+                        let Some(reply) = reply else { return };
+                        self.pending_leader.push(reply);
+                        Event::LeaderRequested
+                    }
+                    Some(done) = self.tasks.join_next() => match done {
+                        Ok(event) => event,
+                        Err(error) => std::panic::resume_unwind(error.into_panic()),
+                    },
+                    () = tokio::time::sleep_until(self.clock.instant(wake).into()) => Event::Tick,
+                };
+                self.step(event);
             }
-            self.update_leader();
+        });
+        (Inboxes { operations, queries, leader }, task)
+    }
+
+    fn step(&mut self, event: Event) {
+        self.learn_from_health(&event);
+        let signal = self.signal(&event);
+        let now = self.clock.now();
+        let effects = self.machine.step(event, now);
+        // Before clients get responses of another cluster.
+        self.update_cluster();
+        self.update_status(now, signal);
+        for effect in effects {
+            self.perform(effect);
+        }
+        self.update_leader();
+    }
+
+    /// Fails requests whose cluster has changed while they were in the inbox, where the state machine could not.
+    fn fail_outdated(&self, arrivals: &mut Vec<Submission<Operation>>) {
+        let outdated = arrivals.extract_if(.., |(operations, pending)| {
+            operations.iter().any(Operation::is_bound_to_cluster) && pending.cluster != self.cluster
+        });
+        for (_, pending) in outdated {
+            let _ = pending.reply.send(Err(cluster_changed()));
         }
     }
 
-    fn accept(&mut self, arrivals: &mut Vec<(Work, PendingAnswer)>) -> Event {
+    fn accept<I: Lane>(&mut self, arrivals: &mut Vec<Submission<I>>) -> Event {
         let mut works = Vec::with_capacity(arrivals.len());
-        for (work, pending) in arrivals.drain(..) {
-            // The cluster has changed while the request was in the channel, where the state machine could not fail it.
-            if pending.cluster != self.cluster && work.requires_version() {
-                let _ = pending.reply.send(Err(cluster_changed()));
-                continue;
-            }
+        for (items, pending) in arrivals.drain(..) {
             self.next_work += 1;
-            self.pending.insert(self.next_work, pending);
-            works.push((self.next_work, work));
+            let id = self.next_work;
+            I::pending(self).insert(id, pending);
+            works.push((id, items));
         }
-        Event::Arrived(works)
+        I::EVENT(Input::Arrived(works))
+    }
+
+    fn url(&self, replica: ReplicaId, path: &str) -> String {
+        self.caller.url(&self.addresses[&replica], path)
     }
 
     fn perform(&mut self, effect: Effect) {
         match effect {
-            Effect::Answer { id, result } => self.answer(id, result),
+            Effect::Operations(output) => self.perform_output(output),
+            Effect::Queries(output) => self.perform_output(output),
+            Effect::Leader(mut result) => {
+                if let Ok(view) = &mut result {
+                    view.address.clone_from(&self.addresses[&view.leader]);
+                    view.cluster_id = self.machine.cluster().map(ToString::to_string);
+                }
+                for reply in self.pending_leader.drain(..) {
+                    let _ = reply.send(result.clone());
+                }
+            }
             Effect::AskToLead { replica, leader } => self.ask_to_lead(replica, leader),
             Effect::Probe { probe, replica, timeout } => {
-                let (caller, url) = (self.caller.clone(), self.addresses[&replica].health.clone());
+                let (caller, url) = (self.caller.clone(), self.url(replica, &format!("/health?{FROM_FRONTEND}")));
                 self.tasks.spawn(async move {
                     let result = caller.get_json::<Data<Health>>(&url, timeout).await;
                     Event::ProbeDone { probe, result: result.map(|health| health.data) }
                 });
             }
-            Effect::Call { call, replica, request, timeout, works } => {
-                if let (Work::Trades(_), Some(first)) = (&request, works.first().and_then(|id| self.pending.get(id))) {
-                    self.metrics.queue.record(first.arrived.elapsed());
+        }
+    }
+
+    fn perform_output<I: Lane>(&mut self, output: Output<I>) {
+        match output {
+            Output::Respond { id, result } => {
+                let pending = I::pending(self).remove(&id).expect("each request gets one response");
+                pending.log_result(result.as_ref().err());
+                // This fails if the client has disconnected.
+                let _ = pending.reply.send(result);
+            }
+            Output::Call { call, replica, items, timeout, works } => {
+                let metrics = Arc::clone(&self.metrics);
+                if I::IS_WRITE {
+                    metrics.queue.record(I::pending(self)[&works[0]].arrived.elapsed());
+                    metrics.sent_trades.increment(items.len() as u64);
+                    metrics.sent_requests.increment(1);
                 }
-                let (shared, span) = self.share(&works);
-                let cluster = self.machine.cluster().cloned();
-                let result =
-                    self.call(replica, cluster, request, timeout, shared.as_ref().map(|context| context.id.clone()));
+                let (shared, span) = self.share::<I>(&works);
+                let (caller, url, cluster) = (self.caller.clone(), self.url(replica, I::PATH), self.cluster.clone());
                 self.tasks.spawn(async move {
-                    let result = match &shared {
-                        Some(context) => context.scope(result).await,
-                        None => result.await,
+                    let (started, id) = (Instant::now(), shared.as_ref().map(|context| &context.id));
+                    let post = caller.post_to(cluster.as_deref(), &url, &items, timeout, id);
+                    let result: Result<I::Body, CallError> = match &shared {
+                        Some(context) => context.scope(post).await,
+                        None => post.await,
                     };
-                    end_call(span, replica, shared.as_deref(), &result);
-                    Event::CallDone { call, result }
+                    if result.is_err() {
+                        metrics.failed_calls.increment(1);
+                    } else if I::IS_WRITE {
+                        metrics.call.record(started.elapsed());
+                    }
+                    end_call(span, replica, shared.as_deref(), result.as_ref().err());
+                    I::EVENT(Input::CallDone { call, result: result.map(Into::into) })
                 });
             }
         }
@@ -285,14 +352,14 @@ impl Driver {
 
     fn ask_to_lead(&mut self, replica: ReplicaId, leader: ReplicaId) {
         if self.unreachable_leader.replace(leader) != Some(leader) {
-            let address = &self.addresses[&leader].service;
+            let address = &self.addresses[&leader];
             tracing::warn!(
                 leader,
                 address,
                 "cannot reach the leader, but replica {replica} can; asking replica {replica} to take over"
             );
         }
-        let (caller, url) = (self.caller.clone(), self.addresses[&replica].lead.clone());
+        let (caller, url) = (self.caller.clone(), self.url(replica, "/lead"));
         self.tasks.spawn(async move {
             if let Err(error) = caller.post::<(), ()>(&url, &(), ASK_TO_LEAD_TIMEOUT, None).await {
                 tracing::debug!(%error, replica, "the replica did not accept the request to take over");
@@ -302,13 +369,16 @@ impl Driver {
     }
 
     /// Creates the context of a call with these requests, and a span if one of them is traced.
-    fn share(&mut self, works: &[WorkId]) -> (Option<Arc<RequestContext>>, Option<Span>) {
-        let context_of = |work: &WorkId| self.pending.get(work).and_then(|pending| pending.context.as_ref());
+    fn share<I: Lane>(&mut self, works: &[WorkId]) -> (Option<Arc<RequestContext>>, Option<Span>) {
+        let pending = I::pending(self);
+        let context_of = |work: &WorkId| pending.get(work).and_then(|pending| pending.context.as_ref());
         let traces = works.iter().filter_map(context_of).filter_map(|context| context.trace.clone());
         let span = Span::call("call the order leader", traces);
         let first = works.first().and_then(context_of);
         let shared = first.map(|first| Arc::new(RequestContext::shared(first, works.len() - 1, span.as_ref())));
-        if let Some(shared) = shared.as_ref().filter(|_| tracing::enabled!(tracing::Level::DEBUG)) {
+        if let Some(shared) = &shared
+            && tracing::enabled!(tracing::Level::DEBUG)
+        {
             for id in works.iter().filter_map(context_of).map(|context| &context.id) {
                 tracing::debug!(
                     request = id.as_str(),
@@ -318,7 +388,7 @@ impl Driver {
             }
         }
         for work in works {
-            if let Some(pending) = self.pending.get_mut(work) {
+            if let Some(pending) = pending.get_mut(work) {
                 pending.shared.clone_from(&shared);
                 pending.attempts += 1;
             }
@@ -326,85 +396,32 @@ impl Driver {
         (shared, span)
     }
 
-    fn call(
-        &self,
-        replica: ReplicaId,
-        cluster: Option<Arc<str>>,
-        request: Work,
-        timeout: Duration,
-        id: Option<RequestId>,
-    ) -> impl Future<Output = Result<Answer, CallError>> + use<> {
-        let caller = self.caller.clone();
-        let addresses = &self.addresses[&replica];
-        let url = match &request {
-            Work::Trades(trades) => {
-                self.metrics.sent_trades.increment(trades.len() as u64);
-                self.metrics.sent_requests.increment(1);
-                addresses.orders.clone()
-            }
-            Work::Reads(_) | Work::Leader => addresses.reads.clone(),
-        };
-        let call = self.metrics.call.clone();
-        async move {
-            let cluster = cluster.as_deref();
-            match request {
-                Work::Trades(trades) => {
-                    let started = Instant::now();
-                    let submitted: Submitted = caller.post_to(cluster, &url, &trades, timeout, id.as_ref()).await?;
-                    call.record(started.elapsed());
-                    Ok(Answer::Trades(submitted.decisions))
-                }
-                Work::Reads(reads) => {
-                    Ok(Answer::Reads(caller.post_to(cluster, &url, &reads, timeout, id.as_ref()).await?))
-                }
-                Work::Leader => unreachable!("the state machine answers this itself"),
-            }
-        }
-    }
-
-    fn answer(&mut self, id: WorkId, mut result: Result<Answer, ApiError>) {
-        if let Ok(Answer::Leader(view)) = &mut result {
-            view.address.clone_from(&self.addresses[&view.leader].service);
-            view.cluster_id = self.machine.cluster().map(ToString::to_string);
-        }
-        if let Some(pending) = self.pending.remove(&id) {
-            pending.log_result(&result);
-            // This fails if the client has disconnected.
-            let _ = pending.reply.send(result);
-        }
-    }
-
     /// Notes what a replica says about the cluster, before the state machine uses it.
-    fn update_addresses(&mut self, event: &Event) {
+    fn learn_from_health(&mut self, event: &Event) {
         let Event::ProbeDone { result: Ok(health), .. } = event else { return };
         if health.role == Role::Leader && health.ready {
-            locked(&self.status).rejects_terms = health.accepts_terms != Some(true);
+            self.status.lock().cluster_version = Some(health.cluster_version);
         }
         for voter in &health.voters {
             // A follower's data can be outdated, so only the leader can change a known address.
             let is_new = match self.addresses.get(&voter.id) {
-                Some(known) => known.service != voter.service && health.role == Role::Leader && health.ready,
+                Some(known) => *known != voter.service && health.role == Role::Leader && health.ready,
                 None => true,
             };
             if is_new {
                 tracing::info!(replica = voter.id, address = voter.service, "new address of a replica");
-                self.addresses.insert(voter.id, Addresses::of(&voter.service, &self.caller));
+                self.addresses.insert(voter.id, voter.service.clone());
             }
-        }
-    }
-
-    fn count_failure(&self, event: &Event) {
-        if let Event::CallDone { result: Err(_), .. } = event {
-            self.metrics.failed_calls.increment(1);
         }
     }
 
     fn signal(&self, event: &Event) -> Signal {
         match event {
             // A late answer of an old leader says nothing about the current one.
-            Event::CallDone { call, .. } if !self.machine.waits_for(*call) => Signal::None,
-            Event::CallDone { result: Ok(Answer::Trades(_)), .. } => Signal::Answer,
-            Event::CallDone { result: Ok(_), .. } => Signal::Contact,
+            Event::Operations(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => {
+                Signal::Answer
+            }
+            Event::Queries(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => Signal::Contact,
             Event::ProbeDone { result: Ok(health), .. } if Some(health.id) == self.leader => Signal::Contact,
             _ => Signal::None,
         }
@@ -414,7 +431,7 @@ impl Driver {
     fn update_status(&mut self, now: MonotonicTime, signal: Signal) {
         let (leader, counts) = (self.machine.leader(), self.machine.counts());
         if self.outages.observe(now, signal, leader, || self.machine.waiting_since(), counts) {
-            let mut status = locked(&self.status);
+            let mut status = self.status.lock();
             status.leader = leader;
             status.outages = self.outages.all().copied().collect();
         }
@@ -426,7 +443,7 @@ impl Driver {
             return;
         }
         let before = std::mem::replace(&mut self.cluster, self.machine.cluster().cloned());
-        let mut status = locked(&self.status);
+        let mut status = self.status.lock();
         status.cluster.clone_from(&self.cluster);
         if let Some(before) = before {
             let now = self.cluster.as_deref();

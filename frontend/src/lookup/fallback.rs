@@ -6,7 +6,7 @@ use std::{future::Future, ops::Bound, pin::pin, sync::Arc, time::Duration};
 use bazaar_domain::{
     ApiError, ErrorKind, Rejection, Stock, StockName,
     api::{Data, StockView},
-    internal::{OrderRead, OrderReadAnswer},
+    query::StocksFrom,
 };
 use bazaar_service::server::extract::json_line;
 use futures::future::{Either, select};
@@ -84,7 +84,7 @@ pub(crate) async fn stocks(gateway: &Gateway) -> Result<StockList, ApiError> {
         return Err(no_answer());
     }
     let mut is_complete = stocks.len() < PAGE;
-    let log_index = is_complete.then(|| log_index.into());
+    let log_index = if is_complete { Some(log_index.into()) } else { None };
     while !is_complete && let Some(last) = stocks.last() {
         let (page, _, answered_by) = read(gateway, Bound::Excluded(last.name), PAGE).await?;
         if answered_by != cluster {
@@ -104,10 +104,8 @@ pub(crate) async fn read(
     from: Bound<StockName>,
     limit: usize,
 ) -> Result<(Vec<Stock>, u64, Option<Arc<str>>), ApiError> {
-    match gateway.read_with_cluster(OrderRead::Stocks { from, limit }).await? {
-        (cluster, OrderReadAnswer::Stocks { stocks, log_index }) => Ok((stocks, log_index, cluster)),
-        _ => Err(ApiError::new(ErrorKind::Internal, "the leader sent another answer than stocks")),
-    }
+    let (cluster, page) = gateway.query_with_cluster(StocksFrom { from, limit }).await?;
+    Ok((page.items, page.log_index, cluster))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use ::metrics::{Counter, Gauge};
 use bazaar_domain::{
     ApiError, ErrorKind, Order, Position,
-    internal::{OrderRead, OrderReadAnswer},
+    query::{NewestOrder, OrdersAfter},
 };
 use bazaar_service::server::fair::{Client, Pool};
 use tokio::sync::{Notify, watch};
@@ -88,23 +88,17 @@ impl Streams {
 
     /// The position of the newest order, with number 0 if there are no orders.
     async fn newest(&self) -> Result<Position, ApiError> {
-        match self.gateway.read_with_cluster(OrderRead::Newest).await? {
-            (cluster, OrderReadAnswer::Order(order)) => {
-                Ok(Position { number: order.map_or(0, |order| order.number), cluster })
-            }
-            _ => Err(unexpected_answer()),
-        }
+        let (cluster, order) = self.gateway.query_with_cluster(NewestOrder).await?;
+        Ok(Position { number: order.map_or(0, |order| order.number), cluster })
     }
 
     /// The orders after a number, without gaps.
     async fn page(&self, after: u64, limit: usize) -> Result<Page, ApiError> {
-        let (cluster, OrderReadAnswer::Page { orders, more, .. }) =
-            self.gateway.read_with_cluster(OrderRead::After { after, limit }).await?
-        else {
-            return Err(unexpected_answer());
-        };
-        let follows = orders.iter().zip(after..).all(|(order, previous)| order.number - 1 == previous);
-        if follows { Ok(Page { cluster, orders, more }) } else { Err(unexpected_answer()) }
+        let (cluster, page) = self.gateway.query_with_cluster(OrdersAfter { after, limit }).await?;
+        if page.items.iter().zip(after..).any(|(order, previous)| order.number - 1 != previous) {
+            return Err(ApiError::new(ErrorKind::Internal, "the leader's orders have a gap; run: bazaar check"));
+        }
+        Ok(Page { cluster, orders: page.items, more: page.more })
     }
 }
 
@@ -114,8 +108,4 @@ struct Page {
     orders: Vec<Order>,
     /// Whether more orders follow.
     more: bool,
-}
-
-fn unexpected_answer() -> ApiError {
-    ApiError::new(ErrorKind::Internal, "unexpected answer from the leader")
 }

@@ -19,16 +19,14 @@ use axum::{
     routing::{get, post},
 };
 use bazaar_domain::{
-    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, Order, Outcome, ReplicaId, Stock, StockName, Timestamp,
-    Trade,
+    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, Operation, Order, Outcome, ReplicaId, Stock, StockName,
+    Timestamp, Trade,
     api::{Data, Health, Role, StockView},
     config::ClusterConfig,
-    internal::{
-        FrontendLease, OrderRead, OrderReadAnswer, Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest,
-        headers,
-    },
+    internal::{FrontendLease, Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest, headers},
     inventory::decide,
     order::{Decision, StoredOutcome},
+    query::{Page, Query, QueryResult, TypedQuery},
 };
 use bazaar_frontend::{Listeners, Options, run};
 use bazaar_service::{ApiFailure, Postcard, RequestId, server::middleware::edge};
@@ -54,7 +52,7 @@ pub(crate) struct World {
     pub(crate) outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
     pub(crate) log_index: u64,
     /// As in the leader's health.
-    pub(crate) accepts_terms: Option<bool>,
+    pub(crate) cluster_version: u8,
     /// Duration of the leases; 0 grants none.
     pub(crate) lease_millis: u64,
     pub(crate) cacheable: bool,
@@ -139,7 +137,7 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         orders: Vec::new(),
         outcomes: BTreeMap::new(),
         log_index: 5,
-        accepts_terms: Some(true),
+        cluster_version: bazaar_domain::version::NEWEST,
         lease_millis,
         cacheable: true,
         catalog_is_current: true,
@@ -190,6 +188,7 @@ fn stock(name: &str, price: u64, quantity: u64) -> Stock {
         trade_volume: 0,
         version: 1,
         max_quantity: None,
+        is_removed: false,
     }
 }
 
@@ -353,8 +352,8 @@ type Replica = (ReplicaId, Arc<Shared>);
 fn replica_routes(id: ReplicaId, shared: Arc<Shared>) -> Router {
     let routes = Router::new()
         .route("/health", get(health))
-        .route("/orders", post(submit))
-        .route("/reads", post(reads))
+        .route("/operations", post(submit))
+        .route("/queries", post(reads))
         .with_state((id, shared));
     edge(routes)
 }
@@ -364,8 +363,6 @@ async fn health(State((id, shared)): State<Replica>) -> axum::Json<Data<Health>>
     let role = if world.leader == Some(id) { Role::Leader } else { Role::Follower };
     axum::Json(Data {
         data: Health {
-            id,
-            role,
             leader: world.leader,
             term: 5,
             ready: world.leader.is_some(),
@@ -374,12 +371,9 @@ async fn health(State((id, shared)): State<Replica>) -> axum::Json<Data<Health>>
             committed: Some(world.log_index),
             applied: Some(world.log_index),
             orders: world.orders.len() as u64,
-            accepts_terms: world.accepts_terms,
-            problems: Vec::new(),
-            damaged_copies: 0,
-            entry_version: None,
+            cluster_version: world.cluster_version,
             cluster_id: Some(world.cluster_id.clone()),
-            voters: Vec::new(),
+            ..Health::new(id, role)
         },
     })
 }
@@ -394,8 +388,10 @@ fn not_leader(leader: Option<ReplicaId>) -> ApiFailure {
 async fn submit(
     State((id, shared)): State<Replica>,
     head: HeaderMap,
-    Postcard(trades): Postcard<Vec<Trade>>,
+    Postcard(operations): Postcard<Vec<Operation>>,
 ) -> Result<Postcard<Submitted>, ApiFailure> {
+    let trade = |operation| if let Operation::Trade(trade) = operation { trade } else { panic!("not a trade") };
+    let trades: Vec<Trade> = operations.into_iter().map(trade).collect();
     let mut world = shared.world();
     world.check_cluster(&head)?;
     if world.leader != Some(id) {
@@ -461,28 +457,26 @@ impl World {
         };
         let stored = StoredOutcome { fingerprint: trade.fingerprint(), log_index: self.log_index, outcome };
         self.outcomes.insert(trade.key.clone(), stored);
-        let fresh = Decision::Fresh(outcome);
-        self.stocks.get(&trade.name).map_or(fresh, |stock| fresh.with_details(stock.price, Some(order_time())))
+        let Outcome::Accepted { number, stock_version } = outcome else { return Decision::Fresh(outcome) };
+        Decision::Ordered { number, stock_version, price: self.stocks[&trade.name].price, time: Some(order_time()) }
     }
 
-    fn read(&self, read: &OrderRead) -> OrderReadAnswer {
-        let by_number = |number: u64| self.orders.iter().find(|order| order.number == number).cloned();
-        match read {
-            OrderRead::ByNumber(number) => OrderReadAnswer::Order(by_number(*number)),
-            OrderRead::Newest => OrderReadAnswer::Order(self.orders.last().cloned()),
-            OrderRead::ByKey(key) => OrderReadAnswer::Key(self.outcomes.get(key).map(|stored| {
-                let order = self.orders.iter().find(|order| order.key == *key).cloned();
-                (*stored, order)
-            })),
-            OrderRead::After { after, limit } => {
-                let rest = self.orders.iter().filter(|order| order.number > *after);
-                let more = rest.clone().count() > *limit;
-                let orders = rest.take(*limit).cloned().collect();
-                OrderReadAnswer::Page { orders, more, log_index: self.log_index }
+    fn read(&self, query: &Query) -> QueryResult {
+        let mut orders = self.orders.iter().cloned();
+        match query {
+            Query::Order(query) => query.encode_output(&orders.find(|order| order.number == query.0)),
+            Query::Newest(query) => query.encode_output(&orders.next_back()),
+            Query::Outcome(query) => {
+                let order = orders.find(|order| order.key == query.0);
+                query.encode_output(&self.outcomes.get(&query.0).map(|stored| (*stored, order)))
             }
-            OrderRead::Stocks { from, limit } => {
-                let stocks = self.stocks.range((*from, Bound::Unbounded)).take(*limit).map(|(_, stock)| *stock);
-                OrderReadAnswer::Stocks { stocks: stocks.collect(), log_index: self.log_index }
+            Query::Orders(query) => {
+                let rest = orders.filter(|order| order.number > query.after);
+                query.encode_output(&Page::new(rest, query.limit, self.log_index))
+            }
+            Query::Stocks(query) => {
+                let stocks = self.stocks.range((query.from, Bound::Unbounded)).map(|(_, stock)| *stock);
+                query.encode_output(&Page::new(stocks, query.limit, self.log_index))
             }
         }
     }
@@ -491,8 +485,8 @@ impl World {
 async fn reads(
     State((id, shared)): State<Replica>,
     head: HeaderMap,
-    Postcard(reads): Postcard<Vec<OrderRead>>,
-) -> Result<Postcard<Vec<OrderReadAnswer>>, ApiFailure> {
+    Postcard(reads): Postcard<Vec<Query>>,
+) -> Result<Postcard<Vec<QueryResult>>, ApiFailure> {
     let mut world = shared.world();
     world.check_cluster(&head)?;
     if world.leader != Some(id) {

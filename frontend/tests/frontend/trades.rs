@@ -75,18 +75,16 @@ async fn a_trade_can_require_a_price_and_a_version() {
 }
 
 #[tokio::test]
-async fn during_an_upgrade_only_trades_with_terms_are_refused() {
-    for accepts_terms in [None, Some(false)] {
-        let bazaar = bazaar_with("health_check_interval_ms = 10").await;
-        bazaar.shared.world().accepts_terms = accepts_terms;
-        let limited = r#"{"name":"GameStart","type":"buy","quantity":1,"limit_price":99}"#;
-        bazaar.until_answer("/orders", limited, 503).await;
-        let refused = bazaar.post("/orders", limited).await;
-        assert_eq!((refused.kind().as_str(), refused.header("retry-after")), ("upgrading", "1"));
-        assert_eq!(bazaar.post("/orders", BUY_3).await.status, 200);
-        bazaar.shared.world().accepts_terms = Some(true);
-        bazaar.until_answer("/orders", limited, 200).await;
-    }
+async fn an_operation_is_not_sent_before_the_cluster_has_its_version() {
+    let bazaar = bazaar_with("health_check_interval_ms = 10").await;
+    bazaar.shared.world().cluster_version = 3;
+    bazaar.until_answer("/orders", BUY_3, 503).await;
+    let calls = bazaar.shared.world().requests.len();
+    let refused = bazaar.post("/orders", BUY_3).await;
+    assert_eq!((refused.kind().as_str(), refused.header("retry-after")), ("upgrading", "1"));
+    assert_eq!(bazaar.shared.world().requests.len(), calls);
+    bazaar.shared.world().cluster_version = 4;
+    bazaar.until_answer("/orders", r#"{"name":"GameStart","type":"sell","quantity":1}"#, 200).await;
 }
 
 #[tokio::test]

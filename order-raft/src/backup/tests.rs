@@ -109,14 +109,14 @@ fn trade(db: &StateDb) {
     let mut state = AppliedState::default();
     let change = ListingChange::List { price: Cents::new(100).unwrap(), quantity: 1_000, max_quantity: None };
     let name = "A".parse().unwrap();
-    let listing = Command::Listings(vec![Listing { key: "list".parse().unwrap(), name, change }]);
+    let listing = Command::new(vec![Listing { key: "list".parse().unwrap(), name, change }]);
     let buy = |index: u64| {
         let key = format!("key-{index}").parse().unwrap();
-        Command::Trades(vec![Trade::new(key, name, Side::Buy, Quantity::new(1).unwrap())])
+        Command::new(vec![Trade::new(key, name, Side::Buy, Quantity::new(1).unwrap())])
     };
     for index in 1..=ORDERS + 1 {
         let mut applier = Applier::new(&mut state, db);
-        applier.apply(index, None, if index == 1 { listing.clone() } else { buy(index) }).unwrap();
+        applier.apply(index, &if index == 1 { listing.clone() } else { buy(index) }).unwrap();
         let changes = applier.changes;
         let position = Position { last_applied: Some(log_id(TERM, index)), ..Position::default() };
         db.commit(&changes, &state, &position).unwrap();

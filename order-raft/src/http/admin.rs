@@ -12,6 +12,7 @@ use bazaar_domain::{
     ErrorKind,
     api::{BootstrapStep, BootstrapView, Data, DigestView, MemberChange, Members, StockView},
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
+    inventory::StockRecord,
     status::raft_view::{DiskView, FollowerView, LogView, MembershipView, RaftView, VoteView},
 };
 use bazaar_service::{
@@ -35,7 +36,7 @@ use crate::{
         },
     },
     state_machine,
-    state_machine::apply::{StockRecord, StoreFault},
+    state_machine::apply::StoreFault,
 };
 
 const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;

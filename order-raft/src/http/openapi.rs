@@ -99,8 +99,8 @@ fn internal(operation: Operation, takes: &str, answers: &str) -> Operation {
 pub(crate) fn reads() -> Operation {
     internal(
         by_leader("reads", "internal", "Read orders and pages in one request").fails(&[ErrorKind::WrongCluster]),
-        "Vec<OrderRead>",
-        "Vec<OrderReadAnswer>",
+        "Vec<Query>",
+        "Vec<QueryResult>",
     )
 }
 

@@ -5,30 +5,26 @@ use std::{sync::Arc, time::Instant};
 use axum::{
     Router,
     extract::{FromRequest, Path, RawQuery, Request, State},
-    http::{HeaderMap, StatusCode, header},
+    http::{HeaderMap, StatusCode},
     response::{IntoResponse, Response},
     routing::get,
 };
 use bazaar_domain::{
-    ApiError, Command, CommitStatus, ErrorKind, Listing, Trade,
+    ApiError, CommitStatus, ErrorKind, Operation,
     api::{
         BatchAnswer, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, position::is_own,
         trade_answer,
     },
-    codec,
-    codec::RECORD_MEDIA_TYPE,
-    internal::{FROM_FRONTEND, LeaseRequest, OrderRead, OrderReadAnswer, Submitted, WITH_DETAILS, headers},
+    internal::{FROM_FRONTEND, LeaseRequest, OPERATIONS_PATH, QUERIES_PATH, Submitted, headers},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
+    query::{self, OrderByNumber, OrdersAfter, QueryResult},
 };
 use bazaar_service::{
     ApiFailure, JsonAnswer, Payload, Postcard, Query, RequestId, Tls,
     openapi::Routes,
-    security::tls::Identity,
+    security::tls::{Identity, Peer},
     server::{
-        extract::{
-            accept_media_type, idempotency_key, is_media_type, named_cluster, parse_object, reject_if_match,
-            required_version,
-        },
+        extract::{accept_media_type, idempotency_key, named_cluster, parse_object, reject_if_match, required_version},
         middleware::may_have_client_key,
     },
     telemetry::request_log,
@@ -38,27 +34,27 @@ use serde_json::json;
 
 use crate::{http::openapi, node::Node};
 
-/// Order reads in one request.
-const READS_MAX: usize = READS_ORDERS_MAX;
-
 type Shared = State<Arc<Node>>;
 
 pub fn routes(node: Arc<Node>, tls: &Tls) -> Router {
     let from_frontends = Routes::default()
         .post("/orders", openapi::submit_trades(), submit_trades)
-        .post("/reads", openapi::reads(), reads)
+        .post(QUERIES_PATH, openapi::reads(), queries)
         .post("/lead", openapi::lead(), lead)
         .wrapped(|routes| tls.only(|who| who == Identity::Frontend, routes));
     let from_catalog = Routes::default()
-        .post("/listings", openapi::submit_listings(), submit_listings)
         .post("/lease", openapi::lease(), lease)
         .wrapped(|routes| tls.only(|who| who == Identity::Catalog, routes));
+    let from_both = Routes::default()
+        .post(OPERATIONS_PATH, openapi::submit_listings(), operations)
+        .wrapped(|routes| tls.only(|who| matches!(who, Identity::Frontend | Identity::Catalog), routes));
     let routes = Routes::default()
         .get("/orders", openapi::order_page(), order_page)
         .get("/orders/{number}", openapi::order(), order)
         .wrapped(|routes| tls.only(|who| matches!(who, Identity::Frontend | Identity::Operator), routes))
         .merge(from_frontends)
         .merge(from_catalog)
+        .merge(from_both)
         .with_state(Arc::clone(&node));
     routes.merge(health_routes(node)).with_liveness().into_router(openapi::SERVICE)
 }
@@ -106,14 +102,9 @@ async fn ready(State(node): Shared) -> Response {
     ApiFailure(reason.unwrap_or_else(|| ApiError::new(ErrorKind::NoLeader, why()))).into_response()
 }
 
-async fn submit_trades(
-    State(node): Shared,
-    id: axum::Extension<RequestId>,
-    RawQuery(query): RawQuery,
-    request: Request,
-) -> Response {
+async fn submit_trades(State(node): Shared, id: axum::Extension<RequestId>, request: Request) -> Response {
     let may_be_retry = may_have_client_key(&request);
-    match answer_trades(&node, &id, query, request).await {
+    match answer_trades(&node, &id, request).await {
         Ok(response) => response,
         Err(failure) if may_be_retry => failure.undecided(true).into_response(),
         Err(failure) => failure.into_response(),
@@ -121,24 +112,10 @@ async fn submit_trades(
 }
 
 /// Fails if the trades were not decided. Their rejections are part of the response.
-async fn answer_trades(
-    node: &Arc<Node>,
-    id: &RequestId,
-    query: Option<String>,
-    request: Request,
-) -> Result<Response, ApiFailure> {
+async fn answer_trades(node: &Arc<Node>, id: &RequestId, request: Request) -> Result<Response, ApiFailure> {
     let request_headers = request.headers().clone();
     check_cluster(node, &request_headers).map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
-    // A frontend combines trades of many clients. With long references, they are larger than any client's batch.
     let Payload(body) = <Payload<INTERNAL_BODY_BYTES_MAX> as FromRequest<()>>::from_request(request, &()).await?;
-    let media_type = request_headers.get(header::CONTENT_TYPE);
-    if media_type.is_some_and(|found| is_media_type(found.as_bytes(), RECORD_MEDIA_TYPE)) {
-        accept_media_type(&request_headers, RECORD_MEDIA_TYPE)?;
-        node.heard_frontend();
-        let trades = codec::decode(&body).map_err(|error| ApiFailure::invalid(error.to_string()))?;
-        let submitted = submit(node, id, trades).await?;
-        return Ok(answer_record(Ok(if wants_details(query) { submitted } else { submitted.plain() })));
-    }
     accept_media_type(&request_headers, "application/json")?;
     submit_json(node, id, &request_headers, &body).await
 }
@@ -151,11 +128,6 @@ fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
     }
     let message = format!("the required version does not name cluster {own}; send the same trade to a frontend");
     Err(ApiError::new(ErrorKind::WrongCluster, message))
-}
-
-/// Whether the frontend knows the details that later versions added.
-fn wants_details(query: Option<String>) -> bool {
-    query.as_deref() == Some(WITH_DETAILS)
 }
 
 /// Takes one trade or a batch as JSON. Frontends send records instead.
@@ -173,7 +145,7 @@ async fn submit_json(
         if orders.iter().any(|trade| trade.stock_version.is_some()) {
             check_versions(node, named_cluster(request_headers)?.as_deref())?;
         }
-        let submitted = submit(node, id, orders).await?;
+        let submitted = submit(node, id, orders.into_iter().map(Operation::Trade).collect()).await?;
         let answers: Vec<BatchAnswer> =
             submitted.decisions.iter().map(|decision| trade_answer(decision).1.into()).collect();
         return Ok(JsonAnswer(Data { data: answers }).into_response());
@@ -185,7 +157,7 @@ async fn submit_json(
     }
     let version = version.map(|version| version.number);
     let key = key.ok_or_else(|| ApiFailure::invalid("send an Idempotency-Key header with the trade"))?;
-    let submitted = submit(node, id, vec![trade.with_key(key.clone(), version)]).await?;
+    let submitted = submit(node, id, vec![trade.with_key(key.clone(), version).into()]).await?;
     let (replayed, answer) = trade_answer(submitted.decisions.first().expect("there is one decision for each trade"));
     let mut response = match answer {
         Ok(receipt) => JsonAnswer(Data { data: receipt }).into_response(),
@@ -210,13 +182,13 @@ fn is_batch(body: &[u8]) -> Result<bool, ApiFailure> {
     Ok(orders.is_some())
 }
 
-async fn submit(node: &Arc<Node>, id: &RequestId, trades: Vec<Trade>) -> Result<Submitted, ApiFailure> {
-    if trades.is_empty() || trades.len() > BATCH_TRADES_MAX {
+async fn submit(node: &Arc<Node>, id: &RequestId, operations: Vec<Operation>) -> Result<Submitted, ApiFailure> {
+    if operations.is_empty() || operations.len() > BATCH_TRADES_MAX {
         return Err(ApiFailure::invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
     }
-    let count = trades.len();
+    let count = operations.len();
     let started = Instant::now();
-    let submitted = node.submit(Command::Trades(trades)).await?;
+    let submitted = node.submit(operations).await?;
     let (request, index, elapsed) = (id.as_str(), submitted.log_index, started.elapsed());
     if request_log::is_slow(elapsed) && request_log::may_log() {
         tracing::warn!(request, index, count, took_ms = elapsed.as_millis() as u64, "trades were answered slowly");
@@ -226,39 +198,39 @@ async fn submit(node: &Arc<Node>, id: &RequestId, trades: Vec<Trade>) -> Result<
     Ok(submitted)
 }
 
-fn answer_record(result: Result<Submitted, ApiFailure>) -> Response {
-    match result {
-        Ok(submitted) => Postcard::<_, 0>(submitted).into_response(),
-        Err(failure) => failure.into_response(),
-    }
-}
-
-async fn submit_listings(State(node): Shared, Postcard(listings): Postcard<Vec<Listing>>) -> Response {
-    if listings.is_empty() || listings.len() > BATCH_TRADES_MAX {
-        return ApiFailure::invalid(format!("send 1 to {BATCH_TRADES_MAX} listing changes at a time")).into_response();
-    }
-    answer_record(node.submit(Command::Listings(listings)).await.map_err(ApiFailure))
-}
-
-async fn reads(
+/// The one route by which frontends and the catalog change the replicated state.
+async fn operations(
     State(node): Shared,
-    RawQuery(query): RawQuery,
+    id: axum::Extension<RequestId>,
+    peer: Option<axum::Extension<Peer>>,
     request_headers: HeaderMap,
-    Postcard(reads): Postcard<Vec<OrderRead>>,
-) -> Result<Postcard<Vec<OrderReadAnswer>>, ApiFailure> {
+    Postcard(operations): Postcard<Vec<Operation>>,
+) -> Result<Postcard<Submitted>, ApiFailure> {
+    check_cluster(&node, &request_headers).map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
+    // Frontends face the internet. Whoever breaks into one must not be able to change prices.
+    if let Some(axum::Extension(Peer(sender))) = peer
+        && operations.iter().any(|operation| operation.is_administrative() != (sender == Identity::Catalog))
+    {
+        let message = format!("the certificate of {sender} does not permit this operation");
+        return Err(ApiError::new(ErrorKind::Forbidden, message).with_outcome(CommitStatus::NotApplied).into());
+    }
+    if !operations.iter().any(Operation::is_administrative) {
+        node.heard_frontend();
+    }
+    Ok(Postcard(submit(&node, &id, operations).await?))
+}
+
+async fn queries(
+    State(node): Shared,
+    request_headers: HeaderMap,
+    Postcard(queries): Postcard<Vec<query::Query>>,
+) -> Result<Postcard<Vec<QueryResult>>, ApiFailure> {
     check_cluster(&node, &request_headers)?;
     node.heard_frontend();
-    if reads.len() > READS_MAX {
-        return Err(ApiFailure::invalid(format!("send at most {READS_MAX} reads at a time")));
-    }
-    let orders: usize = reads.iter().map(OrderRead::items_max).fold(0, usize::saturating_add);
-    if orders > READS_ORDERS_MAX {
+    if queries.iter().map(query::Query::items_max).fold(0, usize::saturating_add) > READS_ORDERS_MAX {
         return Err(ApiFailure::invalid(format!("ask for at most {READS_ORDERS_MAX} orders at a time")));
     }
-    let answers = node.read(&reads).await?;
-    let answers =
-        if wants_details(query) { answers } else { answers.into_iter().map(OrderReadAnswer::plain).collect() };
-    Ok(Postcard(answers))
+    Ok(Postcard(node.read(&queries).await?))
 }
 
 /// A frontend requests this if it can reach this replica but not the leader.
@@ -274,12 +246,12 @@ async fn order(
 ) -> Result<JsonAnswer<Data<OrderView>>, ApiFailure> {
     check_cluster(&node, &request_headers)?;
     // `parse` would also accept '+7'.
-    let number = number.bytes().all(|byte| byte.is_ascii_digit()).then(|| number.parse().ok()).flatten();
-    let number = number.ok_or_else(|| ApiFailure::invalid("an order number must be a whole number"))?;
-    let answers = node.read(&[OrderRead::ByNumber(number)]).await?;
-    match answers.into_iter().next() {
-        Some(OrderReadAnswer::Order(Some(order))) => Ok(JsonAnswer(Data { data: OrderView::from(&order) })),
-        _ => Err(ApiFailure::new(ErrorKind::OrderNotFound, "order not found")),
+    let (Ok(number), false) = (number.parse(), number.starts_with('+')) else {
+        return Err(ApiFailure::invalid("an order number must be a whole number"));
+    };
+    match node.query(OrderByNumber(number)).await? {
+        Some(order) => Ok(JsonAnswer(Data { data: OrderView::from(&order) })),
+        None => Err(ApiFailure::new(ErrorKind::OrderNotFound, "order not found")),
     }
 }
 
@@ -300,14 +272,9 @@ async fn order_page(
     if !(1..=PAGE_ORDERS_MAX).contains(&limit) {
         return Err(ApiFailure::invalid(format!("limit must be 1 to {PAGE_ORDERS_MAX}")));
     }
-    let answers = node.read(&[OrderRead::After { after: query.after, limit }]).await?;
-    match answers.into_iter().next() {
-        Some(OrderReadAnswer::Page { orders, more, .. }) => {
-            let next_after = orders.last().filter(|_| more).map(|order| order.number);
-            Ok(JsonAnswer(OrderPage { data: orders.iter().map(OrderView::from).collect(), next_after }))
-        }
-        _ => Err(ApiError::new(ErrorKind::Internal, "unexpected result from the order store").into()),
-    }
+    let page = node.query(OrdersAfter { after: query.after, limit }).await?;
+    let next_after = if page.more { page.items.last().map(|order| order.number) } else { None };
+    Ok(JsonAnswer(OrderPage { data: page.items.iter().map(OrderView::from).collect(), next_after }))
 }
 
 async fn lease(State(node): Shared, Postcard(request): Postcard<LeaseRequest>) -> Response {

@@ -117,7 +117,13 @@ impl PeerNetwork {
             return Arc::clone(link);
         }
         let channel = if purpose == Purpose::Snapshot { Channel::Snapshot } else { Channel::Calls };
-        let hello = Hello { cluster_id: self.cluster_id.clone(), from: self.id, to: target, channel };
+        let hello = Hello {
+            cluster_id: self.cluster_id.clone(),
+            from: self.id,
+            to: target,
+            channel,
+            version: bazaar_domain::version::NEWEST,
+        };
         let dialer = self.reachability.dialer(target);
         let link = Arc::new(Link::new(member.peers.clone(), hello, self.connector.clone(), dialer));
         self.links.insert((target, purpose), Arc::clone(&link));

@@ -48,6 +48,8 @@ pub struct Hello {
     pub from: RaftId,
     pub to: RaftId,
     pub channel: Channel,
+    /// The newest cluster version of the sender's program. Programs before version 4 neither send nor accept this field.
+    pub version: bazaar_domain::version::ClusterVersion,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -140,6 +140,7 @@ impl PeerIdentity {
         // This includes the incarnation. A replica with a new disk has the address of the old one, but must not vote or
         // acknowledge in its name (ADR 0008).
         ensure!(*to == self.id, "wrong replica: this is {}, not {to}", self.id);
+        ensure!(hello.version >= bazaar_domain::version::OLDEST, "its program is too old; upgrade it");
         Ok(())
     }
 }
@@ -286,7 +287,9 @@ impl<P: RaftPeer> Server<P> {
         let (stream, certified) = accept_tls(stream, acceptor).await?;
         let mut frames = frame::framed(stream);
         let first = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
-        let hello: Hello = frame::decode(&first)?;
+        let hello: Hello = frame::decode(&first).map_err(|error| {
+            io::Error::other(format!("cannot read the hello ({error}); if it is from a replica, upgrade that replica"))
+        })?;
         if let Err(fault) = self.identity.check(&hello).and_then(|()| check_certificate(certified, &hello)) {
             frames.send(frame::encode(&HelloReply::Refused(fault.to_string()))).await?;
             return Err(io::Error::other(format!("rejected replica {}: {fault}", hello.from)));

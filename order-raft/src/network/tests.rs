@@ -50,7 +50,7 @@ fn meta() -> SnapshotMeta {
 }
 
 fn hello(channel: Channel) -> Hello {
-    Hello { cluster_id: CLUSTER.into(), from: FIRST, to: SERVER_ID, channel }
+    Hello { cluster_id: CLUSTER.into(), from: FIRST, to: SERVER_ID, channel, version: bazaar_domain::version::NEWEST }
 }
 
 #[tokio::test]
@@ -149,7 +149,7 @@ async fn raft_continues_without_answers_to_dropped_appends() {
     leader.initialize(BTreeMap::from([(FIRST, Member::default()), (SERVER_ID, server.member())])).await.unwrap();
     leader.trigger().elect(false).await.unwrap();
     leader.wait(Some(WAIT_MAX)).leader_with_quorum_acked(None, "the follower votes for it").await.unwrap();
-    let nothing = LogCommand::encode(&Command::Trades(Vec::new()), None);
+    let nothing = LogCommand::encode(&Command::new(Vec::<bazaar_domain::Operation>::new()));
     for _ in 0..WRITES {
         leader.client_write(nothing.clone()).await.unwrap();
     }

@@ -17,11 +17,12 @@ use std::{
 };
 
 use bazaar_domain::{
-    ApiError, Command, CommitStatus, ErrorKind, ReplicaId,
+    ApiError, CommitStatus, ErrorKind, Operation, ReplicaId,
     api::{Health, Role},
-    codec::ENTRY_VERSION,
     config::ClusterConfig,
-    internal::{LeaseGrant, OrderRead, OrderReadAnswer, Submitted},
+    internal::{LeaseGrant, Submitted},
+    query::{Query, QueryResult, TypedQuery},
+    version,
 };
 use bazaar_service::{Caller, RequestContext};
 use openraft::{ReadPolicy, async_runtime::watch::WatchReceiver};
@@ -87,8 +88,6 @@ pub struct Node {
     handover: Handover,
     /// The leader's view of its followers; empty on other replicas.
     followers: Mutex<Followers>,
-    /// Read-locked while a key with quotes or spaces is proposed as it was sent, during an upgrade.
-    unchanged_keys: Arc<tokio::sync::RwLock<()>>,
     /// Held during a membership change.
     changing_members: tokio::sync::Mutex<()>,
 }
@@ -154,42 +153,21 @@ impl Node {
         Ok(status)
     }
 
-    /// Submits trades or listing changes to the log, and returns once they are committed, applied and released.
+    /// Submits operations to the log, and returns once they are committed, applied and released.
     ///
     /// # Errors
-    /// `not_leader`, `no_leader`, `no_quorum`, `overloaded`: nothing was proposed. `outcome_unknown`: retry with the
-    /// same keys.
-    pub async fn submit(self: &Arc<Self>, mut command: Command) -> Result<Submitted, ApiError> {
-        if command.keys_mut().all(|key| key.normalized().is_none()) {
-            return self.propose(command).await;
-        }
+    /// `not_leader`, `no_leader`, `no_quorum`, `overloaded`, `upgrading`: nothing was proposed. `outcome_unknown`: retry
+    /// with the same keys.
+    pub async fn submit(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
         self.admit()?;
-        if !self.state.is_upgraded() {
-            // A replica of an earlier version may take over, and would not find a key under another spelling. In a task
-            // of its own, so that the lock is held even if the client disconnects.
-            let undecided = Arc::clone(&self.unchanged_keys).try_read_owned().map_err(|_| ApiError::upgrading())?;
-            let node = Arc::clone(self);
-            let proposal = tokio::spawn(async move {
-                let _undecided = undecided;
-                node.propose(command).await
-            });
-            return proposal.await.unwrap_or_else(|_| Err(stopping()));
-        }
-        // Once those keys are decided, an admitted leader knows how it and all earlier leaders have spelled each key.
-        drop(self.unchanged_keys.write().await);
-        self.admit()?;
-        let state = Arc::clone(&self.state);
-        let normalized = bazaar_service::offload(move || state.with_stored_keys(command)).await;
-        self.propose(normalized.map_err(|StoreFault(fault)| ApiError::new(ErrorKind::Internal, fault))?).await
-    }
-
-    async fn propose(&self, command: Command) -> Result<Submitted, ApiError> {
-        self.admit()?;
-        if !command.is_plain() && !self.state.accepts_terms() {
+        // An admitted leader has applied all entries of earlier terms, so it knows the version. That never falls, so the
+        // check still holds when the entry is applied.
+        let version = self.state.cluster_version();
+        if operations.iter().any(|operation| operation.min_version() > version) {
             return Err(ApiError::upgrading());
         }
         let (reply, answer) = oneshot::channel();
-        let submission = Submission { command, context: RequestContext::current(), reply };
+        let submission = Submission { operations, context: RequestContext::current(), reply };
         self.submissions.try_send(submission).map_err(|error| match error {
             TrySendError::Full(_) => overloaded(),
             TrySendError::Closed(_) => ApiError::new(ErrorKind::NoLeader, "this replica is stopping; try again")
@@ -198,21 +176,29 @@ impl Node {
         answer.await.map_err(|_| stopping())?
     }
 
-    /// Answers order reads (R5): takes the commit index, confirms the leadership with a quorum round that starts after
+    /// Like [`Self::read`], for one query.
+    pub async fn query<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output, ApiError> {
+        query.decode_output(&self.read(&[query.clone().into()]).await?[0])
+    }
+
+    /// Executes queries (R5): takes the commit index, confirms the leadership with a quorum round that starts after
     /// the read arrived, and waits until everything in the answers is released.
     ///
     /// # Errors
     /// As [`Self::submit`], without an outcome; `internal` if the store fails.
-    pub async fn read(&self, reads: &[OrderRead]) -> Result<Vec<OrderReadAnswer>, ApiError> {
+    pub async fn read(&self, reads: &[Query]) -> Result<Vec<QueryResult>, ApiError> {
         let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
         let leadership_lost = || {
             ApiError::new(ErrorKind::NoLeader, "the leader changed during the read; try again")
                 .with_leader(self.status().leader)
         };
         let confirmed = async {
+            // ReadIndex (Ongaro's thesis, section 6.4). Without the quorum round, a deposed leader would report that an
+            // order of its successor does not exist.
             let confirmed = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
             let read_index = confirmed.map_err(|_| leadership_lost())?.0.index();
             self.wait_applied(read_index).await;
+            // Whoever learns of an order must not find the quantity from before it in a cache afterwards.
             self.gate.pass(read_index).await.map_err(|LeadershipLost| leadership_lost())?;
             self.read_released(reads, &leadership_lost).await
         };
@@ -229,10 +215,10 @@ impl Node {
     /// order before the stock's new quantity.
     async fn read_released(
         &self,
-        reads: &[OrderRead],
+        reads: &[Query],
         leadership_lost: &impl Fn() -> ApiError,
-    ) -> Result<Vec<OrderReadAnswer>, ApiError> {
-        let items = reads.iter().map(OrderRead::items_max).fold(0, usize::saturating_add);
+    ) -> Result<Vec<QueryResult>, ApiError> {
+        let items = reads.iter().map(Query::items_max).fold(0, usize::saturating_add);
         let state = Arc::clone(&self.state);
         let reads = reads.to_vec();
         let read = move || -> Result<_, StoreFault> {
@@ -307,8 +293,8 @@ impl Node {
             committed: status.committed.map(|id| id.index),
             applied: status.applied.map(|id| id.index),
             orders: self.state.totals().orders,
-            accepts_terms: Some(self.state.accepts_terms()),
-            entry_version: Some(ENTRY_VERSION),
+            cluster_version: self.state.cluster_version(),
+            program_version: version::NEWEST,
             cluster_id: Some(self.cluster_id.clone()),
             voters: status.voters,
             problems: self.problems(),

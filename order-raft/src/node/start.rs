@@ -111,7 +111,6 @@ pub(crate) async fn start(
         caller: tls.caller(),
         handover: Handover::default(),
         followers: Mutex::default(),
-        unchanged_keys: Arc::default(),
         changing_members: tokio::sync::Mutex::new(()),
     });
     node.events.note(node.status().term, EventDetails::Started { starts: identity.starts });

@@ -1,41 +1,47 @@
-//! Rolling upgrades: the leader uses a newer format of log entries once all members can read it.
+//! Rolling upgrades: the leader raises the cluster version once all members support a newer one (ADR 0012).
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use bazaar_domain::{
+    Command,
     api::{Data, Health},
-    codec::ENTRY_VERSION,
+    version,
 };
-use futures::{StreamExt, stream};
+use futures::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 use super::Node;
+use crate::raft::types::LogCommand;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// While this replica leads, checks whether all members run this version.
 pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     let check = async {
         loop {
-            if !node.state.is_upgraded() && node.admit().is_ok() && are_members_upgraded(&node).await {
-                tracing::info!("all replicas run the new version; writing log entries of version {ENTRY_VERSION}");
-                node.state.set_upgraded();
-            }
+            raise_version(&node).await;
             tokio::time::sleep(CHECK_EVERY).await;
         }
     };
     let _: Option<Infallible> = shutdown.run_until_cancelled(check).await;
 }
 
-async fn are_members_upgraded(node: &Node) -> bool {
-    let members = stream::iter(node.state.members());
-    members
-        .all(|member| async move {
-            let url = node.caller.url(&member.service, "/health");
-            let health = node.caller.get_json::<Data<Health>>(&url, HEALTH_TIMEOUT).await;
-            // Earlier versions do not have this field.
-            health.is_ok_and(|health| health.data.entry_version >= Some(ENTRY_VERSION))
-        })
-        .await
+async fn raise_version(node: &Node) {
+    let current = node.state.applied_version().unwrap_or(version::OLDEST);
+    if current == version::NEWEST || node.admit().is_err() {
+        return;
+    }
+    // Learners count too, because they apply the log. One that joins later with an old program stops at the entry, and
+    // so never gets a vote. The leader asks itself like any other member.
+    let supported = join_all(node.state.members().map(|member| async move {
+        let url = node.caller.url(&member.service, "/health");
+        let health: Data<Health> = node.caller.get_json(&url, HEALTH_TIMEOUT).await.ok()?;
+        Some(health.data.program_version)
+    }));
+    let Some(version) = version::next(current, &supported.await) else { return };
+    // The version becomes part of the replicated state, so later leaders need not ask members that may be down.
+    let entry = LogCommand::encode(&Command { version, time: None, operations: Vec::new() });
+    if node.raft.client_write(entry).await.is_ok() {
+        tracing::info!("all replicas are upgraded; the cluster version is now {version}");
+    }
 }

@@ -17,7 +17,7 @@ const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
 const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
 /// Too few for small requests alone to reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
 const SMALL_REQUEST_ITEMS_MAX: usize = 256;
-/// Most items (trades, listing changes) that wait for an entry or an answer.
+/// Most items (operations) that wait for an entry or an answer.
 const INTAKE_ITEMS_MAX: usize = 262_144;
 
 /// Identifies a request within one process.
@@ -25,18 +25,11 @@ pub type RequestKey = u64;
 /// Identifies a proposal within one process.
 pub type ProposalKey = u64;
 
-/// The kind of a request's items. A log entry holds one kind.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ItemKind {
-    Trades,
-    Listings,
-}
-
 /// The input of [`Intake::step`].
 #[derive(Debug)]
 pub enum Event {
     /// A request arrived.
-    Submit { request: RequestKey, kind: ItemKind, items: usize },
+    Submit { request: RequestKey, items: usize },
     /// A proposal's entry was committed and applied, with one decision per item.
     Applied { proposal: ProposalKey, index: u64, decisions: Vec<Decision> },
     /// A proposal failed. Its entry may still be applied.
@@ -52,7 +45,7 @@ pub enum Event {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Propose one entry with the items of these requests, in order.
-    Propose { proposal: ProposalKey, kind: ItemKind, requests: Vec<RequestKey> },
+    Propose { proposal: ProposalKey, requests: Vec<RequestKey> },
     /// Answer a request with one decision per item.
     Answer { request: RequestKey, index: u64, decisions: Vec<Decision> },
     /// Answer that the outcome is unknown.
@@ -64,7 +57,6 @@ pub enum Effect {
 #[derive(Debug, Clone, Copy)]
 struct Waiting {
     request: RequestKey,
-    kind: ItemKind,
     items: usize,
 }
 
@@ -93,18 +85,19 @@ impl Intake {
     pub fn step(&mut self, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
-            Event::Submit { request, kind, items } => {
+            Event::Submit { request, items } => {
                 // A request must leave room for another of its size. So the batches of some frontends are rejected
                 // before the single trades of others.
                 if items > (INTAKE_ITEMS_MAX - self.items) / 2 {
                     return vec![Effect::Overloaded { request }];
                 }
                 self.items += items;
-                self.queue.push_back(Waiting { request, kind, items });
+                self.queue.push_back(Waiting { request, items });
             }
             Event::Applied { proposal, index, decisions } => {
                 let requests = self.proposed.remove(&proposal).unwrap_or_default();
                 if self.leading {
+                    // The outcome is final, but a cache may still show the old quantity (R5).
                     self.applied.insert(index, Applied { requests, decisions });
                 } else {
                     // A replica that does not lead releases nothing.
@@ -117,6 +110,8 @@ impl Intake {
             }
             Event::Released(index) => self.released = index,
             Event::Leading(leading) => {
+                // A release holds for one term only: another leader may have granted leases since. The senders of the
+                // waiting entries retry with their keys, and get the stored outcomes from whoever leads.
                 self.leading = leading;
                 self.released = 0;
                 for (_, entry) in std::mem::take(&mut self.applied) {
@@ -160,13 +155,14 @@ impl Intake {
         while self.proposed.len() < PROPOSALS_IN_FLIGHT_MAX && !self.queue.is_empty() {
             let proposed: usize = self.proposed.values().flatten().map(|waiting| waiting.items).sum();
             let has_room = proposed < PROPOSED_ITEMS_MAX;
+            // Without room, a small request may pass the batches before it, so that they cannot starve single trades.
             let position = self.queue.iter().position(|waiting| has_room || waiting.items <= SMALL_REQUEST_ITEMS_MAX);
             let Some(first) = position.and_then(|position| self.queue.remove(position)) else { return };
             let mut items = first.items;
             let mut requests = vec![first];
+            // Everything else that waits shares the entry, and thereby its fsync (group commit).
             while has_room
                 && let Some(next) = self.queue.front()
-                && next.kind == first.kind
                 && items + next.items <= BATCH_TRADES_MAX
             {
                 items += next.items;
@@ -176,7 +172,7 @@ impl Intake {
             self.next_proposal += 1;
             let keys = requests.iter().map(|waiting| waiting.request).collect();
             self.proposed.insert(proposal, requests);
-            effects.push(Effect::Propose { proposal, kind: first.kind, requests: keys });
+            effects.push(Effect::Propose { proposal, requests: keys });
         }
     }
 }
@@ -185,7 +181,7 @@ impl Intake {
 mod tests {
     use bazaar_domain::order::Decision;
 
-    use super::{Effect, Event, INTAKE_ITEMS_MAX, Intake, ItemKind, PROPOSALS_IN_FLIGHT_MAX};
+    use super::{Effect, Event, INTAKE_ITEMS_MAX, Intake, PROPOSALS_IN_FLIGHT_MAX};
 
     fn leading() -> Intake {
         let mut intake = Intake::default();
@@ -194,7 +190,7 @@ mod tests {
     }
 
     fn submit(request: u64, items: usize) -> Event {
-        Event::Submit { request, kind: ItemKind::Trades, items }
+        Event::Submit { request, items }
     }
 
     fn applied(proposal: u64, index: u64, items: usize) -> Event {
@@ -305,16 +301,5 @@ mod tests {
             let is_taken = |&request: &u64| intake.step(submit(request, items)) != [Effect::Overloaded { request }];
             assert!(requests.by_ref().take_while(is_taken).count() > 0, "{items}");
         }
-    }
-
-    #[test]
-    fn trades_and_listing_changes_do_not_share_an_entry() {
-        let mut intake = leading();
-        for request in 0..PROPOSALS_IN_FLIGHT_MAX as u64 {
-            intake.step(submit(request, 1));
-        }
-        intake.step(submit(100, 1));
-        intake.step(Event::Submit { request: 101, kind: ItemKind::Listings, items: 1 });
-        assert_eq!(proposed(&intake.step(applied(0, 10, 1))), [&[100][..]]);
     }
 }

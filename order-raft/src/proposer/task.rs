@@ -6,7 +6,7 @@ use std::{
     time::{Instant, SystemTime},
 };
 
-use bazaar_domain::{ApiError, Command, CommitStatus, ErrorKind, Timestamp, internal::Submitted};
+use bazaar_domain::{ApiError, Command, CommitStatus, ErrorKind, Operation, Timestamp, internal::Submitted};
 use bazaar_service::{RequestContext, telemetry::traces::Span};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::{mpsc, oneshot};
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     catalog_sync::gate::{Gate, sleep_until},
     metrics,
-    proposer::{Effect, Event, Intake, ItemKind, ProposalKey, RequestKey},
+    proposer::{Effect, Event, Intake, ProposalKey, RequestKey},
     raft::types::{AppliedCommand, LogCommand},
     state_machine::{State, adapter::OrderRaft},
 };
@@ -23,7 +23,7 @@ use crate::{
 /// A request for the intake.
 #[derive(Debug)]
 pub struct Submission {
-    pub command: Command,
+    pub operations: Vec<Operation>,
     /// For logs and traces.
     pub context: Option<RequestContext>,
     pub reply: oneshot::Sender<Result<Submitted, ApiError>>,
@@ -36,7 +36,7 @@ struct Driver {
     state: Arc<State>,
     intake: Intake,
     /// The requests that wait for their proposal.
-    commands: BTreeMap<RequestKey, (Command, Option<RequestContext>)>,
+    queued: BTreeMap<RequestKey, (Vec<Operation>, Option<RequestContext>)>,
     replies: BTreeMap<RequestKey, oneshot::Sender<Result<Submitted, ApiError>>>,
     proposals: FuturesUnordered<Proposal>,
     /// When each entry was applied, by index; for the release metric.
@@ -56,7 +56,7 @@ pub async fn run(
         raft,
         state,
         intake: Intake::default(),
-        commands: BTreeMap::new(),
+        queued: BTreeMap::new(),
         replies: BTreeMap::new(),
         proposals: FuturesUnordered::new(),
         applied_at: BTreeMap::new(),
@@ -96,13 +96,10 @@ impl Driver {
     fn submit(&mut self, submission: Submission) {
         let request = self.next_request;
         self.next_request += 1;
-        let (kind, items) = match &submission.command {
-            Command::Trades(trades) => (ItemKind::Trades, trades.len()),
-            Command::Listings(listings) => (ItemKind::Listings, listings.len()),
-        };
-        self.commands.insert(request, (submission.command, submission.context));
+        let items = submission.operations.len();
+        self.queued.insert(request, (submission.operations, submission.context));
         self.replies.insert(request, submission.reply);
-        self.step(Event::Submit { request, kind, items });
+        self.step(Event::Submit { request, items });
     }
 
     fn proposed(&mut self, proposal: ProposalKey, result: Result<(u64, AppliedCommand), String>) {
@@ -122,7 +119,7 @@ impl Driver {
     fn step(&mut self, event: Event) {
         for effect in self.intake.step(event) {
             match effect {
-                Effect::Propose { proposal, kind, requests } => self.propose(proposal, kind, &requests),
+                Effect::Propose { proposal, requests } => self.propose(proposal, &requests),
                 Effect::Answer { request, index, decisions } => {
                     if let Some(applied) = self.applied_at.remove(&index) {
                         metrics::RELEASE_SECONDS.histogram().record(applied.elapsed());
@@ -135,39 +132,28 @@ impl Driver {
                     self.reply(request, Err(error));
                 }
                 Effect::Overloaded { request } => {
-                    self.commands.remove(&request);
+                    self.queued.remove(&request);
                     self.reply(request, Err(overloaded()));
                 }
             }
         }
     }
 
-    fn propose(&mut self, proposal: ProposalKey, kind: ItemKind, requests: &[RequestKey]) {
-        let mut trades = Vec::new();
-        let mut listings = Vec::new();
+    fn propose(&mut self, proposal: ProposalKey, requests: &[RequestKey]) {
+        let mut operations = Vec::new();
         let mut contexts = Vec::with_capacity(requests.len());
         for request in requests {
-            let (command, context) = self.commands.remove(request).expect("a waiting request has its command");
+            let (submitted, context) = self.queued.remove(request).expect("a waiting request has its operations");
             contexts.extend(context);
-            match command {
-                Command::Trades(items) if trades.is_empty() => trades = items,
-                Command::Trades(items) => trades.extend(items),
-                Command::Listings(items) => listings.extend(items),
-            }
+            operations.extend(submitted);
         }
-        let command = match kind {
-            ItemKind::Trades => Command::Trades(trades),
-            ItemKind::Listings => Command::Listings(listings),
-        };
-        let time = Timestamp::of(SystemTime::now());
-        let command = if self.state.is_upgraded() {
-            LogCommand::encode_newest(&command, time)
-        } else {
-            LogCommand::encode(&command, self.state.accepts_terms().then_some(time))
-        };
+        // The only look at the wall clock: replicas take the time from the entry, so that they all store the same.
+        let time = Some(Timestamp::of(SystemTime::now()));
+        let command = LogCommand::encode(&Command { version: self.state.cluster_version(), time, operations });
         let span = Span::part("propose", contexts.iter().filter_map(|context| context.trace.clone()));
         let shared = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
-        if let Some(shared) = shared.as_ref().filter(|_| contexts.len() > 1 && tracing::enabled!(tracing::Level::DEBUG))
+        if let Some(shared) = &shared
+            && contexts.len() > 1
         {
             for context in &contexts {
                 tracing::debug!(

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use bazaar_domain::{Command, ReplicaId, Timestamp, codec, order::Decision};
+use bazaar_domain::{Command, ReplicaId, codec, order::Decision, records};
 use bazaar_service::RequestContext;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -25,23 +25,8 @@ impl PartialEq for LogCommand {
 impl Eq for LogCommand {}
 
 impl LogCommand {
-    /// Encodes an entry of [`codec::ENTRY_VERSION`]. `time` is when the leader received the command.
-    pub fn encode_newest(command: &Command, time: Timestamp) -> Self {
-        Self { bytes: codec::encode_entry(time, command).into(), context: None }
-    }
-
-    /// Whether the trade volume rejects no trade from this entry on.
-    pub fn lifts_volume_limit(&self) -> bool {
-        self.bytes.first() == Some(&codec::ENTRY_VERSION)
-    }
-
-    /// Encodes an entry for replicas of earlier versions. Those of the first versions cannot read an entry with a time.
-    pub fn encode(command: &Command, time: Option<Timestamp>) -> Self {
-        let bytes = match time {
-            Some(time) => codec::encode_stamped(time, command),
-            None => codec::encode(command),
-        };
-        Self { bytes: bytes.into(), context: None }
+    pub fn encode(command: &Command) -> Self {
+        Self { bytes: records::encode_command(command).into(), context: None }
     }
 
     #[must_use]
@@ -49,8 +34,8 @@ impl LogCommand {
         Self { context: context.map(Arc::new), ..self }
     }
 
-    pub fn decode(&self) -> Result<(Option<Timestamp>, Command), codec::DecodeError> {
-        codec::decode_stamped(&self.bytes)
+    pub fn decode(&self) -> Result<Command, codec::DecodeError> {
+        records::decode_command(&self.bytes)
     }
 }
 

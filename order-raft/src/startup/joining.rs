@@ -12,7 +12,6 @@ use axum::{
 use bazaar_domain::{
     ApiError, ErrorKind, ReplicaId,
     api::{BootstrapStep, BootstrapView, Data, Health, Role},
-    codec::ENTRY_VERSION,
     internal::{JoinReply, JoinRequest},
 };
 use bazaar_service::{
@@ -121,24 +120,7 @@ async fn health(State(waiting): Shared) -> JsonAnswer<Data<Health>> {
 
 /// The health of a replica that does not run Raft.
 pub(crate) fn empty_health(id: ReplicaId) -> Health {
-    Health {
-        id,
-        role: Role::Joining,
-        leader: None,
-        term: 0,
-        ready: false,
-        quorum_ack_age_ms: None,
-        last_log_index: None,
-        committed: None,
-        applied: None,
-        orders: 0,
-        accepts_terms: Some(false),
-        entry_version: Some(ENTRY_VERSION),
-        cluster_id: None,
-        voters: Vec::new(),
-        problems: Vec::new(),
-        damaged_copies: 0,
-    }
+    Health { ..Health::new(id, Role::Joining) }
 }
 
 async fn not_joined() -> ApiFailure {

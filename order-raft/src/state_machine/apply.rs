@@ -3,17 +3,16 @@
 //! The result depends only on the log. Nothing here reads a clock, draws a random number or iterates over an unordered
 //! map, so all replicas store the same bytes, however the entries were batched.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::{collections::BTreeMap, fmt, iter};
 
 use bazaar_domain::{
-    Command, IdempotencyKey, Listing, Order, Outcome, Stock, StockChange, StockName, Timestamp, Trade, codec,
-    inventory::{decide, decide_listing, decide_with_volume_limit},
+    Command, IdempotencyKey, Listing, Operation, Order, Outcome, Rejection, StockChange, StockName, Timestamp, Trade,
+    inventory::{StockRecord, decide, decide_listing},
     order::{Decision, StoredOutcome, digest::Digest},
+    records::{Record, v1},
+    version::ClusterVersion,
 };
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 /// The store keeps the digest at each multiple of this order number. The digest at any other number is computed from
 /// the nearest stored one.
@@ -34,25 +33,6 @@ pub trait OutcomeLookup {
     ) -> Result<Vec<Option<StoredOutcome>>, StoreFault>;
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StockRecord {
-    pub stock: Stock,
-    /// The total quantity that was listed or restocked, without what was left when the stock was removed. Negative if
-    /// clients had sold more than was listed.
-    /// Invariant: `stock.quantity == listed + sold by clients - bought by clients`, modulo 2^64.
-    #[serde(serialize_with = "write_signed", deserialize_with = "read_signed")]
-    pub listed: i64,
-}
-
-/// Records have a 64-bit number without a sign here, because the first versions had no negative ones.
-fn write_signed<S: Serializer>(number: &i64, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_u64(number.cast_unsigned())
-}
-
-fn read_signed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<i64, D::Error> {
-    u64::deserialize(deserializer).map(u64::cast_signed)
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Totals {
     /// The number of orders, which is also the number of the last one.
@@ -66,10 +46,8 @@ pub struct Totals {
 pub struct AppliedState {
     pub stocks: BTreeMap<StockName, StockRecord>,
     pub totals: Totals,
-    /// Whether an entry with a time was applied. Then all members can read such entries.
-    pub has_times: bool,
-    /// Whether an entry of [`codec::ENTRY_VERSION`] was applied. Until then, the trade rule of earlier versions holds.
-    pub is_volume_limit_lifted: bool,
+    /// The highest version of all applied entries; 0 before the first one.
+    pub version: ClusterVersion,
 }
 
 impl fmt::Debug for AppliedState {
@@ -84,21 +62,18 @@ pub struct Changes {
     /// New orders: number and encoded record.
     pub orders: Vec<(u64, Vec<u8>)>,
     pub outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
-    pub stocks: BTreeSet<StockName>,
+    /// The changed stocks, each with the cluster version of its last change, which decides its layout.
+    pub stocks: BTreeMap<StockName, ClusterVersion>,
     /// Digests to store, by order number.
     pub digests: Vec<(u64, Digest)>,
-    /// Whether the first entry with a time was applied.
-    pub has_first_time: bool,
-    /// Whether the first entry of [`codec::ENTRY_VERSION`] was applied.
-    pub lifts_volume_limit: bool,
 }
 
 /// The result of one entry.
 #[derive(Debug)]
 pub struct AppliedEntry {
-    /// One decision for each item, for the proposer.
+    /// One decision for each operation, for the proposer.
     pub decisions: Vec<Decision>,
-    /// One change for each stock that the entry changed, for the catalog.
+    /// One change for each stock that the entry has changed, in name order, for the catalog.
     pub changed: Vec<StockChange>,
 }
 
@@ -106,142 +81,131 @@ pub struct AppliedEntry {
 pub struct Applier<'a, L> {
     state: &'a mut AppliedState,
     stored: &'a L,
+    pub changes: Changes,
+    /// The log index of the current entry.
+    index: u64,
     /// The time of the current entry.
     time: Option<Timestamp>,
-    pub changes: Changes,
+    /// The stocks that the current entry has changed so far.
+    changed: BTreeMap<StockName, StockChange>,
 }
 
 impl<'a, L: OutcomeLookup> Applier<'a, L> {
     pub fn new(state: &'a mut AppliedState, stored: &'a L) -> Self {
-        Self { state, stored, time: None, changes: Changes::default() }
+        Self { state, stored, changes: Changes::default(), index: 0, time: None, changed: BTreeMap::new() }
     }
 
-    /// Changes to the current trade rule for good. The log decides when, so that all replicas change at the same entry.
-    pub fn lift_volume_limit(&mut self) {
-        self.changes.lifts_volume_limit |= !self.state.is_volume_limit_lifted;
-        self.state.is_volume_limit_lifted = true;
-    }
-
-    /// Applies the command of the entry at `index`. `time` only becomes part of the orders.
+    /// Applies the command of the entry at `index`.
     ///
     /// # Errors
     /// If the store fails. The state in memory is then incomplete and must not be used.
-    pub fn apply(&mut self, index: u64, time: Option<Timestamp>, command: Command) -> Result<AppliedEntry, StoreFault> {
-        self.time = time;
-        if time.is_some() && !self.state.has_times {
-            self.state.has_times = true;
-            self.changes.has_first_time = true;
+    pub fn apply(&mut self, index: u64, command: &Command) -> Result<AppliedEntry, StoreFault> {
+        (self.index, self.time) = (index, command.time);
+        // Entries that were proposed while the version was being raised still name the old one. It must not fall again.
+        self.state.version = self.state.version.max(command.version);
+        let stored = self.stored.outcomes(command.operations.iter().map(Operation::key))?;
+        assert_eq!(stored.len(), command.operations.len(), "one lookup result for each key");
+        let mut decisions = Vec::with_capacity(stored.len());
+        for (operation, stored) in command.operations.iter().zip(stored) {
+            decisions.push(self.decide_once(operation, stored)?);
         }
-        let mut entry = AppliedEntry { decisions: Vec::new(), changed: Vec::new() };
-        match command {
-            Command::Trades(trades) => {
-                let stored = self.stored.outcomes(trades.iter().map(|trade| &trade.key))?;
-                assert_eq!(stored.len(), trades.len(), "one lookup result for each key");
-                for (trade, stored) in trades.into_iter().zip(stored) {
-                    let fingerprint = trade.fingerprint();
-                    let decision =
-                        self.decide_once(index, &trade.key, fingerprint, stored, |this| this.trade(index, &trade));
-                    self.record(&mut entry, decision, trade.name);
-                }
-            }
-            Command::Listings(listings) => {
-                let stored = self.stored.outcomes(listings.iter().map(|listing| &listing.key))?;
-                assert_eq!(stored.len(), listings.len(), "one lookup result for each key");
-                for (listing, stored) in listings.into_iter().zip(stored) {
-                    let fingerprint = listing.fingerprint();
-                    let decision =
-                        self.decide_once(index, &listing.key, fingerprint, stored, |this| this.listing(&listing));
-                    self.record(&mut entry, decision, listing.name);
-                }
-            }
-        }
-        entry.changed = StockChange::merge(entry.changed);
-        Ok(entry)
+        Ok(AppliedEntry { decisions, changed: std::mem::take(&mut self.changed).into_values().collect() })
     }
 
-    /// Decides only new keys. A known key gets its first outcome, or `KeyReused` if it came with a different item.
-    fn decide_once(
-        &mut self,
-        index: u64,
-        key: &IdempotencyKey,
-        fingerprint: u64,
-        stored: Option<StoredOutcome>,
-        decide: impl FnOnce(&mut Self) -> Outcome,
-    ) -> Decision {
-        match self.changes.outcomes.get(key).copied().or(stored) {
-            Some(known) if known.fingerprint == fingerprint => Decision::Replayed(known.outcome),
-            Some(_) => Decision::KeyReused,
+    /// Executes an operation unless its key is known. `stored` is what the store has under the key.
+    ///
+    /// Raft alone executes a request at least once: if a leader commits it and crashes, the retry is committed again.
+    /// Stored outcomes make that exactly once (Ongaro's thesis, section 6.3, with keys in place of sessions).
+    fn decide_once(&mut self, operation: &Operation, stored: Option<StoredOutcome>) -> Result<Decision, StoreFault> {
+        // The store lacks the newest outcomes, such as those of earlier operations in this entry.
+        let mut key = operation.key().clone();
+        let mut known = self.changes.outcomes.get(&key).copied().or(stored);
+        // Quotes and spaces around a key are not part of it. The spelling as it was sent comes first, because old data
+        // can have it in that form, and its retry would otherwise trade a second time.
+        if known.is_none()
+            && self.state.version > v1::LAST_VERSION
+            && let Some(normalized) = key.normalized()
+        {
+            key = normalized;
+            known = self.changes.outcomes.get(&key).copied().or(self.stored.outcomes(iter::once(&key))?[0]);
+        }
+        let fingerprint = operation.fingerprint();
+        match known {
+            // A retry. It gets the first outcome, even if it would be decided differently by now.
+            Some(known) if known.fingerprint == fingerprint => Ok(Decision::Replayed(known.outcome)),
+            // A mistake of the client. Nothing is stored, so that retries of the first request still get their outcome.
+            Some(_) => Ok(Decision::KeyReused),
+            // Rejections are stored too. Otherwise a delayed copy of the request could succeed after the client was
+            // told that it has failed.
             None => {
-                let outcome = decide(self);
-                self.changes.outcomes.insert(key.clone(), StoredOutcome { fingerprint, log_index: index, outcome });
-                Decision::Fresh(outcome)
+                let result = self.execute(&key, operation);
+                let decision = result.unwrap_or_else(|rejection| Decision::Fresh(Outcome::Rejected(rejection)));
+                let outcome = decision.outcome().expect("an executed operation has an outcome");
+                self.changes.outcomes.insert(key, StoredOutcome { fingerprint, log_index: self.index, outcome });
+                Ok(decision)
             }
         }
     }
 
-    fn trade(&mut self, index: u64, trade: &Trade) -> Outcome {
-        let record = self.state.stocks.get_mut(&trade.name);
-        let stock = record.as_deref().map(|record| &record.stock).filter(|stock| stock.is_listed());
-        let rule = if self.state.is_volume_limit_lifted { decide } else { decide_with_volume_limit };
-        let next = match rule(stock, trade) {
-            Ok(next) => next,
-            Err(rejection) => return Outcome::Rejected(rejection),
-        };
-        record.expect("only trades with listed stocks are accepted").stock = next;
-        self.changes.stocks.insert(trade.name);
-        let order = Order {
-            number: self.state.totals.orders + 1,
-            key: trade.key.clone(),
+    /// Nothing is rolled back after a rejection, so each operation must finish its checks before its first change.
+    fn execute(&mut self, key: &IdempotencyKey, operation: &Operation) -> Result<Decision, Rejection> {
+        match operation {
+            Operation::Trade(trade) => self.trade(key, trade),
+            Operation::Listing(listing) => self.listing(listing),
+        }
+    }
+
+    fn trade(&mut self, key: &IdempotencyKey, trade: &Trade) -> Result<Decision, Rejection> {
+        let before = *self.state.stocks.get(&trade.name).ok_or(Rejection::StockNotFound)?;
+        let stock = decide(Some(&before.stock), trade)?;
+        v1::check_volume(self.state.version, &before.stock, trade)?;
+        self.put_stock(StockRecord { stock, ..before });
+        // Only accepted trades take a number, so there are no gaps.
+        let number = self.state.totals.orders + 1;
+        self.put_order(&Order {
+            number,
+            key: key.clone(),
             name: trade.name,
             side: trade.side,
             quantity: trade.quantity,
-            price: next.price,
-            stock_version: next.version,
-            log_index: index,
+            price: stock.price,
+            stock_version: stock.version,
+            log_index: self.index,
             time: self.time,
             reference: trade.reference.clone(),
-        };
-        self.add_order(&order);
-        Outcome::Accepted { number: order.number, stock_version: next.version }
+        });
+        Ok(Decision::Ordered { number, stock_version: stock.version, price: stock.price, time: self.time })
     }
 
-    fn add_order(&mut self, order: &Order) {
-        let record = codec::encode(order);
+    fn listing(&mut self, listing: &Listing) -> Result<Decision, Rejection> {
+        let before = self.state.stocks.get(&listing.name);
+        let stock = decide_listing(before.map(|record| &record.stock), self.state.stocks.len(), listing)?;
+        let (quantity, listed) = before.map_or((0, 0), |record| (record.stock.quantity, record.listed));
+        let added = stock.quantity.cast_signed() - quantity.cast_signed();
+        // Nothing limits the sum of all restocks, and an overflow would stop every replica at this entry.
+        self.put_stock(StockRecord { stock, listed: listed.wrapping_add(added) });
+        Ok(Decision::Fresh(Outcome::Listed { stock_version: stock.version }))
+    }
+
+    /// The only way to change a stock. It tells the store and the catalog, which invalidates the caches.
+    fn put_stock(&mut self, record: StockRecord) {
+        let stock = record.stock;
+        let previous_version = self.state.stocks.insert(stock.name, record).map(|before| before.stock.version);
+        assert_eq!(stock.version, previous_version.unwrap_or(0) + 1, "each change raises the version by one");
+        self.changes.stocks.insert(stock.name, self.state.version);
+        // The catalog needs the version from before the entry, and the stock from after it.
+        self.changed.entry(stock.name).or_insert(StockChange { previous_version, stock }).stock = stock;
+    }
+
+    /// The only way to add an order.
+    fn put_order(&mut self, order: &Order) {
+        assert_eq!(order.number, self.state.totals.orders + 1, "order numbers have no gaps");
+        let record = order.to_record(self.state.version);
         let digest = self.state.totals.digest.extended_by_record(&record);
         self.state.totals = Totals { orders: order.number, digest };
         if order.number.is_multiple_of(DIGEST_EVERY_ORDERS) {
             self.changes.digests.push((order.number, digest));
         }
         self.changes.orders.push((order.number, record));
-    }
-
-    fn listing(&mut self, listing: &Listing) -> Outcome {
-        let stock_count = self.state.stocks.len();
-        let before = self.state.stocks.get(&listing.name).copied();
-        match decide_listing(before.as_ref().map(|record| &record.stock), stock_count, listing) {
-            Ok(stock) => {
-                let (quantity, listed) = before.map_or((0, 0), |record| (record.stock.quantity, record.listed));
-                let added = stock.quantity.cast_signed() - quantity.cast_signed();
-                // Nothing limits the sum of all restocks, and an overflow would stop every replica at this entry.
-                let record = StockRecord { stock, listed: listed.wrapping_add(added) };
-                self.state.stocks.insert(listing.name, record);
-                self.changes.stocks.insert(listing.name);
-                Outcome::Listed { stock_version: stock.version }
-            }
-            Err(rejection) => Outcome::Rejected(rejection),
-        }
-    }
-
-    /// Adds the decision to the entry, and the stock if it changed.
-    fn record(&self, entry: &mut AppliedEntry, decision: Decision, name: StockName) {
-        let decision = match (decision, self.state.stocks.get(&name)) {
-            (Decision::Fresh(Outcome::Accepted { .. } | Outcome::Listed { .. }), Some(StockRecord { stock, .. })) => {
-                let previous_version = if stock.version > 1 { Some(stock.version - 1) } else { None };
-                entry.changed.push(StockChange { previous_version, stock: *stock });
-                decision.with_details(stock.price, self.time)
-            }
-            _ => decision,
-        };
-        entry.decisions.push(decision);
     }
 }

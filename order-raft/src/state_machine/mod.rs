@@ -9,22 +9,17 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    fs,
-    ops::Bound,
-    path::Path,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{fs, ops::Bound, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use bazaar_domain::{
-    Command, Order, Stock,
-    internal::{InventorySnapshot, OrderRead, OrderReadAnswer},
+    Order, Stock,
+    internal::InventorySnapshot,
+    inventory::StockRecord,
     order::{Decision, Outcome},
+    query::{Page, Query, QueryResult, TypedQuery},
+    version,
+    version::ClusterVersion,
 };
 use bazaar_service::process::supervise::AbortOnPanic;
 use openraft::EntryPayload;
@@ -43,9 +38,7 @@ use crate::{
         problems::Problems,
         types::{AppliedCommand, Entry, LogId, Member, StoredMembership},
     },
-    state_machine::apply::{
-        AppliedEntry, AppliedState, Applier, Changes, OutcomeLookup, StockRecord, StoreFault, Totals,
-    },
+    state_machine::apply::{AppliedEntry, AppliedState, Applier, Changes, OutcomeLookup, StoreFault, Totals},
 };
 
 /// How often to check whether a replaced database is still in use.
@@ -72,8 +65,6 @@ pub struct State {
     applied: watch::Sender<Option<LogId>>,
     faults: Faults,
     snapshot_problem: Problems<()>,
-    /// See [`State::is_upgraded`].
-    is_upgraded: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -121,7 +112,6 @@ impl State {
             applied: watch::Sender::new(applied),
             faults,
             snapshot_problem: Problems::default(),
-            is_upgraded: AtomicBool::new(false),
         }))
     }
 
@@ -217,40 +207,19 @@ impl State {
         *self.totals.read()
     }
 
-    /// Whether new entries can have a time, and trades can have terms. Replicas of the first versions cannot read them.
-    pub fn accepts_terms(&self) -> bool {
-        self.is_upgraded() || self.inner().state.has_times
+    /// The version of new entries. Data of a version before [`version::OLDEST`] continues at that one without waiting for
+    /// anybody, because no older program can connect.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.inner().state.version.max(version::OLDEST)
     }
 
-    /// Whether all members can apply entries of the newest version. A new cluster begins with them; an older one has
-    /// none until [`Self::set_upgraded`].
-    pub fn is_upgraded(&self) -> bool {
-        if self.is_upgraded.load(Ordering::Relaxed) {
-            return true;
-        }
-        let inner = self.inner();
-        if inner.state.is_volume_limit_lifted {
-            self.set_upgraded();
-        }
-        inner.state.is_volume_limit_lifted || (inner.state.stocks.is_empty() && inner.state.totals.orders == 0)
-    }
-
-    /// Called when all members can apply entries of the newest version.
-    pub fn set_upgraded(&self) {
-        self.is_upgraded.store(true, Ordering::Relaxed);
+    /// The highest version in the applied entries, if there is one.
+    pub fn applied_version(&self) -> Option<ClusterVersion> {
+        Some(self.inner().state.version).filter(|version| *version > 0)
     }
 
     fn set_totals(&self, totals: Totals) {
         *self.totals.write() = totals;
-    }
-
-    /// Replaces the keys of a command as [`StateDb::stored_key`] says. Blocks.
-    pub fn with_stored_keys(&self, mut command: Command) -> Result<Command, StoreFault> {
-        let db = self.db()?;
-        for key in command.keys_mut() {
-            *key = db.stored_key(key)?;
-        }
-        Ok(command)
     }
 
     /// All stocks, with their log index. Reads the database, so that apply does not wait for the copy. Blocks.
@@ -271,37 +240,38 @@ impl State {
         self.recent.lock().after(previous, changes_max)
     }
 
-    /// Answers an order read from the applied state. Also returns the highest log index on which the answer depends.
-    pub fn read(&self, read: &OrderRead) -> Result<(OrderReadAnswer, u64), StoreFault> {
+    /// Executes a query on the applied state. Also returns the highest log index whose effects the result shows, which
+    /// must be released before a client sees it.
+    pub fn read(&self, query: &Query) -> Result<(QueryResult, u64), StoreFault> {
         // Before the database is opened, so that it contains every order up to them.
         let (log_index, newest) = (self.applied_index(), self.totals().orders);
-        match read {
-            OrderRead::ByNumber(number) => Ok(one_order(self.db()?.order(*number)?)),
-            OrderRead::Newest => Ok(one_order(self.db()?.order(newest)?)),
-            OrderRead::ByKey(key) => {
+        let shown = |order: Option<Order>| order.map_or(0, |order| order.log_index);
+        match query {
+            Query::Order(query) => self.db()?.order(query.0).map(|order| (query.encode_output(&order), shown(order))),
+            Query::Newest(query) => self.db()?.order(newest).map(|order| (query.encode_output(&order), shown(order))),
+            Query::Outcome(query) => {
                 let db = self.db()?;
-                let Some(stored) = db.outcome(&db.stored_key(key)?)? else {
-                    return Ok((OrderReadAnswer::Key(None), 0));
+                let Some(stored) = db.outcome_of_any_spelling(&query.0)? else {
+                    return Ok((query.encode_output(&None), 0));
                 };
                 let order = match stored.outcome {
                     Outcome::Accepted { number, .. } => db.order(number)?,
-                    Outcome::Listed { .. } | Outcome::Rejected(_) => None,
+                    _ => None,
                 };
-                Ok((OrderReadAnswer::Key(Some((stored, order))), stored.log_index))
+                Ok((query.encode_output(&Some((stored, order))), stored.log_index))
             }
-            OrderRead::After { after, limit } => {
-                let mut orders = self.db()?.orders_after(*after, limit.saturating_add(1))?;
+            Query::Orders(query) => {
+                let mut orders = self.db()?.orders_after(query.after, query.limit.saturating_add(1))?;
+                // Apply goes on during this read. The page must not show more than its log index says.
                 orders.retain(|order| order.log_index <= log_index);
-                let more = orders.len() > *limit;
-                orders.truncate(*limit);
-                Ok((OrderReadAnswer::Page { orders, more, log_index }, log_index))
+                Ok((query.encode_output(&Page::new(orders, query.limit, log_index)), log_index))
             }
-            OrderRead::Stocks { from, limit } => {
+            Query::Stocks(query) => {
                 let inner = self.inner();
-                let stocks = inner.state.stocks.range((*from, Bound::Unbounded)).map(|(_, record)| record.stock);
-                let stocks = stocks.filter(|stock| stock.is_listed()).take(*limit).collect();
-                let log_index = index_of(inner.position.last_applied);
-                Ok((OrderReadAnswer::Stocks { stocks, log_index }, log_index))
+                let stocks = inner.state.stocks.range((query.from, Bound::Unbounded)).map(|(_, record)| record.stock);
+                let page =
+                    Page::new(stocks.filter(Stock::is_listed), query.limit, index_of(inner.position.last_applied));
+                Ok((query.encode_output(&page), page.log_index))
             }
         }
     }
@@ -328,6 +298,7 @@ impl State {
             let changes = unwritten.insert(applier.changes);
             applied = position.last_applied;
             self.set_totals(state.totals);
+            // The log makes the changes durable, so they may stay in memory until there are many or a reader needs them.
             if changes.outcomes.len() >= UNWRITTEN_OUTCOMES_MAX {
                 inner.write_changes(&db)?;
             }
@@ -356,6 +327,7 @@ impl State {
             self.fail(&fault);
             anyhow::bail!(fault);
         }
+        // From here on, a restart continues from the snapshot. Before, it deletes it and uses the old state.
         self.generations.switch_to(&path)?;
         let (applied, totals) = (inner.position.last_applied, inner.state.totals);
         let mut db = Arc::new(db);
@@ -404,25 +376,20 @@ pub fn apply_entry(
 ) -> Result<(Vec<Decision>, Option<RecentEntry>), StoreFault> {
     position.last_applied = Some(entry.log_id);
     match &entry.payload {
+        // A new leader appends this to commit the entries of earlier terms (Raft paper, section 8).
         EntryPayload::Blank => Ok((Vec::new(), None)),
         EntryPayload::Membership(membership) => {
+            // Snapshots must contain the members, because this entry may be purged (Raft paper, section 7).
             position.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
             Ok((Vec::new(), None))
         }
         EntryPayload::Normal(command) => {
             let index = entry.log_id.index;
-            let (time, decoded) =
+            // The entry is committed, so skipping it would make this replica differ from the others. It must stop.
+            let decoded =
                 command.decode().map_err(|error| StoreFault(format!("cannot apply log entry {index}: {error}")))?;
-            if command.lifts_volume_limit() {
-                applier.lift_volume_limit();
-            }
-            let AppliedEntry { decisions, changed } = applier.apply(index, time, decoded)?;
+            let AppliedEntry { decisions, changed } = applier.apply(index, &decoded)?;
             Ok((decisions, Some(RecentEntry { index, changed, context: command.context.clone() })))
         }
     }
-}
-
-fn one_order(order: Option<Order>) -> (OrderReadAnswer, u64) {
-    let log_index = order.as_ref().map_or(0, |order| order.log_index);
-    (OrderReadAnswer::Order(order), log_index)
 }

@@ -93,7 +93,7 @@ mod tests {
 
     fn change(stock: u64, previous_version: u64, version: u64) -> StockChange {
         let (name, price) = (format!("S{stock}").parse().unwrap(), Cents::new(1).unwrap());
-        let stock = Stock { name, price, quantity: 1, trade_volume: 0, version, max_quantity: None };
+        let stock = Stock { name, price, quantity: 1, trade_volume: 0, version, max_quantity: None, is_removed: false };
         StockChange { previous_version: Some(previous_version), stock }
     }
 

@@ -13,7 +13,10 @@ use std::{
 use anyhow::{Context, Result, anyhow};
 use bazaar_domain::{
     IdempotencyKey, Order, codec,
+    codec::DecodeError,
+    inventory::StockRecord,
     order::{StoredOutcome, digest::Digest},
+    records::{Record, v1},
 };
 use bazaar_service::{process::open_files, telemetry::process::require_room};
 use rocksdb::{
@@ -29,9 +32,7 @@ use crate::{
         disk_errors::with_advice,
         types::{LogId, StoredMembership},
     },
-    state_machine::apply::{
-        AppliedState, Changes, DIGEST_EVERY_ORDERS, OutcomeLookup, StockRecord, StoreFault, Totals,
-    },
+    state_machine::apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, OutcomeLookup, StoreFault, Totals},
 };
 
 /// Big-endian order number -> [`Order`].
@@ -40,15 +41,12 @@ pub const ORDERS: &str = "orders";
 pub const OUTCOMES: &str = "outcomes";
 /// Stock name -> [`StockRecord`].
 pub const STOCKS: &str = "stocks";
-/// Position, totals, digests by big-endian order number, [`TIMES_KEY`] and [`VOLUME_KEY`].
+/// Position, totals, digests by big-endian order number, and the cluster version.
 pub const META: &str = "meta";
 
 pub const POSITION_KEY: &[u8] = b"position";
 pub const TOTALS_KEY: &[u8] = b"totals";
-/// Exists if an entry with a time was applied.
-const TIMES_KEY: &[u8] = b"times";
-/// Exists if the volume limit was lifted.
-const VOLUME_KEY: &[u8] = b"volume-limit-lifted";
+pub const VERSION_KEY: &[u8] = b"cluster-version";
 const DIGEST_KEY_PREFIX: &[u8] = b"digest/";
 pub(crate) const FAMILIES: [&str; 4] = [ORDERS, OUTCOMES, STOCKS, META];
 
@@ -187,7 +185,11 @@ impl StateDb {
     }
 
     fn decode<T: DeserializeOwned>(&self, family: &str, bytes: &[u8]) -> Result<T, StoreFault> {
-        codec::decode(bytes).map_err(|error| self.fault(family, &disk_errors::decode_error_with_advice(&error)))
+        self.decoded(family, codec::decode(bytes))
+    }
+
+    fn decoded<T>(&self, family: &str, result: Result<T, DecodeError>) -> Result<T, StoreFault> {
+        result.map_err(|error| self.fault(family, &disk_errors::decode_error_with_advice(&error)))
     }
 
     fn failed(&self, family: &str, error: &rocksdb::Error) -> StoreFault {
@@ -239,9 +241,12 @@ impl StateDb {
     pub fn load(&self) -> Result<AppliedState, StoreFault> {
         let (_, stocks) = self.inventory()?;
         let stocks = stocks.into_iter().map(|record| (record.stock.name, record)).collect();
-        let has_times = self.read::<()>(META, TIMES_KEY)?.is_some();
-        let is_volume_limit_lifted = self.read::<()>(META, VOLUME_KEY)?.is_some();
-        Ok(AppliedState { stocks, totals: self.totals()?, has_times, is_volume_limit_lifted })
+        let version = match self.read(META, VERSION_KEY)? {
+            Some(version) => version,
+            None if self.read::<()>(META, v1::LAST_VERSION_KEY)?.is_some() => v1::LAST_VERSION,
+            None => 0,
+        };
+        Ok(AppliedState { stocks, totals: self.totals()?, version })
     }
 
     /// All stocks, sorted by name, with their log position.
@@ -252,7 +257,7 @@ impl StateDb {
         let position = position.map(|bytes| self.decode(META, &bytes)).transpose()?.unwrap_or_default();
         let stocks = snapshot.iterator_cf(self.family(STOCKS), IteratorMode::Start).map(|row| {
             let (_, record) = row.map_err(|error| self.failed(STOCKS, &error))?;
-            self.decode(STOCKS, &record)
+            self.decoded(STOCKS, StockRecord::from_record(&record))
         });
         Ok((position, stocks.collect::<Result<_, _>>()?))
     }
@@ -276,22 +281,23 @@ impl StateDb {
         self.read(OUTCOMES, key.as_str().as_bytes())
     }
 
-    /// The key under which the outcome of a client's key is stored, or will be: its normalized form. Earlier versions
-    /// stored keys with their quotes and spaces. Such a key stays as it is, or its retry would trade a second time.
-    pub fn stored_key(&self, sent: &IdempotencyKey) -> Result<IdempotencyKey, StoreFault> {
-        match sent.normalized() {
-            Some(normalized) if self.outcome(sent)?.is_none() => Ok(normalized),
-            _ => Ok(sent.clone()),
+    /// The outcome that a retry with this key would get. Looks for the same spellings as apply, in the same order.
+    pub fn outcome_of_any_spelling(&self, key: &IdempotencyKey) -> Result<Option<StoredOutcome>, StoreFault> {
+        match (self.outcome(key)?, key.normalized()) {
+            (None, Some(normalized)) => self.outcome(&normalized),
+            (outcome, _) => Ok(outcome),
         }
     }
 
     pub fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
-        self.read(ORDERS, &number.to_be_bytes())
+        let record = self.db().get_pinned_cf(self.family(ORDERS), number.to_be_bytes());
+        let record = record.map_err(|error| self.failed(ORDERS, &error))?;
+        record.map(|record| self.decoded(ORDERS, Order::from_record(&record))).transpose()
     }
 
     /// At most `limit` orders after a number.
     pub fn orders_after(&self, after: u64, limit: usize) -> Result<Vec<Order>, StoreFault> {
-        self.order_records(after).take(limit).map(|record| self.decode(ORDERS, &record?)).collect()
+        self.order_records(after).take(limit).map(|record| self.decoded(ORDERS, Order::from_record(&record?))).collect()
     }
 
     fn order_records(&self, after: u64) -> impl Iterator<Item = Result<Box<[u8]>, StoreFault>> {
@@ -429,19 +435,13 @@ pub fn put_rows(
     for (key, outcome) in &changes.outcomes {
         put(OUTCOMES, key.as_str().as_bytes(), &codec::encode(outcome));
     }
-    for name in &changes.stocks {
-        let record = state.stocks.get(name).expect("a changed stock is listed");
-        put(STOCKS, name.as_bytes(), &codec::encode(record));
+    for (name, version) in &changes.stocks {
+        put(STOCKS, name.as_bytes(), &state.stocks[name].to_record(*version));
     }
     for (number, digest) in &changes.digests {
         put(META, &digest_key(*number), &codec::encode(digest));
     }
-    if changes.lifts_volume_limit {
-        put(META, VOLUME_KEY, &codec::encode(&()));
-    }
-    if changes.has_first_time {
-        put(META, TIMES_KEY, &codec::encode(&()));
-    }
+    put(META, VERSION_KEY, &codec::encode(&state.version));
     if !changes.orders.is_empty() {
         put(META, TOTALS_KEY, &codec::encode(&state.totals));
     }

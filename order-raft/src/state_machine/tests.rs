@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bazaar_domain::{
-    Cents, Command, IdempotencyKey, Listing, ListingChange, Quantity, Reference, Rejection, Side, StockName, Timestamp,
-    Trade,
-    internal::{OrderRead, OrderReadAnswer},
+    self, Cents, Command, IdempotencyKey, Listing, ListingChange, Quantity, Reference, Rejection, Side, StockName,
+    Timestamp, Trade,
     limits::STOCK_QUANTITY_MAX,
     order::{Decision, Outcome, digest::Digest},
+    query::{NewestOrder, OrderByNumber, OutcomeByKey, Query, StocksFrom, TypedQuery},
 };
 use openraft::{EntryPayload, RaftSnapshotBuilder, storage::RaftStateMachine, vote::RaftLeaderId};
 use proptest::prelude::*;
@@ -25,7 +25,7 @@ fn log_id(index: u64) -> LogId {
 }
 
 fn entry(index: u64, command: &Command) -> Entry {
-    Entry { log_id: log_id(index), payload: EntryPayload::Normal(LogCommand::encode(command, None)) }
+    Entry { log_id: log_id(index), payload: EntryPayload::Normal(LogCommand::encode(command)) }
 }
 
 fn name(text: &str) -> StockName {
@@ -46,7 +46,7 @@ fn trade(key_text: &str, stock: &str, side: Side, quantity: u64) -> Trade {
 }
 
 fn listed() -> Command {
-    Command::Listings(vec![listing("A", 100), listing("B", 50)])
+    Command::new(vec![listing("A", 100), listing("B", 50)])
 }
 
 fn open() -> (tempfile::TempDir, Arc<State>) {
@@ -56,7 +56,30 @@ fn open() -> (tempfile::TempDir, Arc<State>) {
 }
 
 fn ordered(outcome: Outcome) -> Decision {
-    Decision::Fresh(outcome).with_details(Cents::new(1_599).unwrap(), None)
+    let Outcome::Accepted { number, stock_version } = outcome else { panic!("{outcome:?}") };
+    Decision::Ordered { number, stock_version, price: Cents::new(1_599).unwrap(), time: None }
+}
+
+fn query<Q: TypedQuery>(state: &State, query: Q) -> (Q::Output, u64) {
+    let (result, shown) = state.read(&query.clone().into()).unwrap();
+    (query.decode_output(&result).unwrap(), shown)
+}
+
+/// Applies a buy of two units of A, in an entry with the bytes of cluster version 1, 2 or 3.
+fn apply_old_buy(state: &State, index: u64, version: u8, key: &str) -> Decision {
+    let time = if version == 1 { &[][..] } else { &[7] };
+    let bytes = [&[version], time, &[0, 1, key.len() as u8], key.as_bytes(), &[1, b'A', 0, 2]].concat();
+    apply_bytes(state, index, bytes)
+}
+
+/// Lists 100 units of A at 0.09 in an entry of version 1.
+fn apply_old_listing(state: &State) {
+    apply_bytes(state, 1, vec![1, 1, 1, 1, b'l', 1, b'A', 0, 9, 100, 0]);
+}
+
+fn apply_bytes(state: &State, index: u64, bytes: Vec<u8>) -> Decision {
+    let payload = EntryPayload::Normal(LogCommand { bytes: bytes.into(), context: None });
+    state.apply(&[&Entry { log_id: log_id(index), payload }]).unwrap()[0].decisions[0]
 }
 
 fn apply(state: &State, index: u64, command: &Command) -> Vec<Decision> {
@@ -67,12 +90,12 @@ fn apply(state: &State, index: u64, command: &Command) -> Vec<Decision> {
 fn a_replayed_key_returns_its_outcome_and_changes_nothing() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());
-    let buy = Command::Trades(vec![trade("k", "A", Side::Buy, 30)]);
+    let buy = Command::new(vec![trade("k", "A", Side::Buy, 30)]);
     let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
     assert_eq!(apply(&state, 2, &buy), [ordered(accepted)]);
     let before = state.inventory().unwrap().1;
     assert_eq!(apply(&state, 3, &buy), [Decision::Replayed(accepted)]);
-    let other = Command::Trades(vec![trade("k", "A", Side::Buy, 31)]);
+    let other = Command::new(vec![trade("k", "A", Side::Buy, 31)]);
     assert_eq!(apply(&state, 4, &other), [Decision::KeyReused]);
     assert_eq!(state.inventory().unwrap().1, before);
     assert_eq!(state.totals().orders, 1);
@@ -81,13 +104,18 @@ fn a_replayed_key_returns_its_outcome_and_changes_nothing() {
 #[test]
 fn a_key_that_an_earlier_version_stored_with_quotes_or_spaces_is_still_found() {
     let (_folder, state) = open();
-    let buys = |keys: &[&str]| Command::Trades(keys.iter().map(|key| trade(key, "A", Side::Buy, 1)).collect());
-    apply(&state, 1, &listed());
-    apply(&state, 2, &buys(&["\"old\"", "padded "]));
-    let proposed = state.with_stored_keys(buys(&["\"old\"", "padded ", "\"new\""])).unwrap();
-    assert_eq!(proposed, buys(&["\"old\"", "padded ", "new"]));
-    let (found, _) = state.read(&OrderRead::ByKey(key("\"old\""))).unwrap();
-    assert!(matches!(found, OrderReadAnswer::Key(Some((_, Some(order)))) if order.key == key("\"old\"")));
+    apply_old_listing(&state);
+    for (index, key) in (2..).zip(["\"old\"", "padded ", "old"]) {
+        apply_old_buy(&state, index, 2, key);
+    }
+    let buys = ["\"old\"", "padded ", "old", "\"new\"", " new", "new"].map(|key| trade(key, "A", Side::Buy, 2));
+    let outcomes = apply(&state, 5, &Command::new(buys.to_vec())).into_iter().map(Decision::outcome);
+    assert!(
+        outcomes.eq([1, 2, 3, 4, 4, 4].map(|number| Some(Outcome::Accepted { number, stock_version: number + 1 })))
+    );
+    for (sent, stored) in [("\"old\"", "\"old\""), ("\"new\"", "new")] {
+        assert_eq!(query(&state, OutcomeByKey(key(sent))).0.unwrap().1.unwrap().key, key(stored));
+    }
 }
 
 #[test]
@@ -96,7 +124,7 @@ fn a_key_repeated_within_one_entry_is_decided_once() {
     apply(&state, 1, &listed());
     let buy = trade("k", "A", Side::Buy, 1);
     let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
-    let decisions = apply(&state, 2, &Command::Trades(vec![buy.clone(), buy]));
+    let decisions = apply(&state, 2, &Command::new(vec![buy.clone(), buy]));
     assert_eq!(decisions, [ordered(accepted), Decision::Replayed(accepted)]);
 }
 
@@ -104,9 +132,9 @@ fn a_key_repeated_within_one_entry_is_decided_once() {
 fn a_rejected_key_stays_rejected_even_if_the_trade_becomes_possible() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());
-    let too_many = Command::Trades(vec![trade("k", "B", Side::Buy, 60)]);
+    let too_many = Command::new(vec![trade("k", "B", Side::Buy, 60)]);
     let first = apply(&state, 2, &too_many);
-    apply(&state, 3, &Command::Trades(vec![trade("more", "B", Side::Sell, 100)]));
+    apply(&state, 3, &Command::new(vec![trade("more", "B", Side::Sell, 100)]));
     let Decision::Fresh(outcome @ Outcome::Rejected(_)) = first[0] else { panic!("{first:?}") };
     assert_eq!(apply(&state, 4, &too_many), [Decision::Replayed(outcome)]);
 }
@@ -117,18 +145,12 @@ fn an_order_keeps_its_time_and_reference() {
     let (time, reference) = (Some(Timestamp::from_millis(1_700_000_000_123)), Reference::new("cart 17").ok());
     {
         let state = State::open(folder.path()).unwrap();
-        assert!(state.accepts_terms(), "a new cluster accepts terms");
         apply(&state, 1, &listed());
-        assert!(!state.accepts_terms(), "other members may run the first versions");
-        let buy = Command::Trades(vec![Trade { reference: reference.clone(), ..trade("k", "A", Side::Buy, 1) }]);
-        let payload = EntryPayload::Normal(LogCommand::encode(&buy, time));
-        let answers = state.apply(&[&Entry { log_id: log_id(2), payload }]).unwrap();
-        assert!(matches!(answers[0].decisions[..], [Decision::Ordered { time: found, .. }] if found == time));
+        let buy = Command::new(vec![Trade { reference: reference.clone(), ..trade("k", "A", Side::Buy, 1) }]);
+        let decisions = apply(&state, 2, &Command { time, ..buy });
+        assert!(matches!(decisions[..], [Decision::Ordered { time: found, .. }] if found == time));
     }
-    let state = State::open(folder.path()).unwrap();
-    assert!(state.accepts_terms(), "an entry with a time proves that all members can read it");
-    let (answer, _) = state.read(&OrderRead::ByNumber(1)).unwrap();
-    let OrderReadAnswer::Order(Some(order)) = answer else { panic!("{answer:?}") };
+    let order = query(&State::open(folder.path()).unwrap(), OrderByNumber(1)).0.unwrap();
     assert_eq!((order.time, order.reference), (time, reference));
 }
 
@@ -140,23 +162,16 @@ fn change_record(state: &State, change: impl FnOnce(&mut StockRecord)) {
 #[test]
 fn a_full_volume_rejects_trades_only_in_entries_of_earlier_versions() {
     let (folder, state) = open();
-    assert!(state.is_upgraded(), "a new cluster starts with the current rule");
-    apply(&state, 1, &listed());
+    apply_old_listing(&state);
     change_record(&state, |record| record.stock.trade_volume = STOCK_QUANTITY_MAX - 1);
-    let (buy, time) = (|key| Command::Trades(vec![trade(key, "A", Side::Buy, 2)]), Timestamp::from_millis(1));
-    let decide = |index, command| {
-        let entry = Entry { log_id: log_id(index), payload: EntryPayload::Normal(command) };
-        state.apply(&[&entry]).unwrap()[0].decisions[0]
-    };
     let rejected = Outcome::Rejected(Rejection::QuantityLimit { max: STOCK_QUANTITY_MAX });
-    assert_eq!(decide(2, LogCommand::encode(&buy("first"), None)), Decision::Fresh(rejected));
-    assert_eq!(decide(3, LogCommand::encode(&buy("second"), Some(time))), Decision::Fresh(rejected));
-    assert!(!state.is_upgraded(), "other members may have the earlier rule");
-    assert!(matches!(decide(4, LogCommand::encode_newest(&buy("third"), time)), Decision::Ordered { .. }));
-    assert_eq!(decide(5, LogCommand::encode_newest(&buy("second"), time)), Decision::Replayed(rejected));
+    assert_eq!(apply_old_buy(&state, 2, 1, "first"), Decision::Fresh(rejected));
+    assert_eq!(apply_old_buy(&state, 3, 2, "second"), Decision::Fresh(rejected));
+    assert!(matches!(apply_old_buy(&state, 4, 3, "third"), Decision::Ordered { .. }));
+    assert_eq!(apply_old_buy(&state, 5, 2, "second"), Decision::Replayed(rejected));
     drop(state);
     let state = State::open(folder.path()).unwrap();
-    assert!(state.is_upgraded(), "a later leader need not ask members that may be down");
+    assert_eq!(state.applied_version(), Some(3), "the version is stored, and never falls");
     let stock = state.inventory().unwrap().1[0].stock;
     assert_eq!((stock.quantity, stock.trade_volume), (98, STOCK_QUANTITY_MAX));
 }
@@ -167,7 +182,7 @@ fn a_stock_can_be_restocked_however_much_was_listed_before() {
     apply(&state, 1, &listed());
     change_record(&state, |record| record.listed = i64::MAX);
     let restock = Listing { key: key("more"), name: name("A"), change: ListingChange::Restock { quantity: 1 } };
-    let decisions = apply(&state, 2, &Command::Listings(vec![restock]));
+    let decisions = apply(&state, 2, &Command::new(vec![restock]));
     assert_eq!(decisions, [Decision::Fresh(Outcome::Listed { stock_version: 2 })]);
 }
 
@@ -177,16 +192,16 @@ fn the_state_survives_a_restart() {
     let (inventory, totals) = {
         let state = State::open(folder.path()).unwrap();
         apply(&state, 1, &listed());
-        apply(&state, 2, &Command::Trades(vec![trade("k", "A", Side::Buy, 30)]));
+        apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
         (state.inventory().unwrap(), state.totals())
     };
     let state = State::open(folder.path()).unwrap();
     assert_eq!((state.inventory().unwrap(), state.totals()), (inventory, totals));
     assert_eq!(state.applied_index(), 2);
-    let (answer, log_index) = state.read(&OrderRead::ByKey(key("k"))).unwrap();
-    let OrderReadAnswer::Key(Some((_, Some(order)))) = answer else { panic!("{answer:?}") };
+    let (found, log_index) = query(&state, OutcomeByKey(key("k")));
+    let order = found.unwrap().1.unwrap();
     assert_eq!((order.number, order.stock_version, log_index), (1, 2, 2));
-    assert_eq!(state.read(&OrderRead::Newest).unwrap(), (OrderReadAnswer::Order(Some(order)), 2));
+    assert_eq!(query(&state, NewestOrder), (Some(order), 2));
 }
 
 #[test]
@@ -194,17 +209,17 @@ fn a_snapshot_transfers_orders_outcomes_and_the_digest() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());
     for index in 2..40 {
-        apply(&state, index, &Command::Trades(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
+        apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
     }
     let (position, path) = state.generations.make_checkpoint(&state.db().unwrap()).unwrap();
     let (other_folder, other) = open();
-    apply(&other, 1, &Command::Listings(vec![listing("OLD", 1)]));
+    apply(&other, 1, &Command::new(vec![listing("OLD", 1)]));
     let received = other_folder.path().join("received");
     copy_folder(&path, &received);
     other.install(&received, position.last_applied).unwrap();
     assert_eq!(other.db().unwrap().dump().unwrap(), state.db().unwrap().dump().unwrap());
     assert_eq!(other.totals(), state.totals());
-    let replay = Command::Trades(vec![trade("k5", "A", Side::Buy, 1)]);
+    let replay = Command::new(vec![trade("k5", "A", Side::Buy, 1)]);
     assert!(matches!(apply(&other, 40, &replay)[0], Decision::Replayed(_)), "the snapshot contains outcomes");
     drop(other);
     assert_eq!(State::open(other_folder.path()).unwrap().applied_index(), 40, "the installed state is durable");
@@ -262,7 +277,7 @@ fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
     let trades: Vec<Trade> = (0..store::WRITE_BUFFER_BYTES / 250)
         .map(|number| trade(&format!("{number:0>250}"), "A", Side::Sell, 1))
         .collect();
-    let commands = trades.chunks(ENTRY_TRADES).map(|trades| Command::Trades(trades.to_vec()));
+    let commands = trades.chunks(ENTRY_TRADES).map(|trades| Command::new(trades.to_vec()));
     let entries: Vec<Entry> =
         (1..).zip([listed()].into_iter().chain(commands)).map(|(index, command)| entry(index, &command)).collect();
     entries.iter().for_each(|entry| drop(state.apply(&[entry]).unwrap()));
@@ -284,10 +299,10 @@ fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
 fn a_killed_replica_has_everything_up_to_its_newest_checkpoint() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());
-    apply(&state, 2, &Command::Trades(vec![trade("k", "A", Side::Buy, 30)]));
+    apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
     state.generations.make_checkpoint(&state.db().unwrap()).unwrap();
     let rows = state.db().unwrap().dump().unwrap();
-    apply(&state, 3, &Command::Trades(vec![trade("l", "A", Side::Buy, 30)]));
+    apply(&state, 3, &Command::new(vec![trade("l", "A", Side::Buy, 30)]));
     let (_copy, restarted) = killed(&state.generations.current().unwrap());
     assert_eq!(restarted.db().unwrap().dump().unwrap(), rows);
 }
@@ -311,10 +326,10 @@ fn the_write_ahead_log_of_an_earlier_version_is_read() {
 fn nothing_can_be_read_after_a_failed_apply() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());
-    apply(&state, 2, &Command::Trades(vec![trade("k", "A", Side::Buy, 30)]));
+    apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
     let damaged = LogCommand { bytes: b"\xff".to_vec().into(), context: None };
     state.apply(&[&Entry { log_id: log_id(3), payload: EntryPayload::Normal(damaged) }]).unwrap_err();
-    state.read(&OrderRead::ByNumber(1)).unwrap_err();
+    state.read(&Query::Order(OrderByNumber(1))).unwrap_err();
     state.db().unwrap_err();
 }
 
@@ -324,7 +339,7 @@ async fn a_failed_flush_is_a_fault_at_the_next_write() {
     apply(&state, 1, &listed());
     std::fs::remove_dir_all(state.generations.current().unwrap()).unwrap();
     state.generations.make_checkpoint(&state.db().unwrap()).unwrap_err();
-    apply(&state, 2, &Command::Trades(vec![trade("k", "A", Side::Buy, 1)]));
+    apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 1)]));
     state.db().unwrap_err();
     assert!(state.failed().await.contains("cannot use the state database"));
 }
@@ -335,7 +350,7 @@ fn a_copied_checkpoint_has_the_same_content() {
     let (folder, state) = open();
     apply(&state, 1, &listed());
     for index in 2..40 {
-        apply(&state, index, &Command::Trades(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
+        apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
     }
     let copy = folder.path().join("copy");
     state.db().unwrap().copy_rows(&copy).unwrap();
@@ -361,7 +376,7 @@ fn verify_detects_a_damaged_checkpoint() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());
     for index in 2..600 {
-        apply(&state, index, &Command::Trades(vec![trade(&format!("k{index}"), "A", Side::Sell, 1)]));
+        apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Sell, 1)]));
     }
     let (_, path) = state.generations.make_checkpoint(&state.db().unwrap()).unwrap();
     StateDb::verify(&path).unwrap();
@@ -399,7 +414,7 @@ fn a_checkpoint_is_renamed_before_it_is_deleted() {
     let (folder, state) = open();
     apply(&state, 1, &listed());
     let checkpoint = |index| {
-        apply(&state, index, &Command::Trades(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
+        apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
         state.generations.make_checkpoint(&state.db().unwrap())
     };
     let (_, oldest) = checkpoint(2).unwrap();
@@ -459,20 +474,16 @@ fn a_removed_stock_is_not_found_also_after_a_restart_and_continues_its_versions(
     let (folder, state) = open();
     apply(&state, 1, &listed());
     // Clients sold more than was listed, so the listed quantity becomes negative.
-    apply(&state, 2, &Command::Trades(vec![trade("sell", "B", Side::Sell, 90)]));
-    let change = |text: &str, change| Command::Listings(vec![Listing { key: key(text), name: name("B"), change }]);
+    apply(&state, 2, &Command::new(vec![trade("sell", "B", Side::Sell, 90)]));
+    let change = |text: &str, change| Command::new(vec![Listing { key: key(text), name: name("B"), change }]);
     let removed = apply(&state, 3, &change("remove", ListingChange::Remove));
     assert_eq!(removed, [Decision::Fresh(Outcome::Listed { stock_version: 3 })]);
     drop(state);
     let state = State::open(folder.path()).unwrap();
     let not_found = [Decision::Fresh(Outcome::Rejected(Rejection::StockNotFound))];
-    assert_eq!(apply(&state, 4, &Command::Trades(vec![trade("buy", "B", Side::Buy, 1)])), not_found);
+    assert_eq!(apply(&state, 4, &Command::new(vec![trade("buy", "B", Side::Buy, 1)])), not_found);
     assert_eq!(apply(&state, 5, &change("again", ListingChange::Remove)), not_found);
-    let (OrderReadAnswer::Stocks { stocks, .. }, _) =
-        state.read(&OrderRead::Stocks { from: Bound::Unbounded, limit: 9 }).unwrap()
-    else {
-        panic!("not an answer with stocks")
-    };
+    let stocks = query(&state, StocksFrom { from: Bound::Unbounded, limit: 9 }).0.items;
     assert_eq!(stocks.iter().map(|stock| stock.name).collect::<Vec<_>>(), [name("A")]);
     let record = |state: &State| state.inventory().unwrap().1[1];
     assert_eq!((record(&state).stock.quantity, record(&state).listed), (0, -90));
@@ -501,7 +512,7 @@ proptest! {
     ) {
         let mut entries = vec![entry(1, &listed())];
         for (index, chunk) in (2..).zip(trades.chunks(entry_size)) {
-            entries.push(entry(index, &Command::Trades(chunk.to_vec())));
+            entries.push(entry(index, &Command::new(chunk.to_vec())));
         }
         let (_single_folder, single) = open();
         for entry in &entries {
@@ -578,7 +589,7 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
         let (folder, state) = open();
         apply(&state, 1, &listed());
         for (index, quantity) in (2..).zip(quantities) {
-            apply(&state, index, &Command::Trades(vec![trade(&format!("k{index}"), "A", Side::Buy, *quantity)]));
+            apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, *quantity)]));
         }
         (state, folder)
     };
@@ -607,7 +618,7 @@ fn a_snapshot_does_not_replace_orders_that_it_lacks() {
     let [(folder, leader), (_other, witness)] = [open(), open()];
     for (state, key) in [(&leader, "new"), (&witness, "forgotten")] {
         apply(state, 1, &listed());
-        apply(state, 2, &Command::Trades(vec![trade(key, "A", Side::Buy, 1)]));
+        apply(state, 2, &Command::new(vec![trade(key, "A", Side::Buy, 1)]));
     }
     apply(&leader, 3, &listed());
     let (snapshot, before) = (folder.path().join("sent"), witness.summary());

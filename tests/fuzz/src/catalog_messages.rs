@@ -92,7 +92,8 @@ fn expose(ledger: &mut Ledger, change: Change) {
 pub(crate) fn catalog_message_seeds() -> Vec<Vec<u8>> {
     let cluster_id = || "bazaar-0123456789abcdef".to_owned();
     let (name, price) = ("GameStart".parse().expect("a name"), Cents::new(1_599).expect("a small price"));
-    let stock = Stock { name, price, quantity: 97, trade_volume: 3, version: 2, max_quantity: Some(200) };
+    let stock =
+        Stock { name, price, quantity: 97, trade_volume: 3, version: 2, max_quantity: Some(200), is_removed: false };
     let changes = vec![StockChange { previous_version: Some(2), stock: Stock { quantity: 90, version: 5, ..stock } }];
     let batch = codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: 7, through: 9, changes });
     let stocks = vec![stock];

@@ -3,15 +3,16 @@
 use std::ops::Bound;
 
 use bazaar_domain::{
-    Listing, Rejection, Stock, StockChange, Trade,
+    Listing, Operation, Rejection, Stock, StockChange,
     api::ServiceAddress,
     codec,
     internal::{
         FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, InventorySnapshot, JoinReply,
-        JoinRequest, LeaseGrant, LeaseRequest, OrderRead, OrderReadAnswer, PublishBatch, PublishReply, Submitted,
-        SubscribeReply, SubscribeRequest, UnsubscribeRequest,
+        JoinRequest, LeaseGrant, LeaseRequest, PublishBatch, PublishReply, Submitted, SubscribeReply, SubscribeRequest,
+        UnsubscribeRequest,
     },
     order::{Decision, Outcome},
+    query::{NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Query, QueryResult, StocksFrom, TypedQuery},
 };
 
 use super::{listing, order, outcome, round_trip, samples, selected, stock, trade, with_selector};
@@ -23,11 +24,11 @@ const KINDS: usize = 16;
 pub(crate) fn inner_messages(bytes: &[u8]) -> bool {
     let Some((kind, body)) = selected(bytes, KINDS) else { return false };
     match kind {
-        0 => round_trip::<Vec<Trade>>(body).is_some(),
+        0 => round_trip::<Vec<Operation>>(body).is_some(),
         1 => round_trip::<Vec<Listing>>(body).is_some(),
         2 => round_trip::<Submitted>(body).is_some(),
-        3 => round_trip::<Vec<OrderRead>>(body).is_some(),
-        4 => round_trip::<Vec<OrderReadAnswer>>(body).is_some(),
+        3 => round_trip::<Vec<Query>>(body).is_some(),
+        4 => round_trip::<Vec<QueryResult>>(body).is_some(),
         5 => round_trip::<PublishBatch>(body).is_some(),
         6 => round_trip::<InventorySnapshot>(body).is_some(),
         7 => round_trip::<PublishReply>(body).is_some(),
@@ -53,17 +54,15 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
         Decision::Ordered { number: 1, stock_version: 2, price: stock().price, time: None },
     ];
     let reads = vec![
-        OrderRead::ByNumber(1),
-        OrderRead::ByKey(order().key),
-        OrderRead::After { after: 0, limit: 100 },
-        OrderRead::Newest,
-        OrderRead::Stocks { from: Bound::Included(stock().name), limit: 1 },
+        Query::Order(OrderByNumber(1)),
+        Query::Outcome(OutcomeByKey(order().key)),
+        Query::Orders(OrdersAfter { after: 0, limit: 100 }),
+        Query::Newest(NewestOrder),
+        Query::Stocks(StocksFrom { from: Bound::Included(stock().name), limit: 1 }),
     ];
     let answers = vec![
-        OrderReadAnswer::Order(Some(order())),
-        OrderReadAnswer::Key(Some((outcome(), None))),
-        OrderReadAnswer::Page { orders: vec![order()], more: true, log_index: 7 },
-        OrderReadAnswer::Stocks { stocks: vec![stock()], log_index: 7 },
+        NewestOrder.encode_output(&Some(order())),
+        OutcomeByKey(order().key).encode_output(&Some((outcome(), None))),
     ];
     let listed = samples::changes().map(listing).to_vec();
     let changes = vec![StockChange { previous_version: Some(1), stock: stock() }];
@@ -73,7 +72,7 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
     let names = InvalidatedStocks::Named(vec![stock().name]);
     let lease = FrontendLease::Granted(std::time::Duration::from_secs(1));
     let messages = [
-        codec::encode(&(1..4).map(trade).collect::<Vec<_>>()),
+        codec::encode(&(1..4).map(trade).map(Operation::from).collect::<Vec<_>>()),
         codec::encode(&listed),
         codec::encode(&Submitted { log_index: 7, decisions }),
         codec::encode(&reads),

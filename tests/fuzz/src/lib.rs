@@ -95,9 +95,10 @@ fn checked_round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8], compare: im
 
 /// Whether a log entry's command can be decoded. If so, it survives another round.
 pub(crate) fn is_readable(command: &LogCommand) -> bool {
-    let Ok((time, decoded)) = command.decode() else { return false };
-    let again = LogCommand::encode(&decoded, time).decode();
-    assert_eq!(again.expect("what was encoded can be decoded"), (time, decoded));
+    let Ok(mut decoded) = command.decode() else { return false };
+    decoded.version = bazaar_domain::version::NEWEST;
+    let again = LogCommand::encode(&decoded).decode();
+    assert_eq!(again.expect("what was encoded can be decoded"), decoded);
     true
 }
 

@@ -45,15 +45,15 @@ pub(crate) fn commands() -> Vec<Command> {
     let listings = changes().map(listing).to_vec();
     let limited = Trade { limit_price: Some(price()), reference: Reference::new("cart 17").ok(), ..trade(1) };
     vec![
-        Command::Trades(vec![trade(1)]),
-        Command::Trades((1..4).map(trade).chain([limited]).collect()),
-        Command::Listings(listings),
+        Command::new(vec![trade(1)]),
+        Command::new((1..4).map(trade).chain([limited]).collect()),
+        Command::new(listings),
     ]
 }
 
 pub(crate) fn stock() -> Stock {
     let (name, price) = (name("GameStart"), price());
-    Stock { name, price, quantity: 97, trade_volume: 3, version: 2, max_quantity: Some(200) }
+    Stock { name, price, quantity: 97, trade_volume: 3, version: 2, max_quantity: Some(200), is_removed: false }
 }
 
 pub(crate) fn order() -> Order {
@@ -86,9 +86,9 @@ pub(crate) fn members() -> Membership<RaftId, Member> {
 /// Entries of every kind.
 pub(crate) fn entries() -> Vec<Entry> {
     let of_raft = [EntryPayload::Membership(members()), EntryPayload::Blank];
-    let of_clients = commands()
-        .into_iter()
-        .map(|command| EntryPayload::Normal(LogCommand::encode(&command, Some(Timestamp::from_millis(1)))));
+    let of_clients = commands().into_iter().map(|command| {
+        EntryPayload::Normal(LogCommand::encode(&Command { time: Some(Timestamp::from_millis(1)), ..command }))
+    });
     let payloads = of_raft.into_iter().chain(of_clients);
     payloads.zip(0..).map(|(payload, index)| Entry { log_id: log_id(2, index), payload }).collect()
 }

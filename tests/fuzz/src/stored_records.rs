@@ -4,7 +4,10 @@ use std::path::Path;
 
 use bazaar_domain::{
     Order, Stock, codec,
+    inventory::StockRecord,
     order::{StoredOutcome, digest::Digest},
+    records::Record,
+    version,
 };
 use bazaar_order_raft::{
     raft::{
@@ -14,10 +17,7 @@ use bazaar_order_raft::{
         },
         types::{LogId, RaftId, StoredMembership, Vote},
     },
-    state_machine::{
-        apply::{StockRecord, Totals},
-        store::Position,
-    },
+    state_machine::{apply::Totals, store::Position},
 };
 
 use crate::{
@@ -37,14 +37,23 @@ pub(crate) fn stored_records(bytes: &[u8]) -> bool {
         3 => meta::<LogId>(record),
         4 => meta::<LogOwner>(record),
         5 => index_of(record).is_some_and(|index| log_key(index) == record),
-        6 => round_trip::<Order>(record).is_some(),
+        6 => versioned::<Order>(record),
         7 => round_trip::<StoredOutcome>(record).is_some(),
-        8 => round_trip::<StockRecord>(record).is_some(),
+        8 => versioned::<StockRecord>(record),
         9 => round_trip::<Position>(record).is_some(),
         10 => round_trip::<Totals>(record).is_some(),
         11 => round_trip::<Digest>(record).is_some(),
-        _ => round_trip::<Stock>(record).is_some(),
+        _ => versioned::<Stock>(record),
     }
+}
+
+/// A record of any layout keeps its value in that layout and in the newest one.
+fn versioned<T: Record + PartialEq + std::fmt::Debug>(record: &[u8]) -> bool {
+    let Ok(value) = T::from_record(record) else { return false };
+    for version in [record[0], version::NEWEST] {
+        assert_eq!(T::from_record(&value.to_record(version)).expect("what was encoded can be decoded"), value);
+    }
+    true
 }
 
 fn path() -> &'static Path {
@@ -93,13 +102,13 @@ pub(crate) fn stored_record_seeds() -> Vec<Vec<u8>> {
         codec::encode(&log_id(2, 3)),
         codec::encode(&owner),
         log_key(256).to_vec(),
-        codec::encode(&order()),
+        order().to_record(version::NEWEST),
         codec::encode(&outcome()),
-        codec::encode(&StockRecord { stock: stock(), listed: 100 }),
+        StockRecord { stock: stock(), listed: 100 }.to_record(version::NEWEST),
         codec::encode(&position),
         codec::encode(&totals),
         codec::encode(&totals.digest),
-        codec::encode(&stock()),
+        stock().to_record(version::NEWEST),
     ];
     entries.chain(others.iter().zip(1..).map(|(record, kind)| with_selector(kind, record))).collect()
 }

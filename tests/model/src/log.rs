@@ -87,7 +87,15 @@ impl Log {
     /// A stock after an index. Only its version matters to the model.
     fn stock(&self, stock: usize, index: u64) -> Stock {
         let (price, version) = (Cents::new(100).expect("a small price"), self.version(stock, index));
-        Stock { name: name(stock), price, quantity: 100, trade_volume: 0, version, max_quantity: None }
+        Stock {
+            name: name(stock),
+            price,
+            quantity: 100,
+            trade_volume: 0,
+            version,
+            max_quantity: None,
+            is_removed: false,
+        }
     }
 }
 

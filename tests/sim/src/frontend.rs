@@ -7,8 +7,9 @@ use bazaar_domain::{
 };
 use bazaar_frontend::{
     leader_client::{
+        batcher::{self, Input, Output, WorkId},
         state,
-        state::{Answer, Effect as GatewayEffect, Event, Machine, Settings, Work, WorkId},
+        state::{Effect as GatewayEffect, Event, Machine, Settings},
     },
     lookup::cache::{Cache, Lookup, Sharing, StockResponse, Ticket},
 };
@@ -35,7 +36,8 @@ const LOOKUP_PAUSE: Duration = Duration::from_millis(25);
 #[derive(Debug)]
 enum Purpose {
     Probe(state::ProbeId),
-    Work(state::CallId),
+    Trades(batcher::CallId),
+    Reads(batcher::CallId),
     Fetch(OpId),
     Lease { session: u64 },
 }
@@ -101,12 +103,12 @@ impl Frontend {
     }
 
     pub fn asked(&mut self, op: OpId, action: &Action, now: MonotonicTime, out: &mut Effects) {
-        let work = match action {
+        let event = match action {
             Action::Lookup { stock } => return self.start_lookup(op, *stock, Sharing::default(), now, out),
-            Action::Trade(trade) => Work::Trades(vec![trade.clone()]),
-            Action::Read(read) => Work::Reads(vec![read.clone()]),
+            Action::Trade(trade) => Event::Operations(Input::Arrived(vec![(op as WorkId, vec![trade.clone().into()])])),
+            Action::Read(read) => Event::Queries(Input::Arrived(vec![(op as WorkId, vec![read.clone()])])),
         };
-        self.gateway(Event::Arrived(vec![(op as WorkId, work)]), now, out);
+        self.gateway(event, now, out);
     }
 
     pub fn receive(&mut self, from: Process, message: Message, now: MonotonicTime, out: &mut Effects) {
@@ -159,13 +161,19 @@ impl Frontend {
                 });
                 self.gateway(Event::ProbeDone { probe, result }, now, out);
             }
-            Some(Purpose::Work(call)) => {
+            Some(Purpose::Trades(call)) => {
                 let result = result.map(|response| match response {
-                    Response::Submitted(submitted) => Answer::Trades(submitted.decisions),
-                    Response::Reads(reads) => Answer::Reads(reads),
-                    response => unreachable!("{response:?} answers no work"),
+                    Response::Submitted(submitted) => submitted.decisions,
+                    response => unreachable!("{response:?} has no decisions"),
                 });
-                self.gateway(Event::CallDone { call, result }, now, out);
+                self.gateway(Event::Operations(Input::CallDone { call, result }), now, out);
+            }
+            Some(Purpose::Reads(call)) => {
+                let result = result.map(|response| match response {
+                    Response::Reads(results) => results,
+                    response => unreachable!("{response:?} has no results"),
+                });
+                self.gateway(Event::Queries(Input::CallDone { call, result }), now, out);
             }
             Some(Purpose::Fetch(op)) => self.fetched(op, result, now, out),
             Some(Purpose::Lease { session }) => self.schedule_renewal(call, session, now, out),
@@ -179,25 +187,21 @@ impl Frontend {
                 GatewayEffect::Probe { probe, replica, timeout } => {
                     self.call(replica_of(replica), Request::Health, timeout, Purpose::Probe(probe), now, out);
                 }
-                GatewayEffect::Call { call, replica, request, timeout, .. } => {
-                    let request = match request {
-                        Work::Trades(trades) => Request::Trades(trades),
-                        Work::Reads(reads) => Request::Reads(reads),
-                        Work::Leader => unreachable!("nobody asks for the leader"),
-                    };
-                    self.call(replica_of(replica), request, timeout, Purpose::Work(call), now, out);
+                GatewayEffect::Operations(Output::Call { call, replica, items, timeout, .. }) => {
+                    self.call(replica_of(replica), Request::Trades(items), timeout, Purpose::Trades(call), now, out);
+                }
+                GatewayEffect::Queries(Output::Call { call, replica, items, timeout, .. }) => {
+                    self.call(replica_of(replica), Request::Reads(items), timeout, Purpose::Reads(call), now, out);
                 }
                 // Leaders do not hand over in the simulation.
                 GatewayEffect::AskToLead { .. } => {}
-                GatewayEffect::Answer { id, result } => {
-                    let reply = match result {
-                        Ok(Answer::Trades(mut decisions)) => Reply::Decided(decisions.remove(0)),
-                        Ok(Answer::Reads(mut answers)) => Reply::Read(answers.remove(0)),
-                        Ok(Answer::Leader(_)) => unreachable!("nobody asks for the leader"),
-                        Err(error) => Reply::Failed(error),
-                    };
-                    out.reply(id as OpId, reply);
+                GatewayEffect::Operations(Output::Respond { id, result }) => {
+                    out.reply(id as OpId, result.map_or_else(Reply::Failed, |decisions| Reply::Decided(decisions[0])));
                 }
+                GatewayEffect::Queries(Output::Respond { id, result }) => {
+                    out.reply(id as OpId, result.map_or_else(Reply::Failed, |mut all| Reply::Read(all.remove(0))));
+                }
+                GatewayEffect::Leader(_) => unreachable!("nobody asks for the leader"),
             }
         }
         if let Some(at) = self.gateway.next_wake() {

@@ -3,12 +3,13 @@
 use std::{fmt, rc::Rc};
 
 use bazaar_domain::{
-    ApiError, MonotonicTime, Stock, StockName, Trade,
+    ApiError, MonotonicTime, Operation, Stock, StockName,
     api::Health,
     internal::{
-        InvalidationAck, InvalidationBatch, InventorySnapshot, LeaseGrant, OrderRead, OrderReadAnswer, PublishBatch,
-        PublishReply, Submitted, SubscribeReply, SubscribeRequest,
+        InvalidationAck, InvalidationBatch, InventorySnapshot, LeaseGrant, PublishBatch, PublishReply, Submitted,
+        SubscribeReply, SubscribeRequest,
     },
+    query::{Query, QueryResult},
 };
 use bazaar_service::CallError;
 
@@ -56,9 +57,9 @@ pub enum Request {
     /// To a replica: a health check.
     Health,
     /// To the leader.
-    Trades(Vec<Trade>),
+    Trades(Vec<Operation>),
     /// To the leader.
-    Reads(Vec<OrderRead>),
+    Reads(Vec<Query>),
     /// Catalog to replica, with the catalog's incarnation.
     Lease(u64),
     /// Leader to catalog.
@@ -80,7 +81,7 @@ pub enum Response {
     /// To [`Request::Trades`].
     Submitted(Submitted),
     /// To [`Request::Reads`].
-    Reads(Vec<OrderReadAnswer>),
+    Reads(Vec<QueryResult>),
     /// To [`Request::Lease`].
     Lease(LeaseGrant),
     /// To [`Request::Publish`] and [`Request::Inventory`].
@@ -174,7 +175,7 @@ pub enum Reply {
     Stock(Option<bazaar_domain::api::StockView>),
     Decided(bazaar_domain::order::Decision),
     /// To an order read.
-    Read(OrderReadAnswer),
+    Read(QueryResult),
     /// None of these.
     Failed(ApiError),
 }

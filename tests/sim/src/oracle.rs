@@ -6,9 +6,9 @@ use std::{
 };
 
 use bazaar_domain::{
-    CommitStatus, ErrorKind, IdempotencyKey, Order, Outcome, Side, Stock, StockName, Trade,
-    internal::{OrderRead, OrderReadAnswer},
+    self, CommitStatus, ErrorKind, IdempotencyKey, Order, Outcome, Side, Stock, StockName, Trade,
     order::{Decision, StoredOutcome},
+    query::{OrderByNumber, OrdersAfter, OutcomeByKey, Page, Query, QueryResult, StocksFrom, TypedQuery},
 };
 
 use crate::{
@@ -129,10 +129,10 @@ impl Oracle {
         match action {
             Action::Lookup { stock } => Before { version: self.shown[stock], ..Before::default() },
             Action::Trade(_) => Before::default(),
-            Action::Read(OrderRead::Stocks { from: Bound::Included(stock), .. }) => {
+            Action::Read(Query::Stocks(StocksFrom { from: Bound::Included(stock), .. })) => {
                 Before { version: self.shown.get(stock).copied().unwrap_or_default(), ..Before::default() }
             }
-            Action::Read(OrderRead::ByKey(key)) => {
+            Action::Read(Query::Outcome(OutcomeByKey(key))) => {
                 Before { key_is_known: self.known_keys.contains(key), ..Before::default() }
             }
             Action::Read(_) => Before { orders: self.orders_shown, ..Before::default() },
@@ -158,10 +158,8 @@ impl Oracle {
             return Err(Violation(format!("{decision:?} under {}, which no replica has applied", trade.key.as_str())));
         };
         let is_same = stored.fingerprint == trade.fingerprint();
-        let is_true = match decision.plain() {
-            Decision::Fresh(outcome) | Decision::Replayed(outcome) => is_same && outcome == stored.outcome,
-            Decision::KeyReused | Decision::Ordered { .. } => !is_same,
-        };
+        let is_true =
+            if is_same { decision.outcome() == Some(stored.outcome) } else { decision == Decision::KeyReused };
         if !is_true {
             return Err(Violation(format!("{decision:?} under {}, which has {stored:?}", trade.key.as_str())));
         }
@@ -188,22 +186,26 @@ impl Oracle {
         Ok(())
     }
 
-    fn read(&mut self, read: &OrderRead, before: Before, answer: &OrderReadAnswer) -> Verdict {
-        match (read, answer) {
-            (OrderRead::Stocks { from: Bound::Included(name), .. }, OrderReadAnswer::Stocks { stocks, .. }) => {
-                match stocks.first().filter(|stock| stock.name == *name) {
+    fn read(&mut self, read: &Query, before: Before, answer: &QueryResult) -> Verdict {
+        let corrupt = |error: bazaar_domain::ApiError| Violation(error.message);
+        match read {
+            Query::Stocks(query) => {
+                let stocks = query.decode_output(answer).map_err(corrupt)?.items;
+                match stocks.first().filter(|stock| Bound::Included(stock.name) == query.from) {
                     Some(stock) => self.show_stock(stock.name, before, stock.version, stock.quantity),
                     None if before.version > 0 => violated("a listed stock is reported as missing".to_owned()),
                     None => Ok(()),
                 }
             }
-            (OrderRead::ByNumber(number), OrderReadAnswer::Order(None)) if *number <= before.orders => {
-                violated(format!("order {number} is reported as missing, after order {} was shown", before.orders))
-            }
-            (OrderRead::ByNumber(number), OrderReadAnswer::Order(Some(order))) if order.number != *number => {
-                violated(format!("order {number} is shown as {order:?}"))
-            }
-            (OrderRead::Newest, OrderReadAnswer::Order(newest)) => {
+            Query::Order(query @ OrderByNumber(number)) => match query.decode_output(answer).map_err(corrupt)? {
+                None if *number <= before.orders => {
+                    violated(format!("order {number} is reported as missing, after order {} was shown", before.orders))
+                }
+                Some(order) if order.number != *number => violated(format!("order {number} is shown as {order:?}")),
+                order => order.iter().try_for_each(|order| self.show_order(order)),
+            },
+            Query::Newest(query) => {
+                let newest = query.decode_output(answer).map_err(corrupt)?;
                 let number = newest.as_ref().map_or(0, |order| order.number);
                 if number < before.orders {
                     return violated(format!(
@@ -213,21 +215,21 @@ impl Oracle {
                 }
                 newest.iter().try_for_each(|order| self.show_order(order))
             }
-            (OrderRead::ByNumber(_), OrderReadAnswer::Order(order)) => {
-                order.iter().try_for_each(|order| self.show_order(order))
-            }
-            (OrderRead::ByKey(key), OrderReadAnswer::Key(None)) if before.key_is_known => {
-                violated(format!("key {} is reported as unknown, after a client saw its outcome", key.as_str()))
-            }
-            (OrderRead::ByKey(_), OrderReadAnswer::Key(None)) => Ok(()),
-            (OrderRead::ByKey(key), OrderReadAnswer::Key(Some((stored, order)))) => {
-                if self.outcomes.get(key) != Some(stored) {
-                    return violated(format!("key {} is shown with {stored:?}", key.as_str()));
+            Query::Outcome(query @ OutcomeByKey(key)) => match &query.decode_output(answer).map_err(corrupt)? {
+                None if before.key_is_known => {
+                    violated(format!("key {} is reported as unknown, after a client saw its outcome", key.as_str()))
                 }
-                self.known_keys.insert(key.clone());
-                order.iter().try_for_each(|order| self.show_order(order))
-            }
-            (OrderRead::After { after, .. }, OrderReadAnswer::Page { orders, more, .. }) => {
+                None => Ok(()),
+                Some((stored, order)) => {
+                    if self.outcomes.get(key) != Some(stored) {
+                        return violated(format!("key {} is shown with {stored:?}", key.as_str()));
+                    }
+                    self.known_keys.insert(key.clone());
+                    order.iter().try_for_each(|order| self.show_order(order))
+                }
+            },
+            Query::Orders(query @ OrdersAfter { after, .. }) => {
+                let Page { items: orders, more, .. } = query.decode_output(answer).map_err(corrupt)?;
                 let through = after + orders.len() as u64;
                 if !orders.iter().map(|order| order.number).eq(after + 1..=through) {
                     return violated(format!("the orders after {after} are reported as {orders:?}"));
@@ -240,7 +242,6 @@ impl Oracle {
                 }
                 orders.iter().try_for_each(|order| self.show_order(order))
             }
-            (read, answer) => unreachable!("{answer:?} is no answer to {read:?}"),
         }
     }
 

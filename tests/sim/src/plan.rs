@@ -2,9 +2,7 @@
 
 use std::fmt;
 
-use bazaar_domain::{
-    Cents, IdempotencyKey, Listing, ListingChange, Quantity, Side, StockName, Trade, internal::OrderRead,
-};
+use bazaar_domain::{Cents, IdempotencyKey, Listing, ListingChange, Quantity, Side, StockName, Trade, query::Query};
 
 use crate::{
     clock::{MILLI, Micros, SECOND},
@@ -34,7 +32,7 @@ pub type OpId = usize;
 pub enum Action {
     Lookup { stock: StockName },
     Trade(Trade),
-    Read(OrderRead),
+    Read(Query),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

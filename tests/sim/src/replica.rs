@@ -9,15 +9,16 @@ use std::{
 };
 
 use bazaar_domain::{
-    ApiError, Command, CommitStatus, ErrorKind, MonotonicTime, Trade, api,
-    internal::{LeaseGrant, OrderRead, PublishBatch, Submitted},
+    ApiError, Command, CommitStatus, ErrorKind, MonotonicTime, Operation, api,
+    internal::{LeaseGrant, PublishBatch, Submitted},
+    query::Query,
 };
 use bazaar_order_raft::{
     catalog_sync::{
         lease::{Release, read_may_be_answered},
         publisher::{Effect as PublishEffect, Event as PublishEvent, Publisher},
     },
-    proposer::{Effect as IntakeEffect, Event as IntakeEvent, Intake, ItemKind, ProposalKey, RequestKey},
+    proposer::{Effect as IntakeEffect, Event as IntakeEvent, Intake, ProposalKey, RequestKey},
     raft::status::ReplicaStatus,
     state_machine::recent::{RecentEntries, RecentRange},
 };
@@ -74,7 +75,7 @@ impl Disk {
 /// A request on its way into the log.
 #[derive(Debug)]
 struct Submission {
-    trades: Vec<Trade>,
+    trades: Vec<Operation>,
     from: Process,
     call: CallId,
 }
@@ -82,7 +83,7 @@ struct Submission {
 /// An order read on its way.
 #[derive(Debug)]
 struct Reading {
-    reads: Vec<OrderRead>,
+    reads: Vec<Query>,
     from: Process,
     call: CallId,
     read_index: u64,
@@ -290,8 +291,6 @@ impl Replica {
             _ => false,
         };
         api::Health {
-            id: id_of(self.own),
-            role: status.role,
             leader: status.leader,
             term: status.term,
             ready,
@@ -300,12 +299,8 @@ impl Replica {
             committed: Some(self.raft.committed),
             applied: Some(self.state.last.index),
             orders: self.state.totals().orders,
-            accepts_terms: Some(true),
-            problems: Vec::new(),
-            damaged_copies: 0,
-            entry_version: None,
             cluster_id: Some(CLUSTER.into()),
-            voters: Vec::new(),
+            ..api::Health::new(id_of(self.own), status.role)
         }
     }
 
@@ -333,7 +328,7 @@ impl Replica {
         self.next_request += 1;
         let items = submission.trades.len();
         self.submissions.insert(request, submission);
-        self.intake(IntakeEvent::Submit { request, kind: ItemKind::Trades, items }, now, out);
+        self.intake(IntakeEvent::Submit { request, items }, now, out);
     }
 
     fn intake(&mut self, event: IntakeEvent, now: MonotonicTime, out: &mut Effects) {
@@ -342,7 +337,7 @@ impl Replica {
                 IntakeEffect::Propose { proposal, requests, .. } => {
                     let trades =
                         |request| std::mem::take(&mut self.submissions.get_mut(request).expect("it waits").trades);
-                    let command = Command::Trades(requests.iter().flat_map(trades).collect());
+                    let command = Command::new(requests.iter().flat_map(trades).collect());
                     self.propose(proposal, command, now, out);
                 }
                 IntakeEffect::Answer { request, index, decisions } => {
@@ -377,7 +372,7 @@ impl Replica {
         self.send(outgoing, out);
     }
 
-    fn read(&mut self, reads: Vec<OrderRead>, from: Process, call: CallId, now: MonotonicTime, out: &mut Effects) {
+    fn read(&mut self, reads: Vec<Query>, from: Process, call: CallId, now: MonotonicTime, out: &mut Effects) {
         let read_index = self.raft.committed.max(self.raft.own_first);
         let (term, give_up) = (self.raft.term, now.plus(READ_TIMEOUT));
         // Only a message that is sent from now on proves that this replica still led when the read arrived.

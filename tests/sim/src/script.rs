@@ -2,7 +2,10 @@
 
 use std::ops::{Bound, Range};
 
-use bazaar_domain::{Side, StockName, internal::OrderRead};
+use bazaar_domain::{
+    Side, StockName,
+    query::{NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Query, StocksFrom},
+};
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::{
@@ -195,12 +198,12 @@ impl Script {
         let stock = self.stock();
         let rng = &mut self.rng;
         let read = match rng.random_range(0..6) {
-            0..2 => OrderRead::ByNumber(rng.random_range(1..=orders)),
-            2 => OrderRead::ByKey(key(&format!("k{}", rng.random_range(0..self.keys)))),
-            3 => OrderRead::After { after: rng.random_range(0..orders), limit: READ_ORDERS_MAX },
-            4 => OrderRead::Newest,
+            0..2 => Query::Order(OrderByNumber(rng.random_range(1..=orders))),
+            2 => Query::Outcome(OutcomeByKey(key(&format!("k{}", rng.random_range(0..self.keys))))),
+            3 => Query::Orders(OrdersAfter { after: rng.random_range(0..orders), limit: READ_ORDERS_MAX }),
+            4 => Query::Newest(NewestOrder),
             // What a frontend does if the catalog cannot answer a lookup.
-            _ => OrderRead::Stocks { from: Bound::Included(stock), limit: 1 },
+            _ => Query::Stocks(StocksFrom { from: Bound::Included(stock), limit: 1 }),
         };
         self.ask(at, Action::Read(read));
     }
@@ -216,7 +219,7 @@ impl Script {
         if self.rng.random_bool(0.3) {
             let later = self.rng.random_range(at..at + LOOKED_AFTER_MAX).min(self.until - 1);
             let is_lookup = self.rng.random_bool(0.6);
-            let by_key = || Action::Read(OrderRead::ByKey(trade.key.clone()));
+            let by_key = || Action::Read(Query::Outcome(OutcomeByKey(trade.key.clone())));
             self.ask(later, if is_lookup { Action::Lookup { stock } } else { by_key() });
         }
         self.ops.push(Op { at, frontend, action: Action::Trade(trade) });

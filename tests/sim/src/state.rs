@@ -3,9 +3,11 @@
 use std::{collections::BTreeMap, ops::Bound, rc::Rc};
 
 use bazaar_domain::{
-    Command, IdempotencyKey, Listing, Order, Outcome, Stock, codec,
-    internal::{InventorySnapshot, OrderRead, OrderReadAnswer},
+    Command, IdempotencyKey, Listing, Order, Outcome, Stock,
+    internal::InventorySnapshot,
     order::{Decision, StoredOutcome, digest::Digest},
+    query::{Page, Query, QueryResult, TypedQuery},
+    records::Record,
 };
 use bazaar_order_raft::state_machine::{
     apply::{AppliedState, Applier, OutcomeLookup, StoreFault, Totals},
@@ -58,7 +60,7 @@ impl Applied {
     pub fn with_stocks(listings: Vec<Listing>) -> (Self, AppliedEntry) {
         let mut state = Self::default();
         let position = Position { term: 0, index: 1 };
-        let (_, note) = state.apply(position, Some(&Command::Listings(listings)), &mut RecentEntries::starting_at(0));
+        let (_, note) = state.apply(position, Some(&Command::new(listings)), &mut RecentEntries::starting_at(0));
         (state, note)
     }
 
@@ -77,10 +79,9 @@ impl Applied {
         let mut published = Vec::new();
         if let Some(command) = command {
             let mut applier = Applier::new(&mut self.state, &self.store);
-            let applied =
-                applier.apply(position.index, None, command.clone()).expect("a store in memory does not fail");
+            let applied = applier.apply(position.index, command).expect("a store in memory does not fail");
             let changes = applier.changes;
-            note.stocks = changes.stocks.iter().map(|name| self.state.stocks[name].stock).collect();
+            note.stocks = changes.stocks.keys().map(|name| self.state.stocks[name].stock).collect();
             note.outcomes = changes.outcomes.iter().map(|(key, outcome)| (key.clone(), *outcome)).collect();
             self.store.orders.extend(changes.orders.into_iter().map(|(_, record)| Rc::from(record)));
             self.store.outcomes.extend(changes.outcomes);
@@ -99,44 +100,33 @@ impl Applied {
     }
 
     /// Answers an order read like the real state machine. Also returns the highest log index that the answer shows.
-    pub fn read(&self, read: &OrderRead) -> (OrderReadAnswer, u64) {
+    pub fn read(&self, read: &Query) -> (QueryResult, u64) {
+        let shown = |number| self.order(number).map_or(0, |order| order.log_index);
+        let (newest, index) = (self.state.totals.orders, self.last.index);
         match read {
-            OrderRead::ByNumber(number) => self.one_order(*number),
-            OrderRead::Newest => self.one_order(self.state.totals.orders),
-            OrderRead::ByKey(key) => match self.store.outcomes.get(key).copied() {
-                None => (OrderReadAnswer::Key(None), 0),
-                Some(stored) => {
-                    let order = match stored.outcome {
-                        Outcome::Accepted { number, .. } => self.order(number),
-                        Outcome::Listed { .. } | Outcome::Rejected(_) => None,
-                    };
-                    (OrderReadAnswer::Key(Some((stored, order))), stored.log_index)
-                }
-            },
-            OrderRead::After { after, limit } => {
-                let mut orders: Vec<Order> =
-                    (after + 1..).map_while(|number| self.order(number)).take(limit + 1).collect();
-                let more = orders.len() > *limit;
-                orders.truncate(*limit);
-                (OrderReadAnswer::Page { orders, more, log_index: self.last.index }, self.last.index)
+            Query::Order(query) => (query.encode_output(&self.order(query.0)), shown(query.0)),
+            Query::Newest(query) => (query.encode_output(&self.order(newest)), shown(newest)),
+            Query::Outcome(query) => {
+                let found = self.store.outcomes.get(&query.0).map(|stored| match stored.outcome {
+                    Outcome::Accepted { number, .. } => (*stored, self.order(number)),
+                    _ => (*stored, None),
+                });
+                (query.encode_output(&found), found.map_or(0, |(stored, _)| stored.log_index))
             }
-            OrderRead::Stocks { from, limit } => {
-                let stocks = self.state.stocks.range((*from, Bound::Unbounded)).take(*limit);
-                let stocks = stocks.map(|(_, record)| record.stock).collect();
-                (OrderReadAnswer::Stocks { stocks, log_index: self.last.index }, self.last.index)
+            Query::Orders(query) => {
+                let orders = (query.after + 1..).map_while(|number| self.order(number));
+                (query.encode_output(&Page::new(orders, query.limit, index)), index)
+            }
+            Query::Stocks(query) => {
+                let stocks = self.state.stocks.range((query.from, Bound::Unbounded)).map(|(_, record)| record.stock);
+                (query.encode_output(&Page::new(stocks, query.limit, index)), index)
             }
         }
     }
 
-    fn one_order(&self, number: u64) -> (OrderReadAnswer, u64) {
-        let order = self.order(number);
-        let shows = order.as_ref().map_or(0, |order| order.log_index);
-        (OrderReadAnswer::Order(order), shows)
-    }
-
     fn order(&self, number: u64) -> Option<Order> {
         let record = self.store.orders.get(usize::try_from(number.checked_sub(1)?).ok()?)?;
-        Some(codec::decode(record).expect("it was encoded here"))
+        Some(Order::from_record(record).expect("it was encoded here"))
     }
 
     pub fn inventory(&self) -> InventorySnapshot {

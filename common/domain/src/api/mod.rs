@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
-    command::Trade,
     error::ApiError,
     inventory::{Rejection, Stock},
+    operation::Trade,
     order::{Decision, Order, Outcome},
     values::{Cents, IdempotencyKey, KeyScope, Quantity, Reference, ReplicaId, Side, StockName, Timestamp},
 };
@@ -125,20 +125,15 @@ impl From<Result<TradeReceipt, ApiError>> for BatchAnswer {
 
 /// The answer to a trade, and whether it is a replay of an earlier answer.
 pub fn trade_answer(decision: &Decision) -> (bool, Result<TradeReceipt, ApiError>) {
-    let answer = |outcome: &Outcome| match *outcome {
-        Outcome::Accepted { number, stock_version } => Ok(TradeReceipt { transaction_number: number, stock_version }),
-        Outcome::Rejected(rejection) => Err(ApiError::from(rejection)),
-        // A listing change already used the key.
-        Outcome::Listed { .. } => Err(ApiError::key_reused()),
-    };
-    match decision {
-        Decision::Fresh(outcome) => (false, answer(outcome)),
-        Decision::Replayed(outcome) => (true, answer(outcome)),
-        Decision::KeyReused => (false, Err(ApiError::key_reused())),
-        Decision::Ordered { number, stock_version, .. } => {
-            (false, Ok(TradeReceipt { transaction_number: *number, stock_version: *stock_version }))
+    let result = match decision.outcome() {
+        Some(Outcome::Accepted { number, stock_version }) => {
+            Ok(TradeReceipt { transaction_number: number, stock_version })
         }
-    }
+        Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
+        // The key belongs to another operation.
+        _ => Err(ApiError::key_reused()),
+    };
+    (decision.is_replay(), result)
 }
 
 /// An order.
@@ -274,13 +269,12 @@ pub struct Health {
     pub applied: Option<u64>,
     /// The number of orders that the replica stores.
     pub orders: u64,
-    /// Whether trades can have a limit price, a reference or a required version: not before all replicas have been
-    /// upgraded. Missing in the first versions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub accepts_terms: Option<bool>,
-    /// The newest version of log entries that the replica can apply. Missing before version 3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub entry_version: Option<u8>,
+    /// The version of the cluster, which decides what it accepts. It rises when all replicas have been upgraded.
+    #[serde(default)]
+    pub cluster_version: u8,
+    /// The newest cluster version that the replica's program supports.
+    #[serde(default)]
+    pub program_version: u8,
     /// The id of the cluster. Order numbers, versions and log indexes are only comparable within one cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
@@ -296,6 +290,28 @@ pub struct Health {
 }
 
 impl Health {
+    /// A replica of this program that is not ready, and has neither a log nor a leader.
+    pub fn new(id: ReplicaId, role: Role) -> Self {
+        Self {
+            id,
+            role,
+            leader: None,
+            term: 0,
+            ready: false,
+            quorum_ack_age_ms: None,
+            last_log_index: None,
+            committed: None,
+            applied: None,
+            orders: 0,
+            cluster_version: crate::version::OLDEST,
+            program_version: crate::version::NEWEST,
+            cluster_id: None,
+            voters: Vec::new(),
+            problems: Vec::new(),
+            damaged_copies: 0,
+        }
+    }
+
     /// Whether the replica has a new data directory, and waits until an operator adds it to a cluster.
     pub fn has_no_data(&self) -> bool {
         self.role == Role::Joining && self.problems.is_empty()

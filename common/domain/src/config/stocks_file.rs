@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use toml::de::{DeTable, DeValue};
 
 use crate::{
-    command::{Listing, ListingChange},
     config::{ConfigError, toml_error},
     limits::STOCK_QUANTITY_MAX,
+    operation::{Listing, ListingChange},
     values::{Cents, IdempotencyKey, InvalidValue, StockName},
 };
 

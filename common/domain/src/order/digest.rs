@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::order::Order;
+use crate::{order::Order, records::Record, version};
 
 /// Fits a digest and an order with a key of usual length.
 const CHAINED_BYTES: usize = 256;
@@ -14,12 +14,13 @@ const CHAINED_BYTES: usize = 256;
 pub struct Digest([u8; 32]);
 
 impl Digest {
+    /// The digest after one more order of the newest cluster version.
     #[must_use]
     pub fn extended(&self, order: &Order) -> Self {
-        self.extended_by_record(&crate::codec::encode(order))
+        self.extended_by_record(&order.to_record(version::NEWEST))
     }
 
-    /// Like [`Self::extended`], for an encoded order.
+    /// The digest after one more order, given as it is stored.
     #[must_use]
     pub fn extended_by_record(&self, record: &[u8]) -> Self {
         // Hashing one buffer is faster than hashing its parts.

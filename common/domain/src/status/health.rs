@@ -254,22 +254,14 @@ mod tests {
 
     fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaReport {
         let health = Health {
-            id,
-            role,
             leader,
             term: 7,
             ready: true,
-            quorum_ack_age_ms: None,
             last_log_index: Some(40),
             committed: Some(40),
             applied: Some(40),
             orders: 9,
-            accepts_terms: Some(true),
-            problems: Vec::new(),
-            damaged_copies: 0,
-            entry_version: None,
-            cluster_id: None,
-            voters: Vec::new(),
+            ..Health::new(id, role)
         };
         ReplicaReport { id, health: Ok(health), leads_for: None }
     }

@@ -123,7 +123,7 @@ pub struct DiskView {
 pub struct EntryView {
     pub index: u64,
     pub term: u64,
-    /// `blank`, `membership`, `trades` or `listings`.
+    /// `blank`, `membership`, `upgrade`, the kind of its operations (`trades`, `listings`), or `mixed`.
     pub kind: String,
     /// When the leader received the items.
     #[serde(default, skip_serializing_if = "Option::is_none")]

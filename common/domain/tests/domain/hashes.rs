@@ -1,8 +1,8 @@
 //! The exact bytes that are hashed. Replicas of different versions compare fingerprints and digests.
 
 use bazaar_domain::{
-    Cents, IdempotencyKey, Listing, Order, Quantity, Side, StockName, Trade, codec, command::ListingChange,
-    order::digest::Digest,
+    Cents, IdempotencyKey, Listing, Order, Quantity, Side, StockName, Trade, operation::ListingChange,
+    order::digest::Digest, records::Record,
 };
 
 fn first_eight(message: &[u8]) -> u64 {
@@ -50,7 +50,7 @@ fn a_digest_hashes_the_previous_digest_and_the_record() {
         };
         let first = Digest::default().extended(&order);
         let text = |bytes: &[u8]| blake3::hash(bytes).to_hex().to_string();
-        let expected = text(&[&[0; 32], &codec::encode(&order)[..]].concat());
+        let expected = text(&[&[0; 32], &order.to_record(4)[..]].concat());
         assert_eq!(first.to_string(), expected, "key of {key_bytes} bytes");
     }
 }

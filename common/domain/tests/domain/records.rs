@@ -1,12 +1,15 @@
 //! Records, errors and configuration files.
 
 use bazaar_domain::{
-    ApiError, Cents, Command, ErrorKind, IdempotencyKey, Listing, Order, Outcome, Quantity, Reference, Rejection, Side,
-    StockName, Timestamp, Trade,
+    ApiError, Cents, Command, ErrorKind, IdempotencyKey, Listing, ListingChange, Order, Outcome, Quantity, Reference,
+    Rejection, Side, Stock, StockName, Timestamp, Trade,
     api::{ErrorBody, trade_answer},
-    codec::{DecodeError, RECORD_VERSION, decode, decode_stamped, encode, encode_stamped},
+    codec::{DecodeError, RECORD_VERSION, decode, encode},
     config::{ClusterConfig, stocks_file::parse_stocks},
+    inventory::StockRecord,
     order::{Decision, digest::Digest},
+    records::{Record, decode_command, encode_command},
+    version,
 };
 use proptest::prelude::*;
 
@@ -32,36 +35,34 @@ fn records_begin_with_their_version_and_round_trip() {
     assert_eq!(decode::<Order>(&bytes).unwrap(), order(1));
 }
 
-/// Clusters are upgraded replica by replica, and data directories outlive many versions.
+/// Data directories outlive many versions, and digests cover these bytes. If this test fails, add a new layout instead of
+/// changing the numbers.
 #[test]
-fn trades_and_orders_without_details_have_the_layout_of_the_first_versions() {
-    let Order { number, key, name, side, quantity, price, stock_version, log_index, .. } = order(1);
-    let trade = Trade::new(key.clone(), name, side, quantity);
-    assert_eq!(encode(&trade), encode(&(&key, name, side, quantity)));
-    let first = encode(&(number, key, name, side, quantity, price, stock_version, log_index));
-    assert_eq!(encode(&order(1)), first);
+fn stored_layouts_never_change() {
+    fn check<T: Record + PartialEq + std::fmt::Debug>(value: &T, version: u8, bytes: &[u8]) {
+        assert_eq!(value.to_record(version), bytes);
+        assert_eq!(T::from_record(bytes).unwrap(), *value);
+    }
+    let full = Order { time: Some(Timestamp::from_millis(5)), reference: Reference::new("r").ok(), ..order(1) };
+    check(&order(1), 1, &[1, 1, 1, b'k', 1, b'S', 0, 3, 191, 12, 2, 7]);
+    check(&full, 3, &[1, 1, 1, b'k', 1, b'S', 2, 1, 5, 1, 1, b'r', 3, 191, 12, 2, 7]);
+    check(&full, 4, &[4, 1, 1, b'k', 1, b'S', 0, 3, 191, 12, 2, 7, 1, 5, 1, 1, b'r']);
+    let Order { key, name, side, quantity, price, time, reference, .. } = full;
+    let stock = Stock { name, price, quantity: 0, trade_volume: 3, version: 2, max_quantity: None, is_removed: true };
+    check(&StockRecord { stock, listed: 3 }, 3, &[1, 1, b'S', 191, 12, 0, 3, 2, 1, 0, 3]);
+    check(&StockRecord { stock, listed: 3 }, 4, &[4, 1, b'S', 191, 12, 0, 3, 2, 0, 1, 6]);
+    let trade = Trade { key: key.clone(), name, side, quantity, limit_price: None, stock_version: Some(9), reference };
+    let operations = vec![trade.into(), Listing { key, name, change: ListingChange::Remove }.into()];
+    let command = Command { version: 4, time, operations };
+    let bytes = [4, 1, 5, 2, 0, 1, b'k', 1, b'S', 0, 3, 0, 1, 9, 1, 1, b'r', 1, 1, b'k', 1, b'S', 3];
+    assert_eq!(encode_command(&command), bytes);
+    assert_eq!(decode_command(&bytes).unwrap(), command);
 }
 
 #[test]
-fn details_round_trip_in_records() {
-    let (time, reference) = (Some(Timestamp::from_millis(1_700_000_000_123)), Reference::new("cart 17").ok());
-    let order = Order { time, reference: reference.clone(), ..order(1) };
-    assert_eq!(decode::<Order>(&encode(&order)).unwrap(), order);
-    let plain = Trade::new(order.key, order.name, Side::Sell, order.quantity);
-    let trades = [
-        Trade { limit_price: Cents::new(0).ok(), ..plain.clone() },
-        Trade { stock_version: Some(7), ..plain.clone() },
-        Trade { reference, ..plain },
-    ];
-    for trade in &trades {
-        assert_eq!(decode::<Trade>(&encode(trade)).unwrap(), *trade);
-        assert!(!Command::Trades(vec![trade.clone()]).is_plain());
-    }
-    let command = Command::Trades(trades.to_vec());
-    let stamped = encode_stamped(Timestamp::from_millis(5), &command);
-    assert!(matches!(decode::<Command>(&stamped), Err(DecodeError::Version { .. })));
-    assert_eq!(decode_stamped(&stamped).unwrap(), (Some(Timestamp::from_millis(5)), command.clone()));
-    assert_eq!(decode_stamped(&encode(&command)).unwrap(), (None, command));
+fn an_entry_of_a_newer_cluster_version_is_not_decoded() {
+    let newer = Command { version: version::NEWEST + 1, time: None, operations: Vec::new() };
+    assert!(matches!(decode_command(&encode_command(&newer)), Err(DecodeError::Version { .. })));
 }
 
 #[test]
@@ -76,31 +77,19 @@ fn records_with_another_version_or_length_are_rejected() {
     assert!(matches!(decode::<Order>(&[]), Err(DecodeError::Empty)));
 }
 
-/// Frontends and replicas of earlier versions, which run beside new ones during an upgrade, use the struct.
-#[test]
-fn a_list_of_trades_has_the_same_record_as_a_struct_with_only_that_list() {
-    #[derive(serde::Serialize)]
-    struct SubmitTrades {
-        trades: Vec<Trade>,
-    }
-    let Order { key, name, side, quantity, .. } = order(1);
-    let trades = vec![Trade::new(key, name, side, quantity); 300];
-    assert_eq!(encode(&trades), encode(&SubmitTrades { trades }));
-}
-
 proptest! {
     #[test]
     fn decoding_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        let _ = decode::<Command>(&bytes);
-        let _ = decode::<Order>(&bytes);
+        let _ = decode_command(&bytes);
+        let _ = Order::from_record(&bytes);
     }
 
     #[test]
     fn trades_round_trip(keys in prop::collection::vec("[ -~]{1,255}", 0..20), quantity in 1..1_000_000_000_u64) {
         let (name, quantity) = (StockName::new("S").unwrap(), Quantity::new(quantity).unwrap());
         let trades = keys.iter().map(|key| Trade::new(IdempotencyKey::new(key).unwrap(), name, Side::Sell, quantity));
-        let command = Command::Trades(trades.collect());
-        prop_assert_eq!(decode::<Command>(&encode(&command)).unwrap(), command);
+        let command = Command::new(trades.collect());
+        prop_assert_eq!(decode_command(&encode_command(&command)).unwrap(), command);
     }
 }
 

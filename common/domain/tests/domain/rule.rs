@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 fn stock(quantity: u64, max_quantity: Option<u64>) -> Stock {
     let (name, price) = (StockName::new("S").unwrap(), Cents::new(1_599).unwrap());
-    Stock { name, price, quantity, trade_volume: 0, version: 1, max_quantity }
+    Stock { name, price, quantity, trade_volume: 0, version: 1, max_quantity, is_removed: false }
 }
 
 fn trade(side: Side, quantity: u64) -> Trade {

@@ -90,7 +90,7 @@ fn a_sent_trade_is_unknown_at_its_deadline_and_the_others_in_its_call_continue()
 #[test]
 fn a_read_fails_at_its_deadline_without_an_outcome() {
     let mut harness = Harness::with_leader();
-    let id = harness.submit(vec![Work::Reads(vec![OrderRead::ByNumber(1)])])[0];
+    let id = harness.submit(vec![Work::Reads(vec![Query::Order(OrderByNumber(1))])])[0];
     harness.call_fails(CallError::Timeout);
     harness.run_to_with(10_000, |_| Err(CallError::Refused));
     let error = harness.error_of(id);
@@ -152,7 +152,7 @@ proptest! {
                     keys.insert(harness.submit(vec![work])[0], (key, harness.now));
                 }
                 Op::Read => {
-                    let id = harness.submit(vec![Work::Reads(vec![OrderRead::ByNumber(1)])])[0];
+                    let id = harness.submit(vec![Work::Reads(vec![Query::Order(OrderByNumber(1))])])[0];
                     keys.insert(id, (String::new(), harness.now));
                 }
                 Op::Wait(millis) => harness.run_to(harness.now + millis),
@@ -168,9 +168,9 @@ proptest! {
                         0 => Err(CallError::Refused),
                         1 => Err(answered(ErrorKind::NotLeader, Some(CommitStatus::NotApplied), None)),
                         2 => { applied.add(&request); Err(CallError::Timeout) }
-                        _ => { applied.add(&request); Ok(reply_to(&request)) }
+                        _ => { applied.add(&request); Ok(()) }
                     };
-                    harness.step(Event::CallDone { call, result });
+                    harness.step(call_done(call, &request, result));
                 }
             }
         }

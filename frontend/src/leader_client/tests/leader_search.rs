@@ -213,7 +213,8 @@ fn a_leader_with_a_higher_term_replaces_the_current_one() {
 #[test]
 fn a_request_for_the_leader_returns_the_confirmed_one() {
     let mut harness = Harness::with_leader();
-    let id = harness.submit(vec![Work::Leader])[0];
+    let id = LEADER_REQUEST;
+    harness.step(Event::LeaderRequested);
     let Ok(Answer::Leader(view)) = harness.answer_of(id) else { panic!("no leader") };
     assert_eq!((view.leader, view.term, view.ready, view.quorum_ack_age_ms), (3, 5, true, Some(12)));
 }
@@ -221,7 +222,8 @@ fn a_request_for_the_leader_returns_the_confirmed_one() {
 #[test]
 fn a_request_for_the_leader_waits_for_the_end_of_the_search() {
     let mut harness = Harness::new();
-    let id = harness.submit(vec![Work::Leader])[0];
+    let id = LEADER_REQUEST;
+    harness.step(Event::LeaderRequested);
     assert!(!harness.is_answered(id));
     harness.probe_answers(3, Err(CallError::Timeout));
     harness.probe_answers(2, Err(CallError::Refused));

@@ -6,18 +6,45 @@ mod leader_search;
 mod sending;
 
 use bazaar_domain::{
-    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, MonotonicTime, Outcome, Quantity, ReplicaId, Side,
-    StockName, Trade,
-    api::{Health, Role, ServiceAddress},
-    internal::{OrderRead, OrderReadAnswer},
+    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, MonotonicTime, Operation, Outcome, Quantity, ReplicaId,
+    Side, StockName, Trade,
+    api::{Health, LeaderView, Role, ServiceAddress},
     order::Decision,
+    query::{OrderByNumber, Query, QueryResult, TypedQuery},
 };
 use bazaar_service::CallError;
 
-use crate::leader_client::state::{Answer, CallId, Effect, Event, Machine, ProbeId, Settings, Work, WorkId};
+use super::{
+    batcher::{CallId, Input, Output, WorkId},
+    state::{Effect, Event, Machine, ProbeId, Settings},
+};
 
 const TRADE_DEADLINE_MS: u64 = 10_000;
 const CHECK_EVERY_MS: u64 = 500;
+
+/// A request or a call of either kind, so that tests can keep them in one list.
+#[derive(Debug, Clone, PartialEq)]
+enum Work {
+    Trades(Vec<Operation>),
+    Reads(Vec<Query>),
+}
+
+impl Work {
+    fn keys(&self) -> impl Iterator<Item = &IdempotencyKey> {
+        let operations = if let Self::Trades(operations) = self { &operations[..] } else { &[] };
+        operations.iter().map(Operation::key)
+    }
+}
+
+#[derive(Debug, PartialEq)]
+enum Answer {
+    Trades(Vec<Decision>),
+    Reads(Vec<QueryResult>),
+    Leader(LeaderView),
+}
+
+/// The ID under which the harness keeps the response to [`Event::LeaderRequested`].
+const LEADER_REQUEST: WorkId = WorkId::MAX;
 
 /// The state machine, its clock, and its output that the test has not handled yet.
 struct Harness {
@@ -64,9 +91,18 @@ impl Harness {
         for effect in self.machine.step(event, MonotonicTime::from_millis(self.now)) {
             match effect {
                 Effect::Probe { probe, replica, .. } => self.probes.push((probe, replica)),
-                Effect::Call { call, replica, request, .. } => self.calls.push((call, replica, request)),
+                Effect::Operations(Output::Call { call, replica, items, .. }) => {
+                    self.calls.push((call, replica, Work::Trades(items)))
+                }
+                Effect::Queries(Output::Call { call, replica, items, .. }) => {
+                    self.calls.push((call, replica, Work::Reads(items)))
+                }
                 Effect::AskToLead { replica, .. } => self.asked_to_lead.push((replica, self.now)),
-                Effect::Answer { id, result } => self.answers.push((id, result)),
+                Effect::Operations(Output::Respond { id, result }) => {
+                    self.answers.push((id, result.map(Answer::Trades)))
+                }
+                Effect::Queries(Output::Respond { id, result }) => self.answers.push((id, result.map(Answer::Reads))),
+                Effect::Leader(result) => self.answers.push((LEADER_REQUEST, result.map(Answer::Leader))),
             }
         }
     }
@@ -92,11 +128,16 @@ impl Harness {
     }
 
     fn submit(&mut self, works: Vec<Work>) -> Vec<WorkId> {
-        let works: Vec<(WorkId, Work)> = works.into_iter().zip(self.next_work..).map(|(work, id)| (id, work)).collect();
-        let ids: Vec<WorkId> = works.iter().map(|(id, _)| *id).collect();
-        self.next_work += ids.len() as u64;
-        self.step(Event::Arrived(works));
-        ids
+        let (first, mut trades) = (self.next_work, Vec::new());
+        for work in works {
+            match work {
+                Work::Trades(items) => trades.push((self.next_work, items)),
+                Work::Reads(items) => self.step(Event::Queries(Input::Arrived(vec![(self.next_work, items)]))),
+            }
+            self.next_work += 1;
+        }
+        self.step(Event::Operations(Input::Arrived(trades)));
+        (first..self.next_work).collect()
     }
 
     fn trade(&mut self, key: &str) -> WorkId {
@@ -113,12 +154,12 @@ impl Harness {
     /// Answers the oldest open call. All trades are accepted and numbered from 1.
     fn call_succeeds(&mut self) {
         let (call, _, request) = self.calls.remove(0);
-        self.step(Event::CallDone { call, result: Ok(reply_to(&request)) });
+        self.step(call_done(call, &request, Ok(())));
     }
 
     fn call_fails(&mut self, error: CallError) {
-        let (call, ..) = self.calls.remove(0);
-        self.step(Event::CallDone { call, result: Err(error) });
+        let (call, _, request) = self.calls.remove(0);
+        self.step(call_done(call, &request, Err(error)));
     }
 
     /// The replicas of the open health checks, oldest first.
@@ -144,25 +185,32 @@ impl Harness {
     }
 }
 
-fn trade(key: &str) -> Trade {
+fn trade(key: &str) -> Operation {
     Trade::new(
         IdempotencyKey::new(key).unwrap(),
         StockName::new("GameStart").unwrap(),
         Side::Buy,
         Quantity::new(1).unwrap(),
     )
+    .into()
 }
 
 fn one_trade(key: &str) -> Work {
     Work::Trades(vec![trade(key)])
 }
 
-/// Accepts all trades, with numbers from 1, and finds no orders.
-fn reply_to(request: &Work) -> Answer {
-    if request.trades().is_empty() {
-        return Answer::Reads(vec![OrderReadAnswer::Order(None); request.reads().len()]);
+/// The end of a call. If it succeeds, it accepts all trades, with numbers from 1, and finds no orders.
+fn call_done(call: CallId, request: &Work, result: Result<(), CallError>) -> Event {
+    match request {
+        Work::Trades(items) => {
+            let result = result.map(|()| (1..).take(items.len()).map(accepted).collect());
+            Event::Operations(Input::CallDone { call, result })
+        }
+        Work::Reads(items) => {
+            let result = result.map(|()| vec![OrderByNumber(1).encode_output(&None); items.len()]);
+            Event::Queries(Input::CallDone { call, result })
+        }
     }
-    Answer::Trades((1..).take(request.trades().len()).map(accepted).collect())
 }
 
 fn accepted(number: u64) -> Decision {
@@ -171,8 +219,6 @@ fn accepted(number: u64) -> Decision {
 
 fn health(id: ReplicaId, role: Role, leads: Option<ReplicaId>, term: u64) -> Result<Health, CallError> {
     Ok(Health {
-        id,
-        role,
         leader: leads,
         term,
         ready: true,
@@ -181,12 +227,7 @@ fn health(id: ReplicaId, role: Role, leads: Option<ReplicaId>, term: u64) -> Res
         committed: Some(9),
         applied: Some(9),
         orders: 3,
-        accepts_terms: Some(true),
-        problems: Vec::new(),
-        damaged_copies: 0,
-        entry_version: None,
-        cluster_id: None,
-        voters: Vec::new(),
+        ..Health::new(id, role)
     })
 }
 

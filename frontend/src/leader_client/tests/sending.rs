@@ -102,12 +102,12 @@ fn reads_and_trades_do_not_wait_for_each_other() {
     let mut harness = Harness::with_leader();
     harness.trade("a");
     harness.trade("b");
-    let id = harness.submit(vec![Work::Reads(vec![OrderRead::ByNumber(7)])])[0];
-    assert_eq!(harness.calls[2].2, Work::Reads(vec![OrderRead::ByNumber(7)]));
+    let id = harness.submit(vec![Work::Reads(vec![Query::Order(OrderByNumber(7))])])[0];
+    assert_eq!(harness.calls[2].2, Work::Reads(vec![Query::Order(OrderByNumber(7))]));
     for _ in 0..3 {
         harness.call_succeeds();
     }
-    assert_eq!(harness.answer_of(id), &Ok(Answer::Reads(vec![OrderReadAnswer::Order(None)])));
+    assert_eq!(harness.answer_of(id), &Ok(Answer::Reads(vec![OrderByNumber(7).encode_output(&None)])));
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn failed_trades_are_retried_first_and_in_order() {
     }
     // The second call fails first.
     let (call, ..) = harness.calls.remove(1);
-    harness.step(Event::CallDone { call, result: Err(CallError::Refused) });
+    harness.step(Event::Operations(Input::CallDone { call, result: Err(CallError::Refused) }));
     harness.call_fails(CallError::Refused);
     harness.probe_answers(3, Err(CallError::Refused));
     harness.probe_answers(2, leader(2, 6));
@@ -186,7 +186,7 @@ fn an_answer_that_does_not_match_the_call_is_a_failure() {
     let mut harness = Harness::with_leader();
     let id = harness.trade("a");
     let (call, ..) = harness.calls.remove(0);
-    harness.step(Event::CallDone { call, result: Ok(Answer::Trades(vec![])) });
+    harness.step(Event::Operations(Input::CallDone { call, result: Ok(vec![]) }));
     assert!(!harness.is_answered(id));
     assert_eq!(harness.machine.leader(), None);
 }

@@ -29,7 +29,7 @@ impl Log {
     fn new() -> Self {
         let change = ListingChange::List { price: Cents::new(100).unwrap(), quantity: 1_000, max_quantity: None };
         let listing = Listing { key: "list".parse().unwrap(), name: "A".parse().unwrap(), change };
-        Self(Vec::new()).voters(0, &[&[1, 2, 3]]).command(1, &Command::Listings(vec![listing]))
+        Self(Vec::new()).voters(0, &[&[1, 2, 3]]).command(1, &Command::new(vec![listing]))
     }
 
     fn with(&self, entry: Entry) -> Self {
@@ -37,7 +37,7 @@ impl Log {
     }
 
     fn command(&self, term: u64, command: &Command) -> Self {
-        let payload = EntryPayload::Normal(LogCommand::encode(command, None));
+        let payload = EntryPayload::Normal(LogCommand::encode(command));
         self.with(Entry { log_id: log_id(term, self.0.len() as u64), payload })
     }
 
@@ -53,7 +53,7 @@ impl Log {
         (0..count).fold(self.clone(), |log, _| {
             let key = format!("key-{term}-{}", log.0.len()).parse().unwrap();
             let trade = Trade::new(key, "A".parse().unwrap(), Side::Buy, Quantity::new(1).unwrap());
-            log.command(term, &Command::Trades(vec![trade]))
+            log.command(term, &Command::new(vec![trade]))
         })
     }
 }

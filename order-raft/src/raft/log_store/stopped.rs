@@ -70,7 +70,7 @@ mod tests {
     use std::{collections::BTreeMap, fs};
 
     use bazaar_domain::{
-        Command, IdempotencyKey, Quantity, Side, StockName, command::Trade, status::raft_view::LogPosition,
+        Command, IdempotencyKey, Quantity, Side, StockName, operation::Trade, status::raft_view::LogPosition,
     };
     use openraft::EntryPayload;
     use serde_json::json;
@@ -92,7 +92,7 @@ mod tests {
             Side::Buy,
             Quantity::new(3).unwrap(),
         );
-        let payload = EntryPayload::Normal(LogCommand::encode(&Command::Trades(vec![trade]), None));
+        let payload = EntryPayload::Normal(LogCommand::encode(&Command::new(vec![trade])));
         Entry { log_id: log_id(2, index), payload }
     }
 

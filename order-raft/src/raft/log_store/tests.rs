@@ -145,7 +145,7 @@ async fn a_brief_list_reaches_the_newest_entry_even_if_entries_are_large() {
             Quantity::new(1).unwrap(),
         )
     };
-    let command = LogCommand::encode(&Command::Trades((0..2_000).map(trade).collect()), None);
+    let command = LogCommand::encode(&Command::new((0..2_000).map(trade).collect()));
     let entry = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(command.clone()) };
     append(&mut log, (0..30).map(entry)).await;
     assert!(log.entries(None, 30).unwrap().len() < 5, "one read does not return all entries");

@@ -3,7 +3,7 @@
 use std::io;
 
 use bazaar_domain::{
-    Command, Trade,
+    Command, Operation,
     codec::DecodeError,
     status::raft_view::{EntryView, LogPosition},
 };
@@ -51,10 +51,9 @@ impl EntryBrief {
         let (kind, count) = match &entry.payload {
             EntryPayload::Blank => ("blank", 0),
             EntryPayload::Membership(_) => ("membership", 1),
-            EntryPayload::Normal(command) => match command.decode()?.1 {
-                Command::Trades(trades) => ("trades", trades.len()),
-                Command::Listings(listings) => ("listings", listings.len()),
-            },
+            EntryPayload::Normal(command) => {
+                command.decode().map(|command| (kind(&command), command.operations.len()))?
+            }
         };
         Ok(Self { index: entry.log_id.index, term: entry.log_id.leader_id.term, kind, count })
     }
@@ -74,22 +73,31 @@ pub fn entry_view(entry: &Entry) -> Result<EntryView, DecodeError> {
         }
         EntryPayload::Normal(command) => {
             let command = command.decode()?;
-            time = command.0;
-            match command.1 {
-                Command::Trades(trades) => ("trades", trades.iter().map(trade_item).collect()),
-                Command::Listings(listings) => ("listings", listings.iter().map(|listing| json!(listing)).collect()),
-            }
+            time = command.time;
+            (kind(&command), command.operations.iter().map(item).collect())
         }
     };
     let (index, term) = (entry.log_id.index, entry.log_id.leader_id.term);
     Ok(EntryView { index, term, kind: kind.to_owned(), time, items })
 }
 
-/// In the log, the field is called `side`; in requests, [`Trade`] calls it `type`.
-fn trade_item(trade: &Trade) -> Value {
-    let mut item = json!(trade);
-    if let Some(side) = item.as_object_mut().and_then(|item| item.remove("type")) {
-        item["side"] = side;
+fn kind(command: &Command) -> &'static str {
+    match command.operations.split_first() {
+        None => "upgrade",
+        Some((first, rest)) if rest.iter().all(|other| other.kind() == first.kind()) => first.kind(),
+        Some(_) => "mixed",
+    }
+}
+
+/// The fields of the operation that are set, and a `text` for people.
+fn item(operation: &Operation) -> Value {
+    let mut item = json!({ "text": operation.to_string() });
+    // Serde wraps the fields in an object with the name of the variant.
+    let wrapped = json!(operation);
+    let fields = wrapped.as_object().and_then(|wrapper| wrapper.values().next()?.as_object());
+    for (name, value) in fields.into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+        // What requests call `type` is `side` in the log.
+        item[if name == "type" { "side" } else { name }] = value.clone();
     }
     item
 }

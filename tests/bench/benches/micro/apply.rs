@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, hint::black_box, time::Duration};
 
-use bazaar_domain::{IdempotencyKey, Stock, order::StoredOutcome};
+use bazaar_domain::{IdempotencyKey, Stock, inventory::StockRecord, order::StoredOutcome};
 use bazaar_order_raft::state_machine::{
-    apply::{AppliedState, Applier, OutcomeLookup, StockRecord, StoreFault},
+    apply::{AppliedState, Applier, OutcomeLookup, StoreFault},
     store::{Faults, Position, StateDb},
 };
 use criterion::{BatchSize, BenchmarkGroup, Criterion, Throughput, measurement::WallTime};
@@ -33,7 +33,7 @@ fn in_memory(group: &mut BenchmarkGroup<'_, WallTime>) {
             || (state(), command(0, TRADES)),
             |(mut state, command)| {
                 let mut applier = Applier::new(&mut state, &outcomes);
-                let applied = applier.apply(1, None, command).expect("lookups in memory cannot fail");
+                let applied = applier.apply(1, &command).expect("lookups in memory cannot fail");
                 (black_box(applied), applier.changes)
             },
             BatchSize::SmallInput,
@@ -54,7 +54,7 @@ fn with_database(group: &mut BenchmarkGroup<'_, WallTime>) {
             },
             |(index, command)| {
                 let mut applier = Applier::new(&mut state, &database);
-                let applied = applier.apply(index, None, command).expect("cannot read the database");
+                let applied = applier.apply(index, &command).expect("cannot read the database");
                 let changes = applier.changes;
                 database.commit(&changes, &state, &position).expect("cannot write the database");
                 (black_box(applied), changes)

@@ -21,8 +21,8 @@ pub(crate) fn measure(criterion: &mut Criterion) {
 fn log_command(criterion: &mut Criterion) {
     let (command, mut group) = (command(0, TRADES), criterion.benchmark_group("codec/log-command-64"));
     group.throughput(Throughput::Elements(TRADES));
-    group.bench_function("encode", |bencher| bencher.iter(|| LogCommand::encode(black_box(&command), None)));
-    let encoded = LogCommand::encode(&command, None);
+    group.bench_function("encode", |bencher| bencher.iter(|| LogCommand::encode(black_box(&command))));
+    let encoded = LogCommand::encode(&command);
     group.bench_function("decode", |bencher| bencher.iter(|| black_box(&encoded).decode()));
     group.finish();
 }

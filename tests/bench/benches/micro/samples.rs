@@ -11,7 +11,15 @@ pub(crate) fn name(stock: u64) -> StockName {
 /// A stock with enough pieces for all runs.
 pub(crate) fn stock(number: u64) -> Stock {
     let price = Cents::new(1_599).expect("a valid price");
-    Stock { name: name(number), price, quantity: 1_000_000_000_000, trade_volume: 0, version: 1, max_quantity: None }
+    Stock {
+        name: name(number),
+        price,
+        quantity: 1_000_000_000_000,
+        trade_volume: 0,
+        version: 1,
+        max_quantity: None,
+        is_removed: false,
+    }
 }
 
 /// Keys are unique and ascending, like UUIDv7.
@@ -23,5 +31,5 @@ pub(crate) fn trade(number: u64) -> Trade {
 }
 
 pub(crate) fn command(first: u64, trades: u64) -> Command {
-    Command::Trades((first..first + trades).map(trade).collect())
+    Command::new((first..first + trades).map(trade).collect())
 }

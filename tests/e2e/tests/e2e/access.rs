@@ -62,8 +62,9 @@ const REPLICA_SERVICE: &[Rule] = &[
     (PROBES, CLUSTER, None),
     (&["GET /health", "GET /ping"], CLUSTER, None),
     (&["GET /orders", "GET /orders/{number}"], &[Frontend, Operator], None),
-    (&["POST /orders", "POST /reads", "POST /lead"], &[Frontend], None),
-    (&["POST /listings", "POST /lease"], &[Catalog], None),
+    (&["POST /orders", "POST /queries", "POST /lead"], &[Frontend], None),
+    (&["POST /operations"], &[Frontend, Catalog], None),
+    (&["POST /lease"], &[Catalog], None),
 ];
 const REPLICA_ADMIN: &[Rule] = &[
     (PROBES, CLUSTER, None),
@@ -353,7 +354,8 @@ impl Table {
         let address = cluster.reached_at(Name::Replica(id), true)?.to_string();
         for channel in [0_u8, 1] {
             self.routes += 1;
-            let hello = codec::encode(&("test-cluster", (2_u64, 0_u64), (id, 0_u64), channel));
+            let hello =
+                codec::encode(&("test-cluster", (2_u64, 0_u64), (id, 0_u64), channel, bazaar_domain::version::NEWEST));
             let frame = [&u32::try_from(hello.len())?.to_be_bytes()[..], &hello].concat();
             for (certificate, connector) in self.connectors.clone() {
                 // The length and the version are followed by the variant of the reply.

@@ -84,7 +84,7 @@ fn malformed_requests() -> Vec<(&'static str, Vec<u8>, &'static [&'static str])>
         ("two hosts", post("host: y\r\ncontent-length: 39\r\n", trade), &["400"]),
         (
             "two media types",
-            post("content-type: application/vnd.bazaar.record\r\ncontent-length: 39\r\n", trade),
+            post("content-type: application/vnd.bazaar.record.v4\r\ncontent-length: 39\r\n", trade),
             &["415"],
         ),
     ]

@@ -2,9 +2,10 @@
 
 use anyhow::{Context, Result, ensure};
 use bazaar_domain::{
-    Trade,
-    codec::{self, RECORD_MEDIA_TYPE},
-    internal::{InvalidatedStocks, InvalidationBatch, OrderRead, PublishBatch, READS_PATH},
+    Trade, codec,
+    codec::RECORD_MEDIA_TYPE,
+    internal::{InvalidatedStocks, InvalidationBatch, PublishBatch, QUERIES_PATH},
+    query::{NewestOrder, OrderByNumber, Query},
 };
 use bazaar_tests::{Cluster, Name};
 use reqwest::Method;
@@ -70,8 +71,12 @@ async fn calls_get_the_same_answers_on_the_fast_path_and_from_the_http_server() 
                 ("/orders", ("x-cluster-id", "another"), TRADE.into()),
                 ("/orders", ("content-type", "text/plain"), TRADE.into()),
                 ("/orders", ("content-type", "application/json"), batch),
-                (READS_PATH, RECORD, codec::encode(&vec![OrderRead::ByNumber(1), OrderRead::Newest])),
-                ("/reads", ("x-cluster-id", "another"), codec::encode(&Vec::<OrderRead>::new())),
+                (
+                    QUERIES_PATH,
+                    RECORD,
+                    codec::encode(&vec![Query::Order(OrderByNumber(1)), Query::Newest(NewestOrder)]),
+                ),
+                ("/reads", ("x-cluster-id", "another"), codec::encode(&Vec::<Query>::new())),
             ],
         ),
         (Name::Catalog, vec![("/orders", RECORD, codec::encode(&publish)), ("/orders", RECORD, b"\x02".to_vec())]),

@@ -1,11 +1,16 @@
 //! A cluster can be upgraded process by process, in any order, while clients trade. `scripts/check-upgrade` builds an
-//! earlier version and runs these tests.
+//! earlier version and runs those tests. Data from before cluster version 4 needs a full stop, and is tested always.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use anyhow::{Result, ensure};
-use bazaar_tests::{Cluster, Name, cluster::wait_success, wait_until};
+use bazaar_tests::{Cluster, Name, cluster::wait_success, project, wait_until};
 use serde_json::{Value, json};
+
+use crate::local_cluster::Local;
 
 /// The folder with the programs of the earlier version.
 const PREVIOUS: &str = "BAZAAR_PREVIOUS_PROGRAMS";
@@ -51,16 +56,13 @@ async fn upgrade(order: [Name; 5]) -> Result<()> {
             (acknowledged(&records) >= before + TRADES).then_some(())
         })
         .await?;
-        // Earlier frontends do not know the field, and new ones do not send it to earlier replicas.
         let (status, answer) = trade(&cluster, limited.clone()).await?;
-        ensure!([200, 400, 503].contains(&status), "{name} is upgraded, and a limited trade fails: {status} {answer}");
+        ensure!(status == 200, "{name} is upgraded, and a limited trade fails: {status} {answer}");
     }
-    let order = wait_until("trades can have a limit price", || async {
-        let (status, answer) = trade(&cluster, limited.clone()).await.ok()?;
-        (status == 200).then_some(answer["data"].clone())
+    wait_until("the cluster has the newest version", || async {
+        cluster.health(1).await.ok().filter(|health| health.cluster_version == bazaar_domain::version::NEWEST)
     })
     .await?;
-    ensure!(order["time"].is_string() && order["reference"] == "cart 17", "{order}");
     clients.signal("TERM")?;
     let report = wait_success(clients).await?;
     ensure!(report.contains("mismatches: 0"), "{report}");
@@ -77,19 +79,58 @@ async fn replicas_last() -> Result<()> {
     upgrade([Name::Frontend(1), Name::Catalog, Name::Replica(3), Name::Replica(2), Name::Replica(1)]).await
 }
 
-#[tokio::test]
-async fn a_quoted_key_buys_once_while_leaders_of_both_versions_take_turns() -> Result<()> {
-    let Some(mut cluster) = start_previous().await? else { return Ok(()) };
-    cluster.programs = None;
-    cluster.stop(Name::Replica(1)).await?;
-    cluster.restart(Name::Replica(1)).await?;
-    for leader in [1, 2, 1, 3] {
-        cluster.transfer(leader).await?;
-        let request = cluster.client().post(format!("{}/orders", cluster.url_of(Name::Replica(leader))));
-        let trade = json!({"name": "S1", "type": "buy", "quantity": 1});
-        request.header("Idempotency-Key", "\"cart\"").json(&trade).send().await?.error_for_status()?;
+/// Sends the requests of `requests.json` again: every kind of operation with its key, then reads of stocks, orders,
+/// outcomes and the digest. Each must get the response that the old programs gave.
+async fn repeat_old_requests(cluster: &Cluster) -> Result<()> {
+    let requests: Vec<Value> = serde_json::from_slice(&std::fs::read(cluster.folder().join("requests.json"))?)?;
+    for old in requests {
+        let url = old["url"].as_str().unwrap_or_default();
+        let mut request = match &old["body"] {
+            Value::Null => cluster.client().get(url),
+            body => cluster.client().post(url).json(body),
+        };
+        if let Some(key) = old["key"].as_str() {
+            request = request.header("Idempotency-Key", key);
+        }
+        let response: Value = request.send().await?.json().await?;
+        ensure!(response == old["response"], "{old}\nnow gets {response}");
     }
-    let (_, page) = cluster.get(&format!("{}/orders", cluster.url())).await?;
-    ensure!(page["data"].as_array().is_some_and(|orders| orders.len() == 1), "{page}");
+    Ok(())
+}
+
+/// `version-3.tar.gz` has the files of a cluster that was killed at version 3, and a backup of it. Replica 3 had applied its
+/// whole log, replica 2 only a part, and replica 1 is so far behind that it needs a snapshot. Their addresses are part of
+/// the data, so this test has a loopback address of its own instead of free ports.
+#[tokio::test]
+async fn data_and_backups_of_version_3_keep_their_orders_keys_and_outcomes() -> Result<()> {
+    for way in ["start", "restore", "recover"] {
+        let local = Local::prepare()?;
+        let cluster = &local.prepared;
+        let path = |name: &str| cluster.folder().join(name).to_string_lossy().into_owned();
+        let archive = project().join("tests/e2e/version-3.tar.gz");
+        ensure!(Command::new("tar").arg("-xf").arg(archive).current_dir(cluster.folder()).status()?.success());
+        let bazaar = |arguments: &[&str]| -> Result<String> {
+            let mut command = Command::new(bazaar_tests::process::binary("bazaar"));
+            command.args(["--config", &path("cluster.toml"), "--url", "http://127.3.3.3:18080"]).args(arguments);
+            let done = crate::local_cluster::run(command)?;
+            ensure!(done.status.success(), "{way}, {arguments:?}: {done:?}");
+            Ok(done.out)
+        };
+        if way != "start" {
+            std::fs::rename(local.data(), path("old"))?;
+            let source = if way == "restore" { "orders.backup" } else { "old/replica-2" };
+            bazaar(&[way, &path(source), "--data", &path("data")])?;
+        }
+        local.succeeds(&["start"])?;
+        let raised = || async { bazaar(&["log"]).ok().filter(|log| log.contains("upgrade")) };
+        wait_until("the leader raises the cluster version", raised).await?;
+        repeat_old_requests(cluster).await?;
+        // Now orders of both layouts are in one chain of digests.
+        bazaar(&["trade", "buy", "C", "1"])?;
+        local.succeeds(&["kill", "3"])?;
+        local.succeeds(&["restart", "3"])?;
+        bazaar(&["order", "1216"])?;
+        bazaar(&["check"])?;
+    }
     Ok(())
 }

@@ -173,6 +173,7 @@ fn framed(record: &[u8]) -> Vec<u8> {
 /// One connection of each side, and every message alone.
 pub(crate) fn peer_message_seeds() -> Vec<Vec<u8>> {
     let hello = Hello {
+        version: bazaar_domain::version::NEWEST,
         cluster_id: "bazaar-0123456789abcdef".into(),
         from: RaftId::initial(1),
         to: RaftId { replica: 2, incarnation: 0xabcd },

@@ -4,15 +4,19 @@ use std::collections::BTreeMap;
 
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange, codec,
+    inventory::StockRecord,
     order::{Decision, StoredOutcome, digest::Digest},
+    records::Record,
 };
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     state_machine::{
-        apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, OutcomeLookup, StockRecord, StoreFault, Totals},
+        apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, OutcomeLookup, StoreFault, Totals},
         apply_entry, index_of,
         recent::RecentEntries,
-        store::{META, ORDERS, OUTCOMES, POSITION_KEY, Position, Row, STOCKS, TOTALS_KEY, digest_key, put_rows},
+        store::{
+            META, ORDERS, OUTCOMES, POSITION_KEY, Position, Row, STOCKS, TOTALS_KEY, VERSION_KEY, digest_key, put_rows,
+        },
     },
 };
 use serde::de::DeserializeOwned;
@@ -29,9 +33,9 @@ impl Rows {
         Some(codec::decode(record).expect("a stored record can be decoded"))
     }
 
-    fn of_family<T: DeserializeOwned>(&self, family: &'static str) -> Vec<T> {
+    fn of_family<T: Record>(&self, family: &'static str) -> Vec<T> {
         let rows = self.0.iter().filter(|((found, _), _)| *found == family);
-        rows.map(|(_, record)| codec::decode(record).expect("a stored record can be decoded")).collect()
+        rows.map(|(_, record)| T::from_record(record).expect("a stored record can be decoded")).collect()
     }
 }
 
@@ -58,7 +62,8 @@ impl InMemory {
         let records: Vec<StockRecord> = rows.of_family(STOCKS);
         let stocks = records.into_iter().map(|record| (record.stock.name, record)).collect();
         let recent = RecentEntries::starting_at(index_of(position.last_applied));
-        Self { rows, state: AppliedState { stocks, totals, ..AppliedState::default() }, position, recent }
+        let version = rows.read(META, VERSION_KEY).unwrap_or_default();
+        Self { rows, state: AppliedState { stocks, totals, version }, position, recent }
     }
 }
 
@@ -119,8 +124,7 @@ impl Replica for InMemory {
         let stored = number - number % DIGEST_EVERY_ORDERS;
         let start = if stored == 0 { Digest::default() } else { self.rows.read(META, &digest_key(stored))? };
         (stored + 1..=number).try_fold(start, |digest, next| {
-            let order: Order = self.rows.read(ORDERS, &next.to_be_bytes())?;
-            Some(digest.extended(&order))
+            Some(digest.extended_by_record(self.rows.0.get(&(ORDERS, next.to_be_bytes().to_vec()))?))
         })
     }
 

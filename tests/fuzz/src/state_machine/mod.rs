@@ -11,12 +11,13 @@ use std::collections::BTreeMap;
 use arbitrary::Unstructured;
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange,
+    inventory::StockRecord,
     order::{Decision, StoredOutcome, digest::Digest},
 };
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     state_machine::{
-        apply::{DIGEST_EVERY_ORDERS, StockRecord, Totals},
+        apply::{DIGEST_EVERY_ORDERS, Totals},
         store::Row,
     },
 };

@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 
 use bazaar_domain::{
-    Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Outcome, Rejection, Side, Stock, StockChange,
+    Cents, IdempotencyKey, Listing, ListingChange, Operation, Order, Outcome, Rejection, Side, Stock, StockChange,
     StockName, Trade,
+    inventory::StockRecord,
     limits::STOCK_QUANTITY_MAX,
     order::{Decision, StoredOutcome, digest::Digest},
 };
-use bazaar_order_raft::{
-    raft::types::Entry,
-    state_machine::apply::{StockRecord, Totals},
-};
+use bazaar_order_raft::{raft::types::Entry, state_machine::apply::Totals};
 use openraft::EntryPayload;
 
 /// Large enough that no calculation here overflows.
@@ -28,6 +26,7 @@ struct ModelStock {
     bought_by_clients: Number,
     version: u64,
     max_quantity: Option<u64>,
+    is_removed: bool,
 }
 
 impl ModelStock {
@@ -40,7 +39,7 @@ impl ModelStock {
     }
 
     fn is_listed(&self) -> bool {
-        self.max_quantity != Some(0)
+        !self.is_removed
     }
 
     fn volume(&self) -> Number {
@@ -48,9 +47,9 @@ impl ModelStock {
     }
 
     fn to_stock(&self, name: StockName) -> Stock {
-        let (quantity, trade_volume) = (to_u64(self.quantity()), to_u64(self.volume()));
+        let (quantity, trade_volume) = (to_u64(self.quantity()), to_u64(self.volume().min(MAX)));
         let (price, version, max_quantity) = (self.price, self.version, self.max_quantity);
-        Stock { name, price, quantity, trade_volume, version, max_quantity }
+        Stock { name, price, quantity, trade_volume, version, max_quantity, is_removed: self.is_removed }
     }
 }
 
@@ -70,17 +69,11 @@ pub(super) struct Expected {
     pub(super) changes: Vec<StockChange>,
 }
 
-#[derive(Debug, PartialEq)]
-enum Item {
-    Trade(Trade),
-    Listing(Listing),
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Model {
     stocks: BTreeMap<StockName, ModelStock>,
     /// The first item with each key, its log index and its outcome.
-    decided: BTreeMap<IdempotencyKey, (Item, u64, Outcome)>,
+    decided: BTreeMap<IdempotencyKey, (Operation, u64, Outcome)>,
     pub(super) orders: Vec<Order>,
     /// The digest after each order.
     digests: Vec<Digest>,
@@ -89,21 +82,17 @@ pub(super) struct Model {
 impl Model {
     pub(super) fn apply(&mut self, entry: &Entry) -> Expected {
         let EntryPayload::Normal(command) = &entry.payload else { return Expected::default() };
-        let items: Vec<Item> = match command.decode().expect("the plan encoded it").1 {
-            Command::Trades(trades) => trades.into_iter().map(Item::Trade).collect(),
-            Command::Listings(listings) => listings.into_iter().map(Item::Listing).collect(),
-        };
         let mut expected = Expected::default();
-        for item in items {
+        for item in command.decode().expect("the plan encoded it").operations {
             self.item(entry.log_id.index, item, &mut expected);
         }
         expected
     }
 
-    fn item(&mut self, index: u64, item: Item, expected: &mut Expected) {
+    fn item(&mut self, index: u64, item: Operation, expected: &mut Expected) {
         let (key, name) = match &item {
-            Item::Trade(trade) => (trade.key.clone(), trade.name),
-            Item::Listing(listing) => (listing.key.clone(), listing.name),
+            Operation::Trade(trade) => (trade.key.clone(), trade.name),
+            Operation::Listing(listing) => (listing.key.clone(), listing.name),
         };
         let decision = match self.decided.get(&key) {
             Some((first, _, outcome)) if *first == item => Decision::Replayed(*outcome),
@@ -111,15 +100,17 @@ impl Model {
             None => {
                 let previous_version = self.stocks.get(&name).map(|stock| stock.version);
                 let result = match &item {
-                    Item::Trade(trade) => self.trade(index, trade),
-                    Item::Listing(listing) => self.listing(listing),
+                    Operation::Trade(trade) => self.trade(index, trade),
+                    Operation::Listing(listing) => self.listing(listing),
                 };
                 let outcome = result.unwrap_or_else(Outcome::Rejected);
                 let mut decision = Decision::Fresh(outcome);
                 if result.is_ok() {
                     let stock = self.stocks[&name].to_stock(name);
                     expected.changes.push(StockChange { previous_version, stock });
-                    decision = decision.with_details(stock.price, None);
+                    if let Outcome::Accepted { number, stock_version } = outcome {
+                        decision = Decision::Ordered { number, stock_version, price: stock.price, time: None };
+                    }
                 }
                 self.decided.insert(key, (item, index, outcome));
                 decision
@@ -140,7 +131,6 @@ impl Model {
                 return Err(Rejection::InsufficientQuantity { available: to_u64(stock.quantity()) });
             }
             Side::Sell if stock.quantity() + quantity > stock.max() => return Err(limit(stock.max())),
-            _ if stock.volume() + quantity > MAX => return Err(limit(MAX)),
             Side::Buy => stock.bought_by_clients += quantity,
             Side::Sell => stock.sold_by_clients += quantity,
         }
@@ -165,10 +155,18 @@ impl Model {
                     _ => {}
                 }
                 let (listed, sold_by_clients, bought_by_clients, version) = (0, 0, 0, 0);
-                let new = ModelStock { price, listed, sold_by_clients, bought_by_clients, version, max_quantity };
+                let new = ModelStock {
+                    price,
+                    listed,
+                    sold_by_clients,
+                    bought_by_clients,
+                    version,
+                    max_quantity,
+                    is_removed: false,
+                };
                 let stock = self.stocks.entry(listing.name).or_insert(new);
                 stock.listed += Number::from(quantity);
-                (stock.price, stock.max_quantity) = (price, max_quantity);
+                (stock.price, stock.max_quantity, stock.is_removed) = (price, max_quantity, false);
                 stock
             }
             _ => self.listed(listing.name)?,
@@ -182,7 +180,7 @@ impl Model {
             ListingChange::Reprice { price } => stock.price = price,
             ListingChange::Remove => {
                 stock.listed -= stock.quantity();
-                stock.max_quantity = Some(0);
+                (stock.max_quantity, stock.is_removed) = (None, true);
             }
         }
         stock.version += 1;
@@ -214,10 +212,7 @@ impl Model {
 
     pub(super) fn outcomes(&self) -> impl Iterator<Item = (IdempotencyKey, StoredOutcome)> {
         self.decided.iter().map(|(key, (item, log_index, outcome))| {
-            let fingerprint = match item {
-                Item::Trade(trade) => trade.fingerprint(),
-                Item::Listing(listing) => listing.fingerprint(),
-            };
+            let fingerprint = item.fingerprint();
             (key.clone(), StoredOutcome { fingerprint, log_index: *log_index, outcome: *outcome })
         })
     }

@@ -70,8 +70,8 @@ impl Plan {
                     large += 1;
                     Step::Entry(Payload::Command(large_command(large, stock(u)?)))
                 }
-                8..=10 => Step::Entry(Payload::Command(Command::Listings(several(u, listing)?))),
-                _ => Step::Entry(Payload::Command(Command::Trades(several(u, trade)?))),
+                8..=10 => Step::Entry(Payload::Command(Command::new(several(u, listing)?))),
+                _ => Step::Entry(Payload::Command(Command::new(several(u, trade)?))),
             };
             steps.push(step);
         }
@@ -85,7 +85,7 @@ pub(super) fn entry(index: usize, payload: Payload) -> Entry {
     let payload = match payload {
         Payload::Blank => EntryPayload::Blank,
         Payload::Members => EntryPayload::Membership(members()),
-        Payload::Command(command) => EntryPayload::Normal(LogCommand::encode(&command, None)),
+        Payload::Command(command) => EntryPayload::Normal(LogCommand::encode(&command)),
     };
     Entry { log_id: log_id(1 + index / 16, index), payload }
 }
@@ -158,7 +158,7 @@ fn large_command(round: usize, name: StockName) -> Command {
             Quantity::new(1).expect("positive"),
         )
     };
-    Command::Trades((0..LARGE_COMMAND_TRADES).map(trade).collect())
+    Command::new((0..LARGE_COMMAND_TRADES).map(trade).collect())
 }
 
 /// Each seed lists a stock and trades it. Together they use every kind of step.

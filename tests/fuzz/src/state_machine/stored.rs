@@ -4,16 +4,13 @@ use std::{fs, path::Path, sync::Arc};
 
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange,
+    inventory::StockRecord,
     order::{Decision, StoredOutcome, digest::Digest},
 };
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     snapshot_dir::SnapshotDir,
-    state_machine::{
-        State,
-        apply::{StockRecord, Totals},
-        store::Row,
-    },
+    state_machine::{State, apply::Totals, store::Row},
 };
 use tempfile::TempDir;
 

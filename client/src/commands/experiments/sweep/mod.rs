@@ -109,7 +109,7 @@ fn svg_files(report: &SweepReport) -> [(&'static str, String); Request::ALL.len(
         let name = match request {
             Request::Lookup => "lookup.svg",
             Request::Trade => "trade.svg",
-            Request::OrderRead => "order-read.svg",
+            Request::Query => "order-read.svg",
         };
         (name, charts(report, request))
     })
@@ -119,7 +119,7 @@ fn charts(report: &SweepReport, request: Request) -> String {
     let (mean, p99) = match request {
         Request::Lookup => ("Lookup: mean", "Lookup: 99th percentile"),
         Request::Trade => ("Trade: mean", "Trade: 99th percentile"),
-        Request::OrderRead => ("Order read: mean", "Order read: 99th percentile"),
+        Request::Query => ("Order read: mean", "Order read: 99th percentile"),
     };
     let charts = [
         chart(report, request, mean, |latencies| latencies.mean_ms),

@@ -45,17 +45,17 @@ pub enum Request {
     /// `POST /orders`.
     Trade,
     /// `GET /orders/{number}`.
-    OrderRead,
+    Query,
 }
 
 impl Request {
-    pub const ALL: [Self; 3] = [Self::Lookup, Self::Trade, Self::OrderRead];
+    pub const ALL: [Self; 3] = [Self::Lookup, Self::Trade, Self::Query];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Lookup => "lookup",
             Self::Trade => "trade",
-            Self::OrderRead => "order read",
+            Self::Query => "order read",
         }
     }
 
@@ -63,7 +63,7 @@ impl Request {
         match self {
             Self::Lookup => &report.lookup,
             Self::Trade => &report.trade,
-            Self::OrderRead => &report.order_read,
+            Self::Query => &report.order_read,
         }
     }
 }
@@ -235,7 +235,7 @@ mod tests {
         assert_eq!((lookups.mean_ms.median.round(), lookups.p99_ms.median.round()), (6.0, 6.0));
         assert_eq!((point.hits_percent.median, point.retries), (50.0, 3));
         assert_eq!(point.latencies[&Request::Trade].count, 2, "a repeat without trades says nothing about trades");
-        assert!(!point.latencies.contains_key(&Request::OrderRead));
+        assert!(!point.latencies.contains_key(&Request::Query));
     }
 
     #[test]

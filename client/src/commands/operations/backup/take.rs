@@ -340,22 +340,14 @@ mod tests {
 
     fn health(id: ReplicaId, role: Role, ready: bool, applied: u64) -> Health {
         Health {
-            id,
-            role,
             leader: Some(3),
             term: 1,
             ready,
-            quorum_ack_age_ms: None,
             last_log_index: Some(12),
             committed: Some(10),
             applied: Some(applied),
             orders: 5,
-            accepts_terms: Some(true),
-            problems: Vec::new(),
-            damaged_copies: 0,
-            entry_version: None,
-            cluster_id: None,
-            voters: Vec::new(),
+            ..Health::new(id, role)
         }
     }
 

@@ -1,6 +1,6 @@
 //! Log entries as text.
 
-use bazaar_domain::{command::ListingChange, status::raft_view::EntryView};
+use bazaar_domain::status::raft_view::EntryView;
 use serde_json::Value;
 
 use crate::output::{counted, table, table_text};
@@ -42,16 +42,12 @@ fn summary(items: &[Value]) -> String {
     format!("{}: {}", counted(items.len() as u64, "item"), shown.join(", "))
 }
 
-/// One item, such as `buy 3 GameStart`, `list GameStart: 100 at 15.99` or `voters 1, 2, 3`. Items of newer versions are shown
+/// One item, such as `buy 3 GameStart`, `list GameStart: 100 at 15.99` or `voters 1, 2, 3`. Other items are shown
 /// as JSON, truncated.
 fn item_text(item: &Value) -> String {
-    let text = |field: &str| item.get(field).and_then(Value::as_str);
-    if let Some(text) = membership_text(item).or_else(|| listing_text(text("name")?, item.get("change")?)) {
-        return text;
-    }
-    match (text("side").or(text("type")), item.get("quantity").and_then(Value::as_u64), text("name")) {
-        (Some(side), Some(quantity), Some(name)) => format!("{side} {quantity} {name}"),
-        _ => item.to_string().chars().take(ITEM_CHARS_MAX).collect(),
+    match item["text"].as_str() {
+        Some(text) => text.to_owned(),
+        None => membership_text(item).unwrap_or_else(|| item.to_string().chars().take(ITEM_CHARS_MAX).collect()),
     }
 }
 
@@ -60,28 +56,15 @@ fn membership_text(item: &Value) -> Option<String> {
     Some(format!("voters {}", voters.join(", ")))
 }
 
-fn listing_text(name: &str, change: &Value) -> Option<String> {
-    Some(match serde_json::from_value(change.clone()).ok()? {
-        ListingChange::List { price, quantity, max_quantity } => {
-            let most = max_quantity.map(|most| format!(", at most {most}")).unwrap_or_default();
-            format!("list {name}: {quantity} at {price}{most}")
-        }
-        ListingChange::Reprice { price } => format!("reprice {name} to {price}"),
-        ListingChange::Restock { quantity } => format!("restock {name} by {quantity}"),
-        ListingChange::Remove => format!("remove {name}"),
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::{Cents, IdempotencyKey, StockName, command::Listing};
     use serde_json::json;
 
     use super::*;
 
     #[test]
     fn trades_are_listed_and_long_entries_are_truncated() {
-        let trade = json!({"key": "k", "name": "BoarCo", "side": "buy", "quantity": 3});
+        let trade = json!({"key": "k", "name": "BoarCo", "text": "buy 3 BoarCo"});
         assert_eq!(summary(&[]), "-");
         assert_eq!(summary(std::slice::from_ref(&trade)), "1 item: buy 3 BoarCo");
         let many = vec![trade; 5];
@@ -89,19 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn listing_changes_and_memberships_are_readable() {
-        let name = StockName::new("BoarCo").unwrap();
-        let text = |change| {
-            let listing = Listing { key: IdempotencyKey::new("k").unwrap(), name, change };
-            item_text(&json!(listing))
-        };
-        let price = Cents::new(1_599).unwrap();
-        assert_eq!(text(ListingChange::List { price, quantity: 5, max_quantity: None }), "list BoarCo: 5 at 15.99");
-        let bounded = ListingChange::List { price, quantity: 5, max_quantity: Some(9) };
-        assert_eq!(text(bounded), "list BoarCo: 5 at 15.99, at most 9");
-        assert_eq!(text(ListingChange::Reprice { price }), "reprice BoarCo to 15.99");
-        assert_eq!(text(ListingChange::Restock { quantity: 7 }), "restock BoarCo by 7");
-        assert_eq!(text(ListingChange::Remove), "remove BoarCo");
+    fn memberships_are_readable() {
         assert_eq!(summary(&[json!({ "voters": [1, 2, 3] })]), "voters 1, 2, 3");
     }
 

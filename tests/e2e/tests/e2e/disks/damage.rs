@@ -200,7 +200,7 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
         record.stock.price = Cents::new(1)?;
     }
     db.commit(
-        &Changes { stocks: state.stocks.keys().copied().collect(), ..Changes::default() },
+        &Changes { stocks: state.stocks.keys().map(|name| (*name, state.version)).collect(), ..Changes::default() },
         &state,
         &db.position()?,
     )?;

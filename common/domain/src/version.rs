@@ -1,0 +1,42 @@
+//! The cluster version, which lets replicas be upgraded one at a time (ADR 0012).
+//!
+//! Every log entry names a version, and the highest one applied so far is the version of the cluster. It decides which
+//! operations the leader accepts, by which rules they are applied, and in which layout the results are stored. So all
+//! replicas change their behaviour at the same log entry, whichever program each of them runs.
+//!
+//! | version | what it added |
+//! |---|---|
+//! | 1 | trades and listing changes |
+//! | 2 | time, limit price, required version and reference; removal of stocks |
+//! | 3 | a full trade volume rejects no trade |
+//! | 4 | [`crate::Operation`]; apply normalizes keys; new layouts of orders and stocks |
+
+pub type ClusterVersion = u8;
+
+/// The newest version that this program can apply.
+pub const NEWEST: ClusterVersion = 4;
+/// The oldest version that this program writes to the log. It reads the data of all versions, but does not talk to
+/// programs that lack this one.
+pub const OLDEST: ClusterVersion = 4;
+
+/// The version to which a cluster can be raised, if any. `members` has the newest version of each member's program, or
+/// `None` for a member that does not respond. Such a member may still run an old program, which a newer entry would stop.
+pub fn next(current: ClusterVersion, members: &[Option<ClusterVersion>]) -> Option<ClusterVersion> {
+    // `None` sorts before every version.
+    let common = members.iter().copied().min()??;
+    if common > current { Some(common) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::next;
+
+    #[test]
+    fn the_version_rises_only_to_what_all_members_are_known_to_support() {
+        assert_eq!(next(4, &[Some(6), Some(5), Some(7)]), Some(5));
+        assert_eq!(next(4, &[Some(5), Some(4), Some(5)]), None);
+        assert_eq!(next(4, &[Some(5), None, Some(5)]), None);
+        assert_eq!(next(5, &[Some(4)]), None);
+        assert_eq!(next(4, &[]), None);
+    }
+}
