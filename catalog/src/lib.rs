@@ -19,7 +19,7 @@ use std::{path::PathBuf, sync::Arc};
 use anyhow::{Context, Result};
 use bazaar_domain::{Listing, config::ClusterConfig};
 use bazaar_service::{
-    Auth, Clock, HttpLimits, Tls, ended_early, security::tls::Identity, serve_internal, storage::data_dir::DataDir,
+    Auth, Clock, HttpLimits, Tls, ended_early, security::tls::Identity, serve, storage::data_dir::DataDir,
 };
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -76,7 +76,7 @@ pub async fn run(
         data: data.path().to_owned(),
     };
     let (routes, limits) = (http::routes(app, &tls, &auth), HttpLimits::default());
-    let served = serve_internal(tls.internal(listener), routes, limits, shutdown.clone());
+    let served = serve(tls.internal(listener), routes, limits, shutdown.clone());
     let result = tokio::select! {
         biased;
         Some(error) = failure.recv() => Err(error),

@@ -23,17 +23,14 @@ use std::{
 
 use anyhow::{Context, Result};
 use bazaar_domain::config::ClusterConfig;
-use bazaar_service::{
-    Auth, Clock, HttpLimits, Tls, ended_early, process::open_files, security::tls::Identity, serve, serve_internal,
-    serve_with_fast_path,
-};
+use bazaar_service::{Auth, Clock, HttpLimits, Tls, ended_early, process::open_files, security::tls::Identity, serve};
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 pub use crate::{cli::main, dashboard::control::Playground};
 use crate::{
     dashboard::{Collector, Ui},
-    http::{App, Timings, answers::AnswerCounters, fast_path::PublicFastPath, origin_policy::OriginPolicy},
+    http::{App, Timings, origin_policy::OriginPolicy},
     leader_client::Gateway,
     lookup::{Lookups, cache_log::CacheLog, catalog_client::Catalog, lease::LeaseRenewer},
     memory::BodyMemory,
@@ -104,7 +101,6 @@ pub async fn run(
     let internal_address = advertised(internal, config.frontend.internal_advertised.as_deref())?;
     let lease = LeaseRenewer::new(Arc::clone(&lookups), tls.caller(), Arc::clone(&config), internal_address);
     let streams = Arc::new(Streams::new(gateway.clone(), &options, shutdown.clone()));
-    let (timings, answers) = (Timings::new(), AnswerCounters::new());
     let app = Arc::new(App {
         lookups,
         catalog,
@@ -112,8 +108,7 @@ pub async fn run(
         replicas: http::ReplicaLinks::new(tls.caller(), &config),
         streams: Arc::clone(&streams),
         auth,
-        timings,
-        answers,
+        timings: Timings::new(),
         batches: BodyMemory::default(),
         pages: BodyMemory::default(),
         lists: BodyMemory::default(),
@@ -128,7 +123,6 @@ pub async fn run(
         write_stall_max: options.write_stall_max,
         ..limits
     };
-    let fast_path = PublicFastPath(Arc::clone(&app));
     let ui = config.frontend.ui.then(|| {
         let collector = Collector::new(app.gateway.clone(), app.catalog.clone(), clock, tls.caller(), &config);
         Ui::start(collector, app.auth.clone(), tls.caller(), &options, shutdown.clone())
@@ -136,10 +130,9 @@ pub async fn run(
     let (ui, mut ui_task) = ui.unzip();
     let origins = OriginPolicy::of(&listeners.public, config.frontend.public_name.as_deref());
     let public_routes = http::public_routes(Arc::clone(&app), ui, origins);
-    let public =
-        serve_with_fast_path(tls.public(listeners.public), fast_path, public_routes, public_limits, shutdown.clone());
+    let public = serve(tls.public(listeners.public), public_routes, public_limits, shutdown.clone());
     let (listener, routes) = (tls.internal(listeners.internal), http::internal::routes(Arc::clone(&app), &tls));
-    let internal = serve_internal(listener, routes, limits, shutdown.clone());
+    let internal = serve(listener, routes, limits, shutdown.clone());
     let admin = serve(tls.internal(listeners.admin), http::admin_routes(app), limits, shutdown.clone());
     let serving = async {
         let (public, internal, admin, ()) = tokio::join!(public, internal, admin, lease.run(shutdown.clone()));

@@ -23,8 +23,8 @@ pub use crate::{
     server::{
         error::ApiFailure,
         extract::{Json, JsonAnswer, Payload, Postcard, Query},
-        middleware::RequestId,
-        serve::{HttpLimits, serve, serve_internal, serve_with_fast_path},
+        middleware::HttpService,
+        serve::{HttpLimits, serve},
     },
-    telemetry::request_context::RequestContext,
+    telemetry::request_context::{RequestContext, RequestId},
 };

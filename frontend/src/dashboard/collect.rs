@@ -16,7 +16,7 @@ use bazaar_domain::{
         raft_view::RaftView,
     },
 };
-use bazaar_service::{CallError, Caller, Clock, RequestId, server::middleware::metrics_handle};
+use bazaar_service::{CallError, Caller, Clock, RequestId, telemetry::metrics::metrics_handle};
 use futures::future::{join_all, join3, join4};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;

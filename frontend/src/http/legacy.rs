@@ -14,7 +14,7 @@ use bazaar_domain::{
     limits::TRADE_BODY_BYTES_MAX,
 };
 use bazaar_service::{
-    ApiFailure, Payload, Query, RequestId,
+    ApiFailure, Payload, Query,
     security::auth::Sender,
     server::extract::{accept_media_type, parse_json},
 };
@@ -24,7 +24,6 @@ use serde_json::json as json_value;
 use super::{
     App, Timer, json_bytes, mark_if_stale,
     orders::{Reader, answer_order},
-    request_id,
     stocks::{ConsistencyQuery, answer_stock, look_up, stock_response},
     trades::{TradeHead, trade_once, trade_response},
 };
@@ -43,12 +42,11 @@ pub(crate) async fn flat_stock(
     app: &App,
     name: &str,
     consistency: Consistency,
-    id: &RequestId,
     headers: &HeaderMap,
 ) -> Result<Response, ApiFailure> {
     // Legacy clients expect 404 for an invalid name, too.
     let Ok(name) = StockName::new(name) else { return Ok(flat_not_found()) };
-    match look_up(app, name, consistency, id).await {
+    match look_up(app, name, consistency).await {
         Ok(found) => {
             let stock = &found.response.stock;
             let flat = FlatStock {
@@ -92,7 +90,7 @@ pub(crate) async fn lookup(
     request: Request,
 ) -> Result<Response, ApiFailure> {
     let name = StockName::new(&query.stock)?;
-    answer_stock(&app, name, query.consistency.read()?, &request_id(&request), request.headers()).await
+    answer_stock(&app, name, query.consistency.read()?, request.headers()).await
 }
 
 #[derive(Debug, Deserialize)]

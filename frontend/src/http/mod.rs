@@ -1,13 +1,12 @@
 //! The routes of all three listeners, and the code that their handlers share.
 
-pub(crate) mod answers;
 mod docs;
-pub(crate) mod fast_path;
 pub(crate) mod internal;
 mod legacy;
 pub(crate) mod openapi;
 mod orders;
 pub(crate) mod origin_policy;
+mod policy;
 mod probes;
 mod stocks;
 mod stream;
@@ -26,18 +25,13 @@ use ::metrics::Histogram;
 use axum::{
     Router,
     body::Body,
-    extract::{Path, Request, rejection::PathRejection},
-    http::{HeaderValue, Method, StatusCode, header},
+    extract::{Path, rejection::PathRejection},
+    http::{HeaderValue, StatusCode, header},
     response::Response,
     routing::get,
 };
 use bazaar_domain::{StockName, internal::headers};
-use bazaar_service::{
-    ApiFailure, Auth, RequestId,
-    openapi::Routes,
-    security::auth::tokens::Permission,
-    server::{extract::json_line, middleware},
-};
+use bazaar_service::{ApiFailure, Auth, HttpService, openapi::Routes, server::extract::json_line};
 use serde::Serialize;
 
 pub(crate) use self::probes::ReplicaLinks;
@@ -55,6 +49,9 @@ use crate::{
 /// The assumed size of the list of stocks, until one was fetched.
 pub(crate) const FIRST_LIST_BYTES: usize = 4 * 1024 * 1024;
 
+/// Room for all headers of a response, including those of the middleware, so that their map does not have to grow.
+const RESPONSE_HEADERS: usize = 12;
+
 /// What the handlers need.
 pub(crate) struct App {
     pub(crate) lookups: Arc<Lookups>,
@@ -64,7 +61,6 @@ pub(crate) struct App {
     pub(crate) streams: Arc<Streams>,
     pub(crate) auth: Auth,
     pub(crate) timings: Timings,
-    pub(crate) answers: answers::AnswerCounters,
     /// For batches of trades.
     pub(crate) batches: BodyMemory,
     /// For pages of orders.
@@ -124,8 +120,7 @@ impl Drop for Timer<'_> {
 }
 
 /// Routes of the public listener. `ui` is the dashboard, if it is enabled.
-pub(crate) fn public_routes(app: Arc<App>, ui: Option<Arc<Ui>>, origins: OriginPolicy) -> Router {
-    let auth = app.auth.clone();
+pub(crate) fn public_routes(app: Arc<App>, ui: Option<Arc<Ui>>, origins: OriginPolicy) -> HttpService {
     let routes = Routes::default()
         .get("/stocks", openapi::stocks(), stocks::list)
         .get("/stocks/{name}", openapi::stock(), stocks::one)
@@ -141,20 +136,8 @@ pub(crate) fn public_routes(app: Arc<App>, ui: Option<Arc<Ui>>, origins: OriginP
         .legacy("/order", get(legacy::order).post(legacy::trade_form))
         .with_state(Arc::clone(&app));
     let routes = routes.with_liveness().into_router(openapi::PUBLIC).merge(docs::routes());
-    let routes = auth.guard(permission, routes.merge(ui.map_or_else(dashboard::disabled_routes, dashboard::routes)));
-    answers::count(middleware::public_edge(origins.guard(routes)), app)
-}
-
-/// The permission that a public request needs if tokens are on.
-fn permission(request: &Request) -> Option<Permission> {
-    match (request.method(), request.uri().path()) {
-        (_, "/livez" | "/readyz" | "/openapi.json" | "/docs") => None,
-        // Without a token, the dashboard only has a form for one.
-        (_, "/" | "/ui" | "/ui/page.css" | "/ui/page.js") => None,
-        (_, path) if path.starts_with("/docs/") => None,
-        (&Method::GET | &Method::HEAD, _) => Some(Permission::Read),
-        _ => Some(Permission::Trade),
-    }
+    let routes = routes.merge(ui.map_or_else(dashboard::disabled_routes, dashboard::routes));
+    HttpService::public(routes, policy::Policy::new(origins, app.auth.clone()))
 }
 
 pub(crate) fn admin_routes(app: Arc<App>) -> Router {
@@ -163,7 +146,7 @@ pub(crate) fn admin_routes(app: Arc<App>) -> Router {
         app.lookups.update_gauges();
         app.gateway.update_gauges();
     };
-    middleware::edge(routes.with_liveness_and_metrics_of(update_gauges).into_router(openapi::ADMIN))
+    routes.with_liveness_and_metrics_of(update_gauges).into_router(openapi::ADMIN)
 }
 
 pub(crate) fn json<T: Serialize>(status: StatusCode, body: &T) -> Response {
@@ -173,7 +156,8 @@ pub(crate) fn json<T: Serialize>(status: StatusCode, body: &T) -> Response {
 pub(crate) fn json_bytes(status: StatusCode, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.headers_mut().reserve(RESPONSE_HEADERS);
+    response.headers_mut().insert(header::CONTENT_TYPE, const { HeaderValue::from_static("application/json") });
     response
 }
 
@@ -182,11 +166,6 @@ pub(crate) fn mark_if_stale(response: &mut Response, is_stale: bool) {
     if is_stale {
         response.headers_mut().insert(headers::CONSISTENCY, HeaderValue::from_static("stale"));
     }
-}
-
-/// The request ID, which `middleware::public_edge` has added.
-pub(crate) fn request_id(request: &Request) -> RequestId {
-    request.extensions().get().cloned().unwrap_or_else(RequestId::fresh)
 }
 
 /// The only parameter of a path, percent-decoded.

@@ -2,14 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use axum::{
-    Router,
-    extract::Request,
-    http::{HeaderMap, HeaderName, Method, header},
-    middleware::{self, Next},
-};
-use bazaar_domain::{ApiError, ErrorKind};
-use bazaar_service::server::middleware::reject;
+use axum::http::{HeaderMap, HeaderName, Method, header};
 use tokio::net::TcpListener;
 
 #[derive(Debug, Clone)]
@@ -26,30 +19,23 @@ impl OriginPolicy {
         Self { is_local, public_name: public_name.map(Into::into) }
     }
 
-    /// Rejects requests from other websites.
-    pub(crate) fn guard(self, routes: Router) -> Router {
-        routes.layer(middleware::from_fn(move |request: Request, next: Next| {
-            let checked = self.check(request.method(), request.uri().path(), request.headers());
-            async move {
-                match checked {
-                    Ok(()) => next.run(request).await,
-                    Err(reason) => reject(ApiError::new(ErrorKind::Forbidden, reason), &request),
-                }
-            }
-        }))
-    }
-
+    /// Returns the reason if the request comes from another website.
+    ///
     /// Browsers add `Origin` to every `POST`, and a website cannot remove or change it. Other clients do not send it.
-    fn check(&self, method: &Method, path: &str, headers: &HeaderMap) -> Result<(), &'static str> {
-        let host = header_text(headers, &header::HOST);
+    pub(super) fn check(&self, method: &Method, path: &str, headers: &HeaderMap) -> Result<(), &'static str> {
         let is_ui = path == "/ui" || path.starts_with("/ui/");
         let is_browser_post = method == Method::POST && headers.contains_key(header::ORIGIN);
+        if !is_ui && !is_browser_post {
+            return Ok(());
+        }
+        let host = header_text(headers, &header::HOST);
         if is_browser_post && (host.is_none() || origin(headers) != host) {
             return Err(
                 "the Origin header names another website; omit it, or send the request from a page of this frontend",
             );
         }
-        if (is_ui || is_browser_post) && !host.is_some_and(|host| self.accepts_host(host)) {
+        // A website can make its own name resolve to 127.0.0.1 (DNS rebinding). Its origin then equals the host.
+        if !host.is_some_and(|host| self.accepts_host(host)) {
             return Err("unknown host name; use localhost, or set frontend.public_name to the name that browsers use");
         }
         Ok(())
@@ -64,7 +50,7 @@ impl OriginPolicy {
 /// The host in `Origin`. Its scheme can differ from ours if a proxy terminates TLS.
 pub(crate) fn origin(headers: &HeaderMap) -> Option<&str> {
     let (scheme, host) = header_text(headers, &header::ORIGIN)?.split_once("://")?;
-    matches!(scheme, "http" | "https").then_some(host)
+    if matches!(scheme, "http" | "https") { Some(host) } else { None }
 }
 
 pub(crate) fn header_text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {

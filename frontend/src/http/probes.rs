@@ -6,17 +6,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use axum::{
-    extract::{Request, State},
-    http::StatusCode,
-    response::Response,
-};
+use axum::{extract::State, http::StatusCode, response::Response};
 use bazaar_domain::{ErrorKind, ReplicaId, api::Data, config::ClusterConfig};
 use bazaar_service::{ApiFailure, Caller, Query, RequestId};
 use serde::{Deserialize, de::IgnoredAny};
 use tokio::sync::Mutex;
 
-use super::{App, Timer, json, request_id};
+use super::{App, Timer, json};
 
 /// How long a frontend that was ready looks for the leader before it says that it is not. A busy leader can miss a health
 /// check, and balancers would then drop all frontends at once. Shorter than their usual timeout of a second.
@@ -73,7 +69,7 @@ impl ReplicaLinks {
 pub(crate) async fn readyz(
     State(app): State<Arc<App>>,
     Query(query): Query<ReadyQuery>,
-    request: Request,
+    id: RequestId,
 ) -> Result<&'static str, ApiFailure> {
     if let Some(id) = query.replica {
         return app.replicas.check(id).await.map(|()| "ready\n");
@@ -86,7 +82,7 @@ pub(crate) async fn readyz(
         tokio::time::sleep(RETRY_PAUSE).await;
     }
     if !app.was_ready.load(Ordering::Relaxed) {
-        check_lookups(&app, &request_id(&request)).await?;
+        check_lookups(&app, &id).await?;
         app.was_ready.store(true, Ordering::Relaxed);
     }
     Ok("ready\n")

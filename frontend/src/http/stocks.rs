@@ -5,15 +5,19 @@ use std::sync::{Arc, atomic::Ordering};
 use axum::{
     body::Body,
     extract::{Path, Request, State, rejection::PathRejection},
-    http::{HeaderMap, HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{ApiError, ErrorKind, StockName, internal::headers};
 use bazaar_service::{ApiFailure, Query, RequestId, server::extract::name_cluster};
 use serde::Deserialize;
 
-use super::{App, Timer, json_bytes, legacy, mark_if_stale, path_stock, request_id};
+use super::{App, Timer, json_bytes, legacy, mark_if_stale, path_stock};
 use crate::lookup::{LookupResult, catalog_client::Consistency, fallback};
+
+// A name that is given as a string would be parsed and copied for each response.
+const CLUSTER_ID: HeaderName = HeaderName::from_static(headers::CLUSTER_ID);
+const CACHE: HeaderName = HeaderName::from_static(headers::CACHE);
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct ConsistencyQuery {
@@ -36,17 +40,16 @@ pub(super) async fn one(
     path: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Result<Response, ApiFailure> {
-    answer_stock(&app, path_stock(path)?, query.read()?, &request_id(&request), request.headers()).await
+    answer_stock(&app, path_stock(path)?, query.read()?, request.headers()).await
 }
 
 pub(crate) async fn answer_stock(
     app: &App,
     name: StockName,
     consistency: Consistency,
-    id: &RequestId,
     headers: &HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    match look_up(app, name, consistency, id).await {
+    match look_up(app, name, consistency).await {
         Ok(found) => Ok(stock_response(&found, headers, found.response.body.clone())),
         // Mark this error, too: a stock can be listed although an old copy lacks it.
         Err(error) if consistency == Consistency::Stale && error.kind == ErrorKind::StockNotFound => {
@@ -60,13 +63,19 @@ pub(crate) async fn answer_stock(
 
 /// # Errors
 /// `stock_not_found`, or the reason why neither the catalog nor the order leader can answer.
-pub(crate) async fn look_up(
-    app: &App,
-    name: StockName,
-    consistency: Consistency,
-    id: &RequestId,
-) -> Result<LookupResult, ApiError> {
+pub(crate) async fn look_up(app: &App, name: StockName, consistency: Consistency) -> Result<LookupResult, ApiError> {
     let _timer = Timer::start(&app.timings.lookup);
+    if consistency == Consistency::Current
+        && let Some(found) = app.lookups.cached(&name)
+    {
+        return Ok(found);
+    }
+    // On the heap, because the state of the two calls is large. Otherwise every cache hit would allocate and copy it.
+    Box::pin(fetch(app, name, consistency)).await
+}
+
+async fn fetch(app: &App, name: StockName, consistency: Consistency) -> Result<LookupResult, ApiError> {
+    let id = &RequestId::current_or_fresh();
     let catalog = async {
         match consistency {
             Consistency::Current => app.lookups.stock(name, id).await,
@@ -92,9 +101,9 @@ pub(crate) fn stock_response(found: &LookupResult, headers: &HeaderMap, body: im
     let response_headers = response.headers_mut();
     response_headers.insert(header::ETAG, found.response.etag.clone());
     if let Some(cluster) = &found.response.cluster {
-        response_headers.insert(headers::CLUSTER_ID, cluster.clone());
+        response_headers.insert(CLUSTER_ID, cluster.clone());
     }
-    response_headers.insert(headers::CACHE, HeaderValue::from_static(found.cache_status.as_str()));
+    response_headers.insert(CACHE, HeaderValue::from_static(found.cache_status.as_str()));
     mark_if_stale(&mut response, found.stale);
     response
 }
@@ -120,10 +129,10 @@ pub(super) async fn list(
     Query(query): Query<ListQuery>,
     request: Request,
 ) -> Result<Response, ApiFailure> {
-    let id = request_id(&request);
+    let id = RequestId::current_or_fresh();
     let consistency = ConsistencyQuery { consistency: query.consistency }.read()?;
     if let Some(name) = query.stock_name {
-        return legacy::flat_stock(&app, &name, consistency, &id, request.headers()).await;
+        return legacy::flat_stock(&app, &name, consistency, request.headers()).await;
     }
     let _timer = Timer::start(&app.timings.list);
     let memory = app.lists.reserve(app.list_bytes.load(Ordering::Relaxed)).await?;

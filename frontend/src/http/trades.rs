@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::{
     body::HttpBody,
     extract::{FromRequest, Request, State},
-    http::{HeaderValue, StatusCode},
+    http::{HeaderName, HeaderValue, StatusCode},
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
@@ -53,11 +53,11 @@ impl TradeHead {
         Ok(Self { scope: Sender::of(request.extensions()).scope().cloned(), required_version, ..head })
     }
 
-    pub(super) fn given(key: IdempotencyKey) -> Self {
+    fn given(key: IdempotencyKey) -> Self {
         Self { key, scope: None, is_generated: false, required_version: None }
     }
 
-    pub(super) fn fresh() -> Self {
+    fn fresh() -> Self {
         let mut buffer = Uuid::encode_buffer();
         let text = Uuid::now_v7().hyphenated().encode_lower(&mut buffer);
         let key = IdempotencyKey::new(text).expect("a UUID is a valid key");
@@ -86,7 +86,7 @@ impl TradeHead {
     /// Adds the key to an answer.
     pub(crate) fn onto(&self, mut response: Response) -> Response {
         let key = HeaderValue::from_str(self.key.as_str()).expect("a key is printable ASCII");
-        response.headers_mut().insert(headers::IDEMPOTENCY_KEY, key);
+        response.headers_mut().insert(const { HeaderName::from_static(headers::IDEMPOTENCY_KEY) }, key);
         response
     }
 }
@@ -176,12 +176,6 @@ pub(crate) fn trade_response(traded: &Traded) -> Response {
         Err(error) => ApiFailure(error.clone()).into_response(),
     };
     traded.onto(response)
-}
-
-pub(super) async fn trade_answered(app: &App, head: TradeHead, body: TradeBody) -> Response {
-    let _timer = Timer::start(&app.timings.trade);
-    let response = trade_response(&trade_once(app, &head, body).await);
-    head.onto(response)
 }
 
 /// `POST /orders`, in the current or the legacy form.

@@ -151,6 +151,13 @@ impl Lookups {
         metrics::CACHE_CAPACITY.gauge().set(self.state().cache.capacity() as f64);
     }
 
+    /// Returns the current stock if the cache has it under a lease.
+    pub(crate) fn cached(&self, name: &StockName) -> Option<LookupResult> {
+        let Lookup::Hit(response) = self.change(|state, now| state.cache.lookup(name, now)) else { return None };
+        self.counters.hits.increment(1);
+        Some(LookupResult { response, cache_status: CacheStatus::Hit, stale: false })
+    }
+
     /// Returns the current stock.
     ///
     /// # Errors

@@ -29,7 +29,7 @@ use bazaar_domain::{
     query::{Page, Query, QueryResult, TypedQuery},
 };
 use bazaar_frontend::{Listeners, Options, run};
-use bazaar_service::{ApiFailure, Postcard, RequestId, server::middleware::edge};
+use bazaar_service::{ApiFailure, HttpLimits, Postcard, RequestId};
 use bazaar_tests::openapi;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
@@ -176,7 +176,7 @@ async fn bind() -> TcpListener {
 async fn serve(routes: Router) -> SocketAddr {
     let listener = bind().await;
     let address = listener.local_addr().unwrap();
-    tokio::spawn(async move { axum::serve(listener, routes).await.unwrap() });
+    tokio::spawn(bazaar_service::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
     address
 }
 
@@ -267,14 +267,13 @@ impl Bazaar {
 }
 
 fn catalog_routes(shared: Arc<Shared>) -> Router {
-    let routes = Router::new()
+    Router::new()
         .route("/stocks", get(catalog_list))
         .route("/stocks/{name}", get(catalog_stock))
         .route("/subscribe", post(subscribe))
         .route("/unsubscribe", post(unsubscribe))
         .route("/readyz", get(catalog_ready))
-        .with_state(shared);
-    edge(routes)
+        .with_state(shared)
 }
 
 async fn catalog_ready(State(shared): State<Arc<Shared>>) -> Response {
@@ -298,7 +297,7 @@ async fn catalog_stock(
     State(shared): State<Arc<Shared>>,
     Path(name): Path<String>,
     axum::extract::RawQuery(query): axum::extract::RawQuery,
-    axum::Extension(id): axum::Extension<RequestId>,
+    id: RequestId,
 ) -> Response {
     shared.fetches.fetch_add(1, Ordering::SeqCst);
     let gate = shared.gate.lock().clone();
@@ -350,12 +349,11 @@ async fn unsubscribe(State(shared): State<Arc<Shared>>, Postcard(request): Postc
 type Replica = (ReplicaId, Arc<Shared>);
 
 fn replica_routes(id: ReplicaId, shared: Arc<Shared>) -> Router {
-    let routes = Router::new()
+    Router::new()
         .route("/health", get(health))
         .route("/operations", post(submit))
         .route("/queries", post(reads))
-        .with_state((id, shared));
-    edge(routes)
+        .with_state((id, shared))
 }
 
 async fn health(State((id, shared)): State<Replica>) -> axum::Json<Data<Health>> {

@@ -4,7 +4,6 @@ mod bad_input;
 mod description;
 mod fairness;
 mod fakes;
-mod fast_path;
 mod internal;
 mod legacy_forms;
 mod orders;

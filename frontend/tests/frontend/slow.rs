@@ -44,16 +44,13 @@ async fn a_trade_with_a_slow_body_is_408_and_not_executed() {
 #[tokio::test]
 async fn idle_connections_are_closed_after_the_configured_time() {
     let bazaar = bazaar_with("idle_timeout_ms = 1000").await;
-    // On the fast path, and at the HTTP server.
-    for more in ["", "x-other: 1\r\n"] {
-        let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
-        let request = format!("GET /stocks/GameStart HTTP/1.1\r\nhost: x\r\n{more}\r\n");
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        let closed = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut answer)).await;
-        closed.expect("the connection is not closed in time").unwrap();
-        assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
-    }
+    let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
+    let request = "GET /stocks/GameStart HTTP/1.1\r\nhost: x\r\n\r\n";
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut answer = String::new();
+    let closed = tokio::time::timeout(TIMEOUT, stream.read_to_string(&mut answer)).await;
+    closed.expect("the connection is not closed in time").unwrap();
+    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     let default = Duration::from_millis(bazaar_domain::config::FrontendConfig::default().idle_timeout_ms);
     assert!(default > Duration::from_secs(60), "the default must be longer than the 60 s of most load balancers");
 }

@@ -168,21 +168,25 @@ async fn streams_end_when_their_token_is_revoked() {
 }
 
 #[tokio::test]
-async fn the_fast_path_does_not_bypass_tokens() {
+async fn a_token_counts_only_for_its_own_request_and_unknown_routes_need_none() {
     let (bazaar, _dir) = guarded("").await;
-    let length = TRADE.len();
-    let requests = [
-        "GET /stocks/GameStart HTTP/1.1\r\nhost: x\r\n\r\n".to_owned(),
-        format!("POST /orders HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{TRADE}"),
+    let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
+    let cases = [
+        ("GET /stocks/GameStart", "authorization: Bearer till\r\n", "200"),
+        ("GET /stocks/GameStart", "", "401"),
+        ("POST /orders", "", "401"),
+        ("GET /nowhere", "", "404"),
+        ("PUT /orders", "", "405"),
     ];
-    for request in requests {
-        let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
+    for (line, token, _) in cases {
+        let request = format!("{line} HTTP/1.1\r\nhost: x\r\n{token}content-length: {}\r\n\r\n{TRADE}", TRADE.len());
         stream.write_all(request.as_bytes()).await.unwrap();
-        stream.shutdown().await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 401 "), "{answer}");
     }
+    stream.shutdown().await.unwrap();
+    let mut responses = String::new();
+    stream.read_to_string(&mut responses).await.unwrap();
+    let statuses: Vec<&str> = responses.split("HTTP/1.1 ").skip(1).map(|response| &response[..3]).collect();
+    assert_eq!(statuses, cases.map(|(_, _, status)| status), "{responses}");
 }
 
 #[tokio::test]

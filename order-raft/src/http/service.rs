@@ -17,7 +17,8 @@ use bazaar_domain::{
     },
     internal::{FROM_FRONTEND, LeaseRequest, OPERATIONS_PATH, QUERIES_PATH, Submitted, headers},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
-    query::{self, OrderByNumber, OrdersAfter, QueryResult},
+    query,
+    query::{OrderByNumber, OrdersAfter, QueryResult},
 };
 use bazaar_service::{
     ApiFailure, JsonAnswer, Payload, Postcard, Query, RequestId, Tls,
@@ -102,7 +103,7 @@ async fn ready(State(node): Shared) -> Response {
     ApiFailure(reason.unwrap_or_else(|| ApiError::new(ErrorKind::NoLeader, why()))).into_response()
 }
 
-async fn submit_trades(State(node): Shared, id: axum::Extension<RequestId>, request: Request) -> Response {
+async fn submit_trades(State(node): Shared, id: RequestId, request: Request) -> Response {
     let may_be_retry = may_have_client_key(&request);
     match answer_trades(&node, &id, request).await {
         Ok(response) => response,
@@ -201,7 +202,7 @@ async fn submit(node: &Arc<Node>, id: &RequestId, operations: Vec<Operation>) ->
 /// The one route by which frontends and the catalog change the replicated state.
 async fn operations(
     State(node): Shared,
-    id: axum::Extension<RequestId>,
+    id: RequestId,
     peer: Option<axum::Extension<Peer>>,
     request_headers: HeaderMap,
     Postcard(operations): Postcard<Vec<Operation>>,

@@ -18,7 +18,7 @@ use bazaar_service::{
     ApiFailure, Auth, HttpLimits, Json, JsonAnswer, Postcard, Tls,
     security::{auth::tokens::Permission, tls::Identity as ProcessIdentity},
     serve,
-    server::middleware::{edge, liveness_and_metrics},
+    server::middleware::liveness_and_metrics,
 };
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -88,7 +88,7 @@ pub(crate) async fn serve_without_raft(
 ) -> Result<()> {
     let serving =
         try_join_all([(&listeners.service, service), (&listeners.admin, admin)].map(async |(listener, routes)| {
-            serve(tls.internal(clone_listener(listener)?), edge(routes), HttpLimits::default(), done.clone())
+            serve(tls.internal(clone_listener(listener)?), routes, HttpLimits::default(), done.clone())
                 .await
                 .context("a listener failed")
         }));

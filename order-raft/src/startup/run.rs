@@ -10,8 +10,7 @@ use bazaar_domain::{ReplicaId, config::ClusterConfig, status::events::EventDetai
 use bazaar_service::{
     Auth, HttpLimits, Tls,
     security::tls::Identity as ProcessIdentity,
-    serve, serve_internal,
-    server::middleware::edge,
+    serve,
     storage::data_dir::DataDir,
     telemetry::{metrics, metrics::DATA},
 };
@@ -112,8 +111,8 @@ pub async fn run(
     let serving = async {
         let (service, admin) = (service::routes(Arc::clone(&node), &tls), admin::routes(admin, &tls, &auth));
         let limits = HttpLimits::default();
-        let service = serve_internal(tls.internal(listeners.service), service, limits, listen.clone());
-        let admin = serve(tls.internal(listeners.admin), edge(admin), limits, listen.clone());
+        let service = serve(tls.internal(listeners.service), service, limits, listen.clone());
+        let admin = serve(tls.internal(listeners.admin), admin, limits, listen.clone());
         tokio::try_join!(service, admin).map(drop).context("a listener failed")
     };
     let stopping = async {

@@ -21,8 +21,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     client::connection::{Answer, Connection},
     security::tls::Connector,
-    server::middleware::RequestId,
-    telemetry::{request_context::RequestContext, traces::TRACEPARENT},
+    telemetry::{
+        request_context::{RequestContext, RequestId},
+        traces::TRACEPARENT,
+    },
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

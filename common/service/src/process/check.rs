@@ -8,9 +8,10 @@ use std::{
 use anyhow::{Context, Result};
 use bazaar_domain::{Address, config::ClusterConfig};
 
-use crate::{
-    Auth, Tls,
-    security::{args::check_exposure, tls::Identity},
+use crate::security::{
+    args::check_exposure,
+    auth::Auth,
+    tls::{Identity, Tls},
 };
 
 /// Checks what a process needs before it binds its listeners, and prints one [`listener_line`] for each.

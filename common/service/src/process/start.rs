@@ -22,10 +22,10 @@ use tracing_subscriber::EnvFilter;
 
 use crate::{
     process::{open_files, output},
-    security::{args, args::SecurityArgs},
-    server::middleware::metrics_handle,
+    security::{args, args::SecurityArgs, tls},
     telemetry::{
         logs::{FlushAtEnd, LOGS},
+        metrics::metrics_handle,
         request_log::{SLOW_REQUEST_MS_DEFAULT, set_slow_ms},
         traces::Traces,
     },
@@ -148,7 +148,8 @@ where
             tokio::spawn(upkeep_metrics());
             set_slow_ms(common.slow_request_ms);
             let endpoint = common.otlp_endpoint.as_deref().filter(|endpoint| !endpoint.is_empty());
-            let traces = endpoint.map(|endpoint| Traces::start(endpoint, common.trace_ratio)).transpose()?;
+            let traces =
+                endpoint.map(|endpoint| Traces::start(tls::http_client(), endpoint, common.trace_ratio)).transpose()?;
             let result = run(shutdown).await;
             if let Some(traces) = traces {
                 traces.stop().await;

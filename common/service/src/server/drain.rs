@@ -11,7 +11,6 @@ use axum::{
     body::{Body, HttpBody},
     extract::Request,
     http::{HeaderValue, StatusCode, header},
-    middleware::Next,
     response::Response,
 };
 use bytes::Bytes;
@@ -22,40 +21,54 @@ use tokio::{
     time::timeout,
 };
 
-/// A connection with a longer rest is closed.
+/// If more than this is left of a body, the connection is closed instead of reading it all.
 const DISCARDED_BYTES_MAX: u32 = 64 * 1024 * 1024;
 /// One permit for each byte that all connections together can discard at the same time. Connections that get no permits
 /// are closed.
 static DISCARD_PERMITS: Semaphore = Semaphore::const_new(1024 * 1024 * 1024);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the response immediately and discards the rest of the body in the background.
-pub(crate) async fn discard(request: Request, next: Next) -> Response {
+/// Wraps the body of a request, if it has one, so that it can be discarded after the handler has dropped it.
+pub(super) fn watch<B>(request: Request<B>) -> (Request, Option<BodyWatch>)
+where
+    B: HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
+{
     if request.body().is_end_stream() {
-        return next.run(request).await;
+        return (request.map(|_| Body::empty()), None);
     }
     let awaits_continue = request.headers().contains_key(header::EXPECT);
-    let (returned, mut unread) = oneshot::channel();
-    let returning = |body| Body::new(Returning { body, is_begun: false, returned: Some(returned) });
-    let mut response = next.run(request.map(returning)).await;
-    let Ok(Unread { body, is_begun }) = unread.try_recv() else { return response };
-    // A client that waits for '100 Continue' does not send the body after a final response.
-    let is_sent = is_begun || !awaits_continue;
-    let is_slow = response.status() == StatusCode::REQUEST_TIMEOUT;
-    let length = body.size_hint();
-    let length_max = length.upper().and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(u32::MAX);
-    let permits =
-        if is_sent { DISCARD_PERMITS.try_acquire_many(length_max.min(DISCARDED_BYTES_MAX)).ok() } else { None };
-    if permits.is_none() || is_slow || length.lower() > u64::from(DISCARDED_BYTES_MAX) {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    let (returned, unread) = oneshot::channel();
+    let wrap = |body| Body::new(ReclaimableBody { body: Body::new(body), is_begun: false, returned: Some(returned) });
+    (request.map(wrap), Some(BodyWatch { unread, awaits_continue }))
+}
+
+/// Receives the part of a body that the handler did not read.
+pub(super) struct BodyWatch {
+    unread: oneshot::Receiver<Unread>,
+    awaits_continue: bool,
+}
+
+impl BodyWatch {
+    /// Discards the rest of the body in the background. If the connection cannot be used again, says so in the response.
+    pub(super) fn discard(mut self, response: &mut Response) {
+        let Ok(Unread { body, is_begun }) = self.unread.try_recv() else { return };
+        // A client that waits for '100 Continue' does not send the body after a final response.
+        let is_sent = is_begun || !self.awaits_continue;
+        let is_slow = response.status() == StatusCode::REQUEST_TIMEOUT;
+        let length = body.size_hint();
+        let length_max = length.upper().and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(u32::MAX);
+        let permits =
+            if is_sent { DISCARD_PERMITS.try_acquire_many(length_max.min(DISCARDED_BYTES_MAX)).ok() } else { None };
+        if permits.is_none() || is_slow || length.lower() > u64::from(DISCARDED_BYTES_MAX) {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        if let Some(permits) = permits {
+            tokio::spawn(async move {
+                let _ = timeout(DISCARD_TIMEOUT, drain(body)).await;
+                drop(permits);
+            });
+        }
     }
-    if let Some(permits) = permits {
-        tokio::spawn(async move {
-            let _ = timeout(DISCARD_TIMEOUT, drain(body)).await;
-            drop(permits);
-        });
-    }
-    response
 }
 
 async fn drain(mut body: Body) {
@@ -75,13 +88,13 @@ struct Unread {
 }
 
 /// A body that is returned to the middleware when the handler drops it before its end.
-struct Returning {
+struct ReclaimableBody {
     body: Body,
     is_begun: bool,
     returned: Option<oneshot::Sender<Unread>>,
 }
 
-impl HttpBody for Returning {
+impl HttpBody for ReclaimableBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -102,9 +115,11 @@ impl HttpBody for Returning {
     }
 }
 
-impl Drop for Returning {
+impl Drop for ReclaimableBody {
     fn drop(&mut self) {
-        if let Some(returned) = self.returned.take().filter(|_| !self.body.is_end_stream()) {
+        if !self.body.is_end_stream()
+            && let Some(returned) = self.returned.take()
+        {
             let body = std::mem::replace(&mut self.body, Body::empty());
             // Fails if the client has disconnected, which drops the middleware.
             let _ = returned.send(Unread { body, is_begun: self.is_begun });
@@ -114,24 +129,21 @@ impl Drop for Returning {
 
 #[cfg(test)]
 mod tests {
-    use axum::{Router, middleware, routing::get};
-    use hyper::service::Service;
-    use hyper_util::service::TowerToHyperService;
-
     use super::*;
 
     #[tokio::test]
     async fn a_connection_is_closed_while_others_discard_too_much() {
-        let routes: Router = Router::new().route("/", get(|| async {})).layer(middleware::from_fn(discard));
-        let service = TowerToHyperService::new(routes);
-        let is_closed = async || {
-            let response = service.call(Request::new(Body::from("unread"))).await.unwrap();
+        let is_closed = || {
+            let (request, body) = watch(Request::new(Body::from("unread")));
+            drop(request);
+            let mut response = Response::default();
+            body.unwrap().discard(&mut response);
             response.headers().contains_key(header::CONNECTION)
         };
         let all = u32::try_from(DISCARD_PERMITS.available_permits()).unwrap();
         let others = DISCARD_PERMITS.try_acquire_many(all).unwrap();
-        assert!(is_closed().await);
+        assert!(is_closed());
         drop(others);
-        assert!(!is_closed().await);
+        assert!(!is_closed());
     }
 }

@@ -1,13 +1,15 @@
 //! Maps errors to HTTP responses.
 
 use axum::{
-    http::{HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{ApiError, ErrorKind, Rejection, api::ErrorBody, values::InvalidValue};
 use serde_json::{Value, json};
 
 use crate::server::extract::json_line;
+
+const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
 
 /// An [`ApiError`] as an HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,16 +52,26 @@ impl From<InvalidValue> for ApiFailure {
 impl IntoResponse for ApiFailure {
     fn into_response(self) -> Response {
         let body = json_line(&ErrorBody { error: self.0.clone() });
-        let mut response = with_status(&self.0, "application/json", body);
-        // If the client accepts RFC 9457, `http::edge` renders the error again.
+        let mut response = with_status(&self.0, body);
+        // If the client accepts RFC 9457, `render_as_problem` renders the error again.
         response.extensions_mut().insert(self.0);
         response
     }
 }
 
-/// The error as RFC 9457 "problem details".
-pub(crate) fn problem_response(error: &ApiError) -> Response {
-    with_status(error, "application/problem+json", json_line(&problem(error)))
+/// Whether the client wants errors as RFC 9457 "problem details".
+pub(super) fn accepts_problem(headers: &HeaderMap) -> bool {
+    let Some(accept) = headers.get(header::ACCEPT) else { return false };
+    accept.as_bytes().windows(PROBLEM_MEDIA_TYPE.len()).any(|part| part == PROBLEM_MEDIA_TYPE.as_bytes())
+}
+
+/// Replaces the body of an [`ApiFailure`] by its problem details. Other responses stay as they are.
+pub(super) fn render_as_problem(response: &mut Response) {
+    let Some(error) = response.extensions().get::<ApiError>() else { return };
+    let body = json_line(&problem(error));
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_MEDIA_TYPE));
+    response.headers_mut().insert(header::CONTENT_LENGTH, body.len().into());
+    *response.body_mut() = body.into();
 }
 
 pub(crate) fn problem(error: &ApiError) -> Value {
@@ -79,9 +91,9 @@ pub(crate) fn problem(error: &ApiError) -> Value {
     body
 }
 
-fn with_status(error: &ApiError, media_type: &'static str, body: Vec<u8>) -> Response {
+fn with_status(error: &ApiError, body: Vec<u8>) -> Response {
     let status = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = (status, [(header::CONTENT_TYPE, media_type)], body).into_response();
+    let mut response = (status, [(header::CONTENT_TYPE, "application/json")], body).into_response();
     if error.kind == ErrorKind::Unauthenticated {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
     }

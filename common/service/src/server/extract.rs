@@ -5,7 +5,7 @@ use std::{error::Error as _, sync::Arc, time::Duration};
 use axum::{
     body::{Body, HttpBody},
     extract::{FromRequest, FromRequestParts, Request},
-    http::{HeaderMap, HeaderValue, header, request::Parts},
+    http::{HeaderMap, HeaderName, HeaderValue, header, request::Parts},
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
@@ -131,7 +131,7 @@ pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure
 /// Adds the header `X-Cluster-Id`, if the cluster is known.
 pub fn name_cluster(mut response: Response, cluster: Option<&str>) -> Response {
     if let Some(cluster) = cluster.and_then(|cluster| HeaderValue::from_str(cluster).ok()) {
-        response.headers_mut().insert(names::CLUSTER_ID, cluster);
+        response.headers_mut().insert(const { HeaderName::from_static(names::CLUSTER_ID) }, cluster);
     }
     response
 }

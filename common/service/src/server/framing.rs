@@ -3,30 +3,16 @@
 
 use axum::{
     extract::Request,
-    http::{HeaderMap, HeaderValue, Version, header},
-    middleware::Next,
-    response::Response,
+    http::{HeaderMap, Version, header},
 };
-use bazaar_domain::ApiError;
 
-use crate::server::middleware::reject;
-
-/// Also closes the connection after every chunked request. If such a request has a `Content-Length` too, the HTTP server
-/// ignores and removes it, so this is the only way not to read a hidden request (RFC 9112, 6.1).
-pub(crate) async fn reject_ambiguous(request: Request, next: Next) -> Response {
-    let checked = check_coding(request.headers()).and_then(|()| check_host(request.version(), request.headers()));
-    let keep_alive = checked.is_ok() && !request.headers().contains_key(header::TRANSFER_ENCODING);
-    let mut response = match checked {
-        Ok(()) => next.run(request).await,
-        Err(reason) => reject(ApiError::invalid(reason), &request),
-    };
-    if !keep_alive {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    }
-    response
+/// Returns the reason if the request is ambiguous. The caller must then close the connection.
+pub(super) fn check(request: &Request) -> Result<(), &'static str> {
+    check_coding(request.headers())?;
+    check_host(request.version(), request.headers())
 }
 
-/// The HTTP server accepts all codings that end with `chunked`, but decodes only one. It checks `Content-Length` itself.
+/// hyper accepts all codings that end with `chunked`, but decodes only one. It checks `Content-Length` itself.
 fn check_coding(headers: &HeaderMap) -> Result<(), &'static str> {
     let mut codings = headers.get_all(header::TRANSFER_ENCODING).iter();
     let is_plain = codings.next().is_none_or(|coding| coding.as_bytes().trim_ascii().eq_ignore_ascii_case(b"chunked"));
@@ -48,6 +34,6 @@ fn check_host(version: Version, headers: &HeaderMap) -> Result<(), &'static str>
 }
 
 /// Only checks the characters.
-pub(crate) fn is_host(host: &[u8]) -> bool {
+fn is_host(host: &[u8]) -> bool {
     host.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte))
 }

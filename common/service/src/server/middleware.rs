@@ -1,132 +1,227 @@
-//! The HTTP behaviour that all listeners share: request ids, error formats, unknown paths, liveness and metrics.
+//! Everything that happens to a request before and after the router: checks, request ids, traces, logs and error formats.
+//!
+//! These steps are one service around the router, not a stack of layers. axum boxes each layer and clones it with all
+//! inner ones for every request, which costs more than a cached lookup itself (ADR 0009). Add a new step to
+//! `HttpService::call`.
 
-use std::{sync::OnceLock, time::Instant};
+use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Instant};
 
 use axum::{
-    Router,
+    Extension, Router,
     extract::Request,
-    http::{HeaderMap, HeaderValue, Method, StatusCode, header},
-    middleware::{self, Next},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header},
+    middleware::{Next, from_fn},
     response::{IntoResponse, Response},
     routing::get,
 };
 use bazaar_domain::{ApiError, ErrorKind, codec::RECORD_MEDIA_TYPE, internal::headers};
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use tower_http::catch_panic::CatchPanicLayer;
+use futures::FutureExt;
+use hyper::body::Incoming;
+use tower_service::Service;
 use tracing::Instrument;
 
 use crate::{
+    security::{auth::Sender, tls::Peer},
     server::{
         drain,
-        error::{ApiFailure, problem_response},
+        error::{ApiFailure, accepts_problem, render_as_problem},
+        fair::Client,
         framing,
     },
     telemetry::{
+        metrics::metrics_handle,
         process,
-        request_context::RequestContext,
+        request_context::{RequestContext, RequestId},
         request_log::{RequestSummary, log_request},
-        traces::{Span, TRACEPARENT, TracePoint},
+        traces::{Span, TracePoint},
     },
 };
 
-/// The HTTP server below has about the same limit, but not exactly.
+const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
+/// hyper has about the same limit, but does not enforce it exactly.
 const HEADER_BYTES_MAX: usize = 64 * 1024;
 /// A client's request id that is longer is replaced.
 const REQUEST_ID_BYTES_MAX: usize = 128;
 /// Between processes, ids can be longer by the suffixes of [`RequestId::shared_with`].
 const SHARED_WITH_BYTES_MAX: usize = 64;
 
-pub(crate) fn request_id_bytes_max(is_public: bool) -> usize {
-    REQUEST_ID_BYTES_MAX + if is_public { 0 } else { SHARED_WITH_BYTES_MAX }
+/// What a listener for clients does in addition to the steps of all listeners.
+pub trait PublicPolicy: Send + Sync + 'static {
+    /// Returns who sent the request, or the error that it gets instead of reaching its handler.
+    fn admit(&self, request: &Request) -> Result<Sender, ApiError>;
+
+    /// Counts a response. Called for all of them, including rejections.
+    fn count(&self, response: &Response);
 }
 
-/// Identifies a request in all processes that it reaches (`X-Request-Id`): the client's own id, or a new UUIDv7.
-#[derive(Debug, Clone)]
-pub struct RequestId(pub HeaderValue);
+/// The routes of a listener with their middleware. A plain [`Router`] converts into the service of an internal listener.
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct HttpService {
+    routes: Router,
+    audience: Audience,
+}
 
-impl RequestId {
-    pub fn fresh() -> Self {
-        let mut buffer = uuid::Uuid::encode_buffer();
-        let text = uuid::Uuid::now_v7().hyphenated().encode_lower(&mut buffer);
-        Self(HeaderValue::from_str(text).expect("a UUID is ASCII"))
+#[derive(Clone)]
+enum Audience {
+    /// Processes of the cluster, and operators. Each route says whose certificate it requires.
+    Internal,
+    Public {
+        policy: Arc<dyn PublicPolicy>,
+        /// The same routes, but each returns the error in the request's extensions. Rejected requests go here, so that
+        /// an unknown path is 404 and an unknown method 405, with or without a token.
+        rejecting: Router,
+    },
+}
+
+/// Marks the requests of an internal listener.
+#[derive(Clone)]
+struct Internal;
+
+impl From<Router> for HttpService {
+    fn from(routes: Router) -> Self {
+        let routes = with_fallbacks(routes, "path not found; docs/http.md lists all paths");
+        Self { routes, audience: Audience::Internal }
+    }
+}
+
+impl HttpService {
+    /// The service of a listener for clients. Their requests can start a trace, and all their failures are logged.
+    pub fn public(routes: Router, policy: impl PublicPolicy) -> Self {
+        let not_found = "path not found; GET /docs lists the API, GET /ui shows the dashboard if it is enabled";
+        let rejection =
+            async |Extension(error): Extension<ApiError>, request: Request, _handler: Next| reject(error, &request);
+        let rejecting = with_fallbacks(routes.clone().route_layer(from_fn(rejection)), not_found);
+        let audience = Audience::Public { policy: Arc::new(policy), rejecting };
+        Self { routes: with_fallbacks(routes, not_found), audience }
     }
 
-    /// The sender's id, or `None` if it is invalid. Copies the bytes, because the header would keep the buffer of its
-    /// connection in memory.
-    pub(crate) fn from_sender(id: &[u8], bytes_max: usize) -> Option<Self> {
-        let fits = !id.is_empty() && id.len() <= bytes_max;
-        let copy = fits.then(|| HeaderValue::from_bytes(id).ok()).flatten()?;
-        copy.to_str().is_ok().then_some(Self(copy))
+    /// Handles one request. `peer` is the owner of the connection's client certificate.
+    pub(super) async fn call(&self, request: Request<Incoming>, peer: Option<Peer>) -> Response {
+        let started = Instant::now();
+        let (mut request, unread_body) = drain::watch(request);
+        if !self.is_public() {
+            request.extensions_mut().insert(Internal);
+        }
+        if let Some(peer) = peer {
+            request.extensions_mut().insert(peer);
+        }
+
+        // The handler consumes the request, so keep what the steps after it need.
+        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let wants_problem = accepts_problem(request.headers());
+        let is_chunked = request.headers().contains_key(header::TRANSFER_ENCODING);
+        let span = self.start_span(&request);
+        let context = RequestContext::of(self.request_id(request.headers())).within(span.as_ref());
+
+        let framing = framing::check(&request);
+        let mut response = if let Err(error) = self.check_headers(&request).and(framing.map_err(ApiError::invalid)) {
+            let response = reject(error, &request);
+            // This hands the body over to `unread_body`.
+            drop(request);
+            response
+        } else {
+            let (mut routes, client) = self.admit(&mut request);
+            let log_span = tracing::debug_span!("request", id = context.id.as_str(), %method, path = uri.path());
+            // Pinned here, so that the wrappers below copy a pointer instead of the whole request.
+            let handler = pin!(routes.call(request));
+            match context.scope(client.scope(AssertUnwindSafe(handler).catch_unwind().instrument(log_span))).await {
+                Ok(Ok(response)) => response,
+                // The panic hook has logged the cause. Only this request fails, and the connection stays usable.
+                Err(_panic) => {
+                    ApiFailure::new(ErrorKind::Internal, "internal error; see the log of this service").into_response()
+                }
+            }
+        };
+
+        // The bytes after an ambiguous request may be a hidden second one. That includes every chunked request: if it
+        // has a `Content-Length` too, hyper removes that header before we can see it (RFC 9112, section 6.1).
+        if framing.is_err() || is_chunked {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        if let Some(unread_body) = unread_body {
+            unread_body.discard(&mut response);
+        }
+
+        let (is_public, took) = (self.is_public(), started.elapsed());
+        let summary = RequestSummary { is_public, method: method.as_str(), path: uri.path(), took };
+        log_request(&context, &summary, &response);
+        if let Some(span) = span {
+            finish_span(span, &context.id, &summary, &response);
+        }
+        if let Audience::Public { policy, .. } = &self.audience {
+            policy.count(&response);
+        }
+
+        if wants_problem {
+            render_as_problem(&mut response);
+        }
+        set_proxy_headers(response.headers_mut());
+        response.headers_mut().insert(REQUEST_ID, context.id.0);
+        response
     }
 
-    /// The id of the request that the current task serves.
-    pub fn current() -> Option<Self> {
-        RequestContext::current().map(|context| context.id)
+    fn is_public(&self) -> bool {
+        matches!(self.audience, Audience::Public { .. })
     }
 
-    /// The id of a request that also carries the work of `others` more, such as `id+2`.
-    #[must_use]
-    pub fn shared_with(&self, others: usize) -> Self {
-        match HeaderValue::from_str(&format!("{}+{others}", self.as_str())) {
-            Ok(id) if others > 0 => Self(id),
-            _ => self.clone(),
+    fn request_id(&self, headers: &HeaderMap) -> RequestId {
+        let bytes_max = REQUEST_ID_BYTES_MAX + if self.is_public() { 0 } else { SHARED_WITH_BYTES_MAX };
+        let sent = headers.get(REQUEST_ID).and_then(|id| RequestId::from_sender(id.as_bytes(), bytes_max));
+        sent.unwrap_or_else(RequestId::fresh)
+    }
+
+    fn start_span(&self, request: &Request) -> Option<Span> {
+        match TracePoint::read(request.headers()) {
+            Some(parent) => Span::serve("request", &parent),
+            // Probes and lease renewals never stop, so they would fill the collector with useless traces.
+            None if !self.is_public() || matches!(request.uri().path(), "/livez" | "/readyz") => None,
+            None => Span::begin("request"),
         }
     }
 
-    pub fn as_str(&self) -> &str {
-        self.0.to_str().unwrap_or("?")
+    fn check_headers(&self, request: &Request) -> Result<(), ApiError> {
+        let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        if header_bytes > HEADER_BYTES_MAX {
+            return Err(ApiError::new(ErrorKind::HeaderTooLarge, "request header is larger than 64 KiB"));
+        }
+        // Browsers name the origin of every POST. Without TLS, any page could otherwise trade through 127.0.0.1.
+        if !self.is_public() && request.method() == Method::POST && request.headers().contains_key(header::ORIGIN) {
+            let message = "web pages cannot use this listener; send the request without the header Origin";
+            return Err(ApiError::new(ErrorKind::Forbidden, message));
+        }
+        Ok(())
+    }
+
+    /// Returns the router for the request, and the client whose share of queues and memory it uses.
+    fn admit(&self, request: &mut Request) -> (Router, Client) {
+        let Audience::Public { policy, rejecting } = &self.audience else {
+            return (self.routes.clone(), Client::current());
+        };
+        match policy.admit(request) {
+            Ok(sender) => (self.routes.clone(), set_sender(request, sender)),
+            Err(error) => {
+                request.extensions_mut().insert(error);
+                (rejecting.clone(), Client::current())
+            }
+        }
     }
 }
 
-/// Wraps the routes of a listener. Errors for unknown paths, unknown methods and panics are JSON like all others, every
-/// response has a request id, and clients that accept RFC 9457 get errors in that format.
-pub fn edge(routes: Router) -> Router {
-    edge_of(routes, false)
-}
-
-/// Like [`edge`], for listeners that clients use: their requests can start a trace, and all failures are logged.
-pub fn public_edge(routes: Router) -> Router {
-    edge_of(routes, true)
-}
-
-fn edge_of(routes: Router, is_public: bool) -> Router {
-    with_layers(with_fallbacks(routes, is_public), is_public)
+/// Tells the handler who sent the request. Returns the client: the token, or else the address of the connection.
+pub(super) fn set_sender(request: &mut Request, sender: Sender) -> Client {
+    let Some(name) = sender.scope().cloned() else { return Client::current() };
+    request.extensions_mut().insert(sender);
+    Client::Token(name)
 }
 
 /// Adds the errors for unknown paths and methods.
-pub(crate) fn with_fallbacks(routes: Router, is_public: bool) -> Router {
-    let not_found = if is_public {
-        "path not found; GET /docs lists the API, GET /ui shows the dashboard if it is enabled"
-    } else {
-        "path not found; docs/http.md lists all paths"
-    };
-    routes.fallback(move || async move { ApiFailure::new(ErrorKind::NotFound, not_found) }).method_not_allowed_fallback(
-        || async {
-            ApiFailure::new(
-                ErrorKind::MethodNotAllowed,
-                "method not allowed; the header Allow lists the methods of this path",
-            )
-        },
-    )
-}
-
-/// Adds what the HTTP server needs and the [fast path](crate::server::fast_path) does itself.
-pub(crate) fn with_layers(routes: Router, is_public: bool) -> Router {
+fn with_fallbacks(routes: Router, not_found: &'static str) -> Router {
+    let not_allowed = "method not allowed; the header Allow lists the methods of this path";
     routes
-        .layer(CatchPanicLayer::custom(|_panic: Box<dyn std::any::Any + Send>| internal_error()))
-        .layer(middleware::from_fn(framing::reject_ambiguous))
-        .layer(middleware::from_fn(drain::discard))
-        .layer(middleware::from_fn(move |request, next| handle(request, next, is_public)))
+        .fallback(move || async move { ApiFailure::new(ErrorKind::NotFound, not_found) })
+        .method_not_allowed_fallback(move || async move { ApiFailure::new(ErrorKind::MethodNotAllowed, not_allowed) })
 }
-
-/// Whether log lines show the request that they belong to, as at the log level `debug`. Only the router supports it.
-pub(crate) fn has_log_spans() -> bool {
-    tracing::enabled!(tracing::Level::DEBUG)
-}
-
-/// Marks the requests of a public listener.
-#[derive(Clone)]
-struct Public;
 
 /// Rejects a request before its body is read. A `POST` can be a trade, so its error has an outcome.
 pub fn reject(error: ApiError, request: &Request) -> Response {
@@ -137,7 +232,7 @@ pub fn reject(error: ApiError, request: &Request) -> Response {
 /// Whether a client may have chosen an idempotency key, in a header or in the unread body.
 pub fn may_have_client_key(request: &Request) -> bool {
     let path = request.uri().path();
-    let may_be_in_body = if request.extensions().get::<Public>().is_some() {
+    let may_be_in_body = if request.extensions().get::<Internal>().is_none() {
         path == "/orders/batch"
     } else {
         // Records come from our own processes, which keep track of their earlier attempts.
@@ -147,67 +242,10 @@ pub fn may_have_client_key(request: &Request) -> bool {
     may_be_in_body || request.headers().contains_key(headers::IDEMPOTENCY_KEY)
 }
 
-/// The response after a panic.
-pub(crate) fn internal_error() -> Response {
-    ApiFailure::new(ErrorKind::Internal, "internal error; see the log of this service").into_response()
-}
-
-async fn handle(mut request: Request, next: Next, is_public: bool) -> Response {
-    let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-    let sent = request.headers().get(headers::REQUEST_ID);
-    let sent = sent.and_then(|id| RequestId::from_sender(id.as_bytes(), request_id_bytes_max(is_public)));
-    let id = sent.unwrap_or_else(RequestId::fresh);
-    let wants_problem = request
-        .headers()
-        .get(header::ACCEPT)
-        .is_some_and(|accept| accept.as_bytes().windows(24).any(|part| part == b"application/problem+json"));
-    let log_span =
-        tracing::debug_span!("request", id = id.as_str(), method = %request.method(), path = request.uri().path());
-    request.extensions_mut().insert(id.clone());
-    if is_public {
-        request.extensions_mut().insert(Public);
-    }
-    let parent = request.headers().get(TRACEPARENT).and_then(|header| TracePoint::read(header.as_bytes()));
-    let can_start_trace = is_public && !matches!(request.uri().path(), "/livez" | "/readyz");
-    let span = match parent {
-        Some(parent) => Span::serve("request", &parent),
-        None => can_start_trace.then(|| Span::begin("request")).flatten(),
-    };
-    let context = RequestContext::of(id.clone()).within(span.as_ref());
-    let (method, target, started) = (request.method().clone(), request.uri().clone(), Instant::now());
-    let response = async {
-        if header_bytes > HEADER_BYTES_MAX {
-            let error = ApiError::new(ErrorKind::HeaderTooLarge, "request header is larger than 64 KiB");
-            return reject(error, &request);
-        }
-        // Browsers name the origin of every POST. Without TLS, any page could otherwise trade through 127.0.0.1.
-        if !is_public && request.method() == Method::POST && request.headers().contains_key(header::ORIGIN) {
-            let message = "web pages cannot use this listener; send the request without the header Origin";
-            return reject(ApiError::new(ErrorKind::Forbidden, message), &request);
-        }
-        next.run(request).await
-    };
-    let mut response = context.scope(response.instrument(log_span)).await;
-    let summary = RequestSummary { is_public, method: method.as_str(), path: target.path(), took: started.elapsed() };
-    log_request(&context, &summary, &response);
-    finish_span(span, &id, method.as_str(), target.path(), &response);
-    if wants_problem && let Some(error) = response.extensions().get::<ApiError>() {
-        let mut problem = problem_response(error);
-        for (name, value) in response.headers() {
-            if name != header::CONTENT_LENGTH && !problem.headers().contains_key(name) {
-                problem.headers_mut().insert(name.clone(), value.clone());
-            }
-        }
-        response = problem;
-    }
-    set_proxy_headers(response.headers_mut());
-    response.headers_mut().insert(headers::REQUEST_ID, id.0);
-    response
-}
-
 fn set_proxy_headers(headers: &mut HeaderMap) {
-    let cache_control = HeaderValue::from_static(cache_control(headers));
-    headers.insert(header::CACHE_CONTROL, cache_control);
+    // The next trade can change any response, so caches may only store those that they can revalidate with an `ETag`.
+    let cache_control = if headers.contains_key(header::ETAG) { "no-cache" } else { "no-store" };
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(cache_control));
     let is_stream = headers.get(header::CONTENT_TYPE).is_some_and(|found| found == "text/event-stream");
     if is_stream {
         // Otherwise nginx delays events until its buffer is full.
@@ -215,15 +253,9 @@ fn set_proxy_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// The next trade can change any response, so caches may only store those that they can revalidate with an `ETag`.
-pub(crate) fn cache_control(headers: &HeaderMap) -> &'static str {
-    if headers.contains_key(header::ETAG) { "no-cache" } else { "no-store" }
-}
-
-pub(crate) fn finish_span(span: Option<Span>, id: &RequestId, method: &str, path: &str, response: &Response) {
-    let Some(mut span) = span else { return };
-    span.set("http.request.method", method.to_owned());
-    span.set("url.path", path.to_owned());
+fn finish_span(mut span: Span, id: &RequestId, request: &RequestSummary<'_>, response: &Response) {
+    span.set("http.request.method", request.method.to_owned());
+    span.set("url.path", request.path.to_owned());
     span.set("http.response.status_code", i64::from(response.status().as_u16()));
     span.set("request.id", id.as_str().to_owned());
     if response.status().is_server_error() {
@@ -257,46 +289,4 @@ pub fn liveness_and_metrics_of(update_gauges: impl Fn() + Clone + Send + Sync + 
 /// `GET /livez` succeeds while the process runs. It does not depend on other processes.
 pub fn liveness() -> Router {
     Router::new().route("/livez", get(|| async { (StatusCode::OK, "ok\n") }))
-}
-
-/// The Prometheus registry of the process. The first call installs it.
-pub fn metrics_handle() -> &'static PrometheusHandle {
-    static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
-    HANDLE.get_or_init(|| {
-        process::record_start();
-        let seconds =
-            [0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
-        let counts = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1_024.0, 4_096.0, 8_192.0];
-        PrometheusBuilder::new()
-            .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &seconds)
-            .and_then(|builder| builder.set_buckets(&counts))
-            .expect("the list of buckets is not empty")
-            .install_recorder()
-            .expect("no other recorder is installed")
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use axum::http::HeaderValue;
-    use bytes::Bytes;
-
-    use super::RequestId;
-
-    #[test]
-    fn an_id_does_not_keep_the_buffer_of_its_header() {
-        let buffer = Bytes::from(vec![b'x'; 8_192]);
-        let header = HeaderValue::from_maybe_shared(buffer.slice(..16)).unwrap();
-        let id = RequestId::from_sender(header.as_bytes(), 128).unwrap();
-        assert_eq!(id.as_str(), "x".repeat(16));
-        assert_ne!(id.0.as_bytes().as_ptr(), buffer.as_ptr());
-    }
-
-    #[test]
-    fn invalid_and_long_ids_are_rejected() {
-        for invalid in [&b""[..], &[b'x'; 129], "t\u{e4}st".as_bytes(), b"\xff", b"a\r\nb", b"\0"] {
-            assert!(RequestId::from_sender(invalid, 128).is_none(), "{invalid:?}");
-        }
-        assert!(RequestId::from_sender(&[b'x'; 128], 128).is_some());
-    }
 }

@@ -8,15 +8,8 @@ use std::{
     time::Duration,
 };
 
-use axum::{Extension, Router, response::Response};
-use hyper::{
-    server::conn::http1,
-    service::{Service, service_fn},
-};
-use hyper_util::{
-    rt::{TokioIo, TokioTimer},
-    service::TowerToHyperService,
-};
+use hyper::{server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
@@ -25,15 +18,11 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     process::open_files,
-    security::tls::{HandshakeError, Listener, TlsAcceptor},
+    security::tls::{HandshakeError, Listener, Peer, TlsAcceptor},
     server::{
         connections::Slots,
         fair::{Client, Pool},
-        fast_path,
-        fast_path::{FastPath, Head, InternalFastPath, Outcome},
-        middleware,
-        middleware::RequestId,
-        rewound::Rewound,
+        middleware::HttpService,
         write_timeout::StallLimited,
     },
     telemetry::metrics::{CONNECTIONS, REFUSED_CONNECTIONS},
@@ -82,38 +71,14 @@ impl Default for HttpLimits {
     }
 }
 
-/// Serves `routes` until `shutdown`, then waits a short time for open requests.
+/// Serves requests until `shutdown`, then waits up to 5 seconds for those in flight.
 pub async fn serve(
     listener: impl Into<Listener>,
-    routes: Router,
+    service: impl Into<HttpService>,
     limits: HttpLimits,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    serve_with_fast_path(listener, NoFastPath, routes, limits, shutdown).await
-}
-
-/// Like [`serve`], for routes that other processes call. They use the [fast path](fast_path), so no response may be a
-/// stream. Adds [`middleware::edge`] to the routes.
-pub async fn serve_internal(
-    listener: impl Into<Listener>,
-    routes: Router,
-    limits: HttpLimits,
-    shutdown: CancellationToken,
-) -> io::Result<()> {
-    let routes = middleware::with_fallbacks(routes, false);
-    let fast_path = InternalFastPath { routes: routes.clone() };
-    serve_with_fast_path(listener, fast_path, middleware::with_layers(routes, false), limits, shutdown).await
-}
-
-/// Like [`serve`], with a [fast path](fast_path) for frequent requests.
-pub async fn serve_with_fast_path<E: FastPath>(
-    listener: impl Into<Listener>,
-    fast_path: E,
-    routes: Router,
-    limits: HttpLimits,
-    shutdown: CancellationToken,
-) -> io::Result<()> {
-    let listener = listener.into();
+    let (listener, service) = (listener.into(), service.into());
     let slots = Slots::new(limits.connections_max, shutdown.clone());
     let waiting = Pool::new(open_files::percent(5).min(WAITING_MAX));
     let connections = TaskTracker::new();
@@ -131,20 +96,22 @@ pub async fn serve_with_fast_path<E: FastPath>(
             }
         };
         let client = Client::of(&stream);
+        // A client that has used up its share waits for one of its own idle connections to close. The waiting ones are
+        // bounded too, because each holds a file descriptor.
         let slot = slots.try_take(&client);
         let place = if slot.is_none() { waiting.try_take_one(&client) } else { None };
         if slot.is_none() && place.is_none() {
             REFUSED_CONNECTIONS.counter().increment(1);
             continue;
         }
-        let (slots, routes, shutdown) = (slots.clone(), routes.clone(), shutdown.clone());
-        let (acceptor, fast_path) = (listener.acceptor(), fast_path.clone());
+        let (slots, service, shutdown) = (slots.clone(), service.clone(), shutdown.clone());
+        let acceptor = listener.acceptor();
         connections.spawn(client.scope(async move {
             let slot = if slot.is_some() { slot } else { slots.replace_oldest().await };
             let Some(slot) = slot else { return reject(stream, acceptor).await };
             drop(place);
-            let server = Server { routes, limits, shutdown, closing: slot.closing.clone() };
-            serve_connection(stream, acceptor, fast_path, server).await;
+            let server = Server { service, limits, shutdown, closing: slot.closing.clone() };
+            serve_connection(stream, acceptor, server).await;
         }));
     }
     // Otherwise new connections would wait for the end of the process, and then be reset.
@@ -156,25 +123,9 @@ pub async fn serve_with_fast_path<E: FastPath>(
     Ok(())
 }
 
-#[derive(Clone)]
-struct NoFastPath;
-
-impl FastPath for NoFastPath {
-    const IS_ON: bool = false;
-    type Request = Infallible;
-
-    fn read(&self, _: &Head<'_>, _: &[u8]) -> Option<Infallible> {
-        None
-    }
-
-    async fn answer(&self, request: Infallible, _: &RequestId) -> Response {
-        match request {}
-    }
-}
-
 /// The HTTP server for one connection.
 struct Server {
-    routes: Router,
+    service: HttpService,
     limits: HttpLimits,
     shutdown: CancellationToken,
     /// Ends the connection after its current request. The shutdown cancels it too.
@@ -198,15 +149,15 @@ impl Drop for ConnectionGuard {
     }
 }
 
-async fn serve_connection<E: FastPath>(stream: TcpStream, acceptor: Option<TlsAcceptor>, fast_path: E, server: Server) {
+async fn serve_connection(stream: TcpStream, acceptor: Option<TlsAcceptor>, server: Server) {
     let _guard = ConnectionGuard::new();
     // Otherwise Nagle's algorithm and delayed acks together delay small responses by 40 ms.
     let _ = stream.set_nodelay(true);
     set_ack_timeout(&stream, server.limits.write_stall_max);
     match acceptor {
-        None => serve_stream(stream, fast_path, server).await,
+        None => server.serve(stream, None).await,
         // On the heap, so that connections without TLS need less memory.
-        Some(acceptor) => Box::pin(serve_tls(stream, acceptor, fast_path, server)).await,
+        Some(acceptor) => Box::pin(serve_tls(stream, acceptor, server)).await,
     }
 }
 
@@ -221,45 +172,22 @@ fn set_ack_timeout(stream: &TcpStream, timeout: Duration) {
     let _ = (stream, timeout);
 }
 
-async fn serve_tls<E: FastPath>(stream: TcpStream, acceptor: TlsAcceptor, mut fast_path: E, mut server: Server) {
+async fn serve_tls(stream: TcpStream, acceptor: TlsAcceptor, server: Server) {
     // There is no request yet, so the shutdown need not wait for the handshake.
     let Some(accepted) = server.closing.clone().run_until_cancelled_owned(acceptor.accept(stream)).await else {
         return;
     };
     match accepted {
-        Ok((stream, peer)) => {
-            if let Some(peer) = peer {
-                fast_path = fast_path.with_peer(peer);
-                server.routes = server.routes.layer(Extension(peer));
-            }
-            serve_stream(stream, fast_path, server).await;
-        }
+        Ok((stream, peer)) => server.serve(stream, peer).await,
         Err(HandshakeError::Plain(stream)) => respond_and_close(stream, TLS_REQUIRED).await,
         Err(HandshakeError::Failed(error)) => tracing::debug!(%error, "TLS handshake failed"),
     }
 }
 
-async fn serve_stream<S: AsyncRead + AsyncWrite + Unpin, E: FastPath>(mut stream: S, fast_path: E, server: Server) {
-    if !E::IS_ON || middleware::has_log_spans() {
-        return server.serve(stream).await;
-    }
-    let HttpLimits { header_read_timeout, write_stall_max, .. } = server.limits;
-    match fast_path::serve(&mut stream, &fast_path, header_read_timeout, write_stall_max, &server.closing).await {
-        Ok(Outcome::Closed) => close(&mut stream).await,
-        Ok(Outcome::ForServer(unread)) => server.serve(Rewound::new(unread, stream)).await,
-        Err(error) => tracing::debug!(%error, "connection closed early"),
-    }
-}
-
-/// With TLS, this tells the client that nobody has truncated the response.
-async fn close(stream: &mut (impl AsyncWrite + Unpin)) {
-    let _ = tokio::time::timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
-}
-
 impl Server {
-    async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin) {
+    async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin, peer: Option<Peer>) {
         let mut stream = StallLimited::new(stream, self.limits.write_stall_max, self.shutdown.clone());
-        let result = self.serve_http(&mut stream).await;
+        let result = self.serve_http(&mut stream, peer).await;
         let Err(error) = result else { return };
         tracing::debug!(%error, "connection closed early");
         if error.is_parse() {
@@ -268,19 +196,19 @@ impl Server {
         }
     }
 
-    async fn serve_http(&self, stream: impl AsyncRead + AsyncWrite + Unpin) -> hyper::Result<()> {
-        let (routes, has_request) = (TowerToHyperService::new(self.routes.clone()), AtomicBool::new(false));
+    async fn serve_http(&self, stream: impl AsyncRead + AsyncWrite + Unpin, peer: Option<Peer>) -> hyper::Result<()> {
+        let has_request = AtomicBool::new(false);
         let has_had_turn = AtomicBool::new(false);
         let service = service_fn(|request| {
             has_request.store(true, Ordering::Relaxed);
-            // The HTTP server would answer many pipelined requests in a row, while all other connections wait.
+            // hyper would handle many pipelined requests in one poll, while all other connections wait for the only
+            // thread. So a connection yields before its second request in the same poll.
             let must_yield = has_had_turn.swap(true, Ordering::Relaxed);
-            let response = routes.call(request);
             async move {
                 if must_yield {
                     tokio::task::yield_now().await;
                 }
-                response.await
+                Ok::<_, Infallible>(self.service.call(request, peer).await)
             }
         });
         let connection = http1::Builder::new()
@@ -299,7 +227,7 @@ impl Server {
             biased;
             result = serving => result,
             () = self.closing.cancelled() => {
-                // The HTTP server would wait for the rest of a first header, which a client may never send.
+                // hyper would wait for the rest of a first header, which a client may never send.
                 if !has_request.load(Ordering::Relaxed) {
                     return Ok(());
                 }

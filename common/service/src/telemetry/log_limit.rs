@@ -30,7 +30,7 @@ impl RateLimit {
             && now.saturating_duration_since(*began) < self.interval
         {
             *lines += 1;
-            return (*lines <= self.lines_max).then_some(0);
+            return if *lines <= self.lines_max { Some(0) } else { None };
         }
         let previous = current.replace((now, 1));
         Some(previous.map_or(0, |(_, lines)| lines.saturating_sub(self.lines_max)))

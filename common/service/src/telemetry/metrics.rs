@@ -4,8 +4,9 @@
 use std::sync::OnceLock;
 
 use metrics::{Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, Unit, with_recorder};
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-use crate::server::middleware::metrics_handle;
+use crate::telemetry::process;
 
 static METADATA: Metadata<'static> = Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
 
@@ -133,6 +134,23 @@ impl Metric {
     }
 }
 
+/// The Prometheus registry of the process. The first call installs it.
+pub fn metrics_handle() -> &'static PrometheusHandle {
+    static HANDLE: OnceLock<PrometheusHandle> = OnceLock::new();
+    HANDLE.get_or_init(|| {
+        process::record_start();
+        let seconds =
+            [0.0001, 0.000_25, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+        let counts = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1_024.0, 4_096.0, 8_192.0];
+        PrometheusBuilder::new()
+            .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &seconds)
+            .and_then(|builder| builder.set_buckets(&counts))
+            .expect("the list of buckets is not empty")
+            .install_recorder()
+            .expect("no other recorder is installed")
+    })
+}
+
 /// Registers the metrics of a process. Counts before the first call are lost.
 pub fn begin(tables: &[&[&'static Metric]]) {
     metrics_handle();
@@ -184,8 +202,6 @@ metric_table! {
             "Requests rejected by the token check (unauthenticated, forbidden).";
         CERTIFICATE_NOT_AFTER: gauge_named "bazaar_tls_certificate_not_after_seconds" ["file"]
             "When the certificate expires, in seconds since 1970.";
-        EXPRESS_REQUESTS: counter_named "bazaar_express_requests_total"
-            "Requests answered on the fast path (ADR 0009). Always 0 at log level debug.";
         SUPPRESSED_LOG_LINES: counter_named "bazaar_suppressed_log_lines_total"
             "Log lines about slow and failed requests that were suppressed by the limit per second.";
         DROPPED_LOG_LINES: counter_named "bazaar_dropped_log_lines_total"

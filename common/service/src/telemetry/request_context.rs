@@ -1,16 +1,71 @@
 //! The id and the trace of the request that a task serves. Calls to other processes pass them on.
 
-use std::future::Future;
+use std::{convert::Infallible, future::Future};
 
-use crate::{
-    server::middleware::RequestId,
-    telemetry::traces::{Span, TracePoint},
+use axum::{
+    extract::FromRequestParts,
+    http::{HeaderValue, request::Parts},
 };
+
+use crate::telemetry::traces::{Span, TracePoint};
 
 tokio::task_local! {
     static CURRENT: RequestContext;
 }
 
+/// Identifies a request in all processes that it reaches (`X-Request-Id`): the client's own id, or a new UUIDv7.
+#[derive(Debug, Clone)]
+pub struct RequestId(pub HeaderValue);
+
+impl RequestId {
+    pub fn fresh() -> Self {
+        let mut buffer = uuid::Uuid::encode_buffer();
+        let text = uuid::Uuid::now_v7().hyphenated().encode_lower(&mut buffer);
+        Self(HeaderValue::from_str(text).expect("a UUID is ASCII"))
+    }
+
+    /// The sender's id, or `None` if it is invalid. Copies the bytes, because the header would keep the buffer of its
+    /// connection in memory.
+    pub(crate) fn from_sender(id: &[u8], bytes_max: usize) -> Option<Self> {
+        if id.is_empty() || id.len() > bytes_max || !id.is_ascii() {
+            return None;
+        }
+        HeaderValue::from_bytes(id).ok().map(Self)
+    }
+
+    /// The id of the request that the current task serves.
+    pub fn current() -> Option<Self> {
+        RequestContext::current().map(|context| context.id)
+    }
+
+    /// Like [`Self::current`], but a task that serves no request gets a new id.
+    pub fn current_or_fresh() -> Self {
+        Self::current().unwrap_or_else(Self::fresh)
+    }
+
+    /// The id of a request that also carries the work of `others` more, such as `id+2`.
+    #[must_use]
+    pub fn shared_with(&self, others: usize) -> Self {
+        match HeaderValue::from_str(&format!("{}+{others}", self.as_str())) {
+            Ok(id) if others > 0 => Self(id),
+            _ => self.clone(),
+        }
+    }
+
+    pub fn as_str(&self) -> &str {
+        self.0.to_str().unwrap_or("?")
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for RequestId {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(_parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
+        Ok(Self::current_or_fresh())
+    }
+}
+
+/// What a request passes on to the calls that it causes.
 #[derive(Debug, Clone)]
 pub struct RequestContext {
     pub id: RequestId,
@@ -56,10 +111,29 @@ impl RequestContext {
 
 #[cfg(test)]
 mod tests {
-    use super::{RequestContext, RequestId};
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn an_id_does_not_keep_the_buffer_of_its_header() {
+        let buffer = Bytes::from(vec![b'x'; 8_192]);
+        let header = HeaderValue::from_maybe_shared(buffer.slice(..16)).unwrap();
+        let id = RequestId::from_sender(header.as_bytes(), 128).unwrap();
+        assert_eq!(id.as_str(), "x".repeat(16));
+        assert_ne!(id.0.as_bytes().as_ptr(), buffer.as_ptr());
+    }
+
+    #[test]
+    fn invalid_and_long_ids_are_rejected() {
+        for invalid in [&b""[..], &[b'x'; 129], "t\u{e4}st".as_bytes(), b"\xff", b"a\r\nb", b"\0"] {
+            assert!(RequestId::from_sender(invalid, 128).is_none(), "{invalid:?}");
+        }
+        assert!(RequestId::from_sender(&[b'x'; 128], 128).is_some());
+    }
 
     fn context(id: &'static str) -> RequestContext {
-        RequestContext::of(RequestId(axum::http::HeaderValue::from_static(id)))
+        RequestContext::of(RequestId(HeaderValue::from_static(id)))
     }
 
     #[test]

@@ -54,10 +54,6 @@ impl RequestSummary<'_> {
     }
 }
 
-pub(crate) fn is_failed_or_slow(response: &Response, took: Duration) -> bool {
-    response.status().is_server_error() || is_slow(took)
-}
-
 pub(crate) fn log_request(context: &RequestContext, summary: &RequestSummary<'_>, response: &Response) {
     let is_failure = response.status().is_server_error();
     let is_logged = is_slow(summary.took) || (is_failure && !summary.may_fail_quietly());

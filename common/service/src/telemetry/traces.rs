@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use axum::http::{HeaderMap, HeaderName};
 use opentelemetry::{
     KeyValue, SpanId, TraceFlags, TraceId,
     trace::{Link, Span as _, SpanBuilder, SpanContext, SpanKind, Status, TraceContextExt, TraceState, TracerProvider},
@@ -23,10 +24,10 @@ use opentelemetry_sdk::{
 };
 use tokio::runtime::Handle;
 
-use crate::{security::tls, telemetry::metrics::TRACE_EXPORT_FAILURES};
+use crate::telemetry::metrics::TRACE_EXPORT_FAILURES;
 
 /// The header that passes a trace on (W3C Trace Context).
-pub const TRACEPARENT: &str = "traceparent";
+pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 /// Links from a shared span to other traces.
 const LINKS_MAX: usize = 32;
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,10 +41,10 @@ static TRACER: OnceLock<SdkTracer> = OnceLock::new();
 pub struct TracePoint(SpanContext);
 
 impl TracePoint {
-    /// Parses a `traceparent` header. `None` if it is invalid, if the sender does not trace the request, or if traces are off.
-    pub(crate) fn read(header: &[u8]) -> Option<Self> {
+    /// Parses the `traceparent` header. `None` if it is invalid, if the sender does not trace the request, or if traces are off.
+    pub(crate) fn read(headers: &HeaderMap) -> Option<Self> {
         TRACER.get()?;
-        Self::parse(std::str::from_utf8(header).ok()?)
+        Self::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
     }
 
     fn parse(text: &str) -> Option<Self> {
@@ -54,7 +55,7 @@ impl TracePoint {
         let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?);
         let (trace, span) = (TraceId::from_hex(trace).ok()?, SpanId::from_hex(span).ok()?);
         let context = SpanContext::new(trace, span, flags, true, TraceState::NONE);
-        (is_known && context.is_valid() && context.is_sampled()).then_some(Self(context))
+        if is_known && context.is_valid() && context.is_sampled() { Some(Self(context)) } else { None }
     }
 
     /// The `traceparent` header for the next process.
@@ -125,7 +126,7 @@ impl Span {
 
     fn start(span: SpanBuilder, parent: &opentelemetry::Context) -> Option<Self> {
         let span = span.start_with_context(TRACER.get()?, parent);
-        span.span_context().is_sampled().then_some(Self(span))
+        if span.span_context().is_sampled() { Some(Self(span)) } else { None }
     }
 
     /// The position for spans within this span.
@@ -153,10 +154,9 @@ pub(crate) struct Traces(SdkTracerProvider);
 impl Traces {
     /// Sends spans to the collector at `endpoint`, which does not include the path `/v1/traces`. `ratio` is the share of
     /// requests to select.
-    pub(crate) fn start(endpoint: &str, ratio: f64) -> Result<Self> {
+    pub(crate) fn start(client: reqwest::ClientBuilder, endpoint: &str, ratio: f64) -> Result<Self> {
         ensure!((0.0..=1.0).contains(&ratio), "--trace-ratio: expected a number from 0 to 1, got {ratio}");
-        let client =
-            tls::http_client().timeout(EXPORT_TIMEOUT).build().context("cannot create the HTTP client for traces")?;
+        let client = client.timeout(EXPORT_TIMEOUT).build().context("cannot create the HTTP client for traces")?;
         let url = format!("{}/v1/traces", endpoint.trim_end_matches('/'));
         let exporter = OtlpExporter::builder().with_http().with_http_client(client).with_protocol(Protocol::HttpBinary);
         let exporter = exporter.with_endpoint(url).with_timeout(EXPORT_TIMEOUT).build();
@@ -218,7 +218,7 @@ impl SpanExporter for OnRuntime {
 
 #[cfg(test)]
 mod tests {
-    use super::TracePoint;
+    use super::*;
 
     #[test]
     fn a_traceparent_round_trips() {
@@ -245,6 +245,7 @@ mod tests {
 
     #[test]
     fn without_a_collector_traceparents_are_ignored() {
-        assert!(TracePoint::read(b"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01").is_none());
+        let header = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01".parse().unwrap();
+        assert!(TracePoint::read(&HeaderMap::from_iter([(TRACEPARENT, header)])).is_none());
     }
 }

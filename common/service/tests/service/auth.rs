@@ -39,7 +39,7 @@ fn with(values: &[&str]) -> HeaderMap {
 
 fn checked(auth: &Auth, values: &[&str], wanted: Permission) -> Result<Option<String>, ErrorKind> {
     let checked = auth.check(&with(values), wanted);
-    checked.map(|name| name.map(|name| name.to_string())).map_err(|failure| failure.0.kind)
+    checked.map(|name| name.map(|name| name.to_string())).map_err(|error| error.kind)
 }
 
 #[tokio::test]

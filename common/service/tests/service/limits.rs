@@ -1,20 +1,12 @@
-//! Tests of the limits for clients, on the fast path and on the HTTP server. The time limits are short, but the tests do not
-//! depend on their exact duration.
+//! Tests of the limits for clients. The time limits are short, but the tests do not depend on their exact duration.
 
 use std::{net::SocketAddr, time::Duration};
 
 use axum::{
     Router,
-    response::{IntoResponse, Response},
     routing::{get, post},
 };
-use bazaar_service::{
-    HttpLimits, Payload, RequestId, serve_with_fast_path,
-    server::{
-        fast_path::{FastPath, Head},
-        middleware::edge,
-    },
-};
+use bazaar_service::{HttpLimits, Payload, serve};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpSocket, TcpStream},
@@ -27,22 +19,6 @@ const SHORT: Duration = Duration::from_millis(200);
 /// More than the buffers of two sockets.
 const LARGE_BYTES: usize = 64 * 1024 * 1024;
 const BODY_BYTES_MAX: usize = 1_024;
-
-/// Answers `/fast` on the fast path.
-#[derive(Clone)]
-struct FastRoute;
-
-impl FastPath for FastRoute {
-    type Request = ();
-
-    fn read(&self, head: &Head<'_>, _body: &[u8]) -> Option<()> {
-        (head.target == "/fast").then_some(())
-    }
-
-    async fn answer(&self, (): (), _: &RequestId) -> Response {
-        "fast".into_response()
-    }
-}
 
 /// Stops the listener when it is dropped.
 struct Listening {
@@ -57,10 +33,11 @@ async fn listening(limits: HttpLimits) -> Listening {
         .route("/large", get(|| async { vec![b'x'; LARGE_BYTES] }))
         .route("/take", post(async |Payload(body): Payload<BODY_BYTES_MAX>| body.len().to_string()))
         .route("/routed", get(|| async { "routed" }))
+        .route("/panic", post(async || -> String { panic!("for the test") }))
         .route("/tagged", get(|| async { ([("etag", "\"1\"")], "tagged") }))
         .route("/events", get(|| async { ([("content-type", "text/event-stream")], ": \n\n") }));
     let stop = CancellationToken::new();
-    tokio::spawn(serve_with_fast_path(listener, FastRoute, edge(routes), limits, stop.clone()));
+    tokio::spawn(serve(listener, routes, limits, stop.clone()));
     Listening { address, _stop: stop.drop_guard() }
 }
 
@@ -94,15 +71,12 @@ fn statuses(answers: &str) -> Vec<&str> {
 #[tokio::test]
 async fn clients_that_send_an_incomplete_header_are_disconnected() {
     let listening = listening(short()).await;
-    for start in ["", "G", "GET /fast HTTP/1.1\r\nhost:", "POST /take HTTP/1.1\r\nhost: x\r\nx-one: 1\r\n"] {
+    for start in ["", "G", "GET /routed HTTP/1.1\r\nhost:", "POST /take HTTP/1.1\r\nhost: x\r\nx-one: 1\r\n"] {
         let answer = until_closed(&listening, start.as_bytes()).await;
         assert!(matches!(statuses(&answer)[..], [] | ["408"]), "{start}: {answer}");
     }
     // Idle after a request.
-    for path in ["/fast", "/routed"] {
-        let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n");
-        assert_eq!(statuses(&until_closed(&listening, request.as_bytes()).await), ["200"], "{path}");
-    }
+    assert_eq!(statuses(&until_closed(&listening, b"GET /routed HTTP/1.1\r\nhost: x\r\n\r\n").await), ["200"]);
 }
 
 #[tokio::test]
@@ -136,10 +110,10 @@ async fn clients_that_do_not_read_a_response_are_disconnected() {
 }
 
 #[tokio::test]
-async fn clients_that_do_not_read_fast_path_responses_are_disconnected() {
+async fn clients_that_do_not_read_small_responses_are_disconnected() {
     let listening = listening(short()).await;
     let mut stream = TcpStream::connect(listening.address).await.unwrap();
-    let request = "GET /fast HTTP/1.1\r\nhost: x\r\n\r\n".repeat(1_000);
+    let request = "GET /routed HTTP/1.1\r\nhost: x\r\n\r\n".repeat(1_000);
     let asking = async { while stream.write_all(request.as_bytes()).await.is_ok() {} };
     timeout(TIMEOUT, asking).await.expect("the listener closes the connection");
 }
@@ -155,7 +129,6 @@ async fn large_requests_are_rejected() {
         (format!("GET /{long} HTTP/1.1\r\nhost: x\r\n\r\n"), &["414", "431"][..]),
         (format!("GET /routed HTTP/1.1\r\nhost: x\r\nx-long: {long}\r\n\r\n"), &["431"]),
         (format!("GET /routed HTTP/1.1\r\nhost: x\r\n{many}\r\n"), &["431"]),
-        (format!("GET /fast HTTP/1.1\r\nhost: x\r\n{many}\r\n"), &["431"]),
         (post(format!("connection: close\r\ncontent-length: {}", large.len()), large.clone()), &["413"]),
         (post("content-length: 99999999999999999999".into(), String::new()), &["400", "413"]),
         (post("transfer-encoding: chunked".into(), format!("{:x}\r\n{large}\r\n0\r\n\r\n", large.len())), &["413"]),
@@ -205,7 +178,6 @@ async fn a_response_announces_that_the_connection_closes_before_the_end_of_the_b
 async fn all_responses_have_headers_for_caches_and_proxies() {
     let listening = listening(HttpLimits::default()).await;
     let cases = [
-        ("GET /fast", "no-store"),
         ("GET /routed", "no-store"),
         ("GET /nowhere", "no-store"),
         ("POST /routed", "no-store"),
@@ -228,7 +200,7 @@ async fn all_responses_have_headers_for_caches_and_proxies() {
 #[tokio::test]
 async fn a_request_with_an_ambiguous_end_cannot_hide_another() {
     let listening = listening(HttpLimits::default()).await;
-    let hidden = "GET /fast HTTP/1.1\r\nhost: x\r\n\r\n";
+    let hidden = "GET /routed HTTP/1.1\r\nhost: x\r\n\r\n";
     let (chunks, length) = ("transfer-encoding: chunked\r\n", "content-length: 3\r\n");
     let heads = [
         // The HTTP server uses the chunks and then closes the connection, as RFC 9112 requires.
@@ -271,18 +243,16 @@ async fn a_request_with_an_ambiguous_host_is_rejected_and_cannot_hide_another() 
         ("host: [::1]:8080\r\n", "200"),
         ("host: shop.example:8080\r\n", "200"),
     ];
-    for path in ["/fast", "/routed"] {
-        for (hosts, wanted) in cases {
-            let hidden = format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n");
-            let request = format!("GET {path} HTTP/1.1\r\n{hosts}\r\n{hidden}");
-            let mut stream = TcpStream::connect(listening.address).await.unwrap();
-            stream.write_all(request.as_bytes()).await.unwrap();
-            stream.shutdown().await.unwrap();
-            let answers = rest_of(&mut stream).await;
-            let all = if wanted == "200" { &["200", "200"][..] } else { &[wanted][..] };
-            assert_eq!(statuses(&answers), all, "{path} {hosts}: {answers}");
-            assert_eq!(answers.contains("\"kind\":\"invalid_request\""), wanted == "400", "{answers}");
-        }
+    for (hosts, wanted) in cases {
+        let hidden = "GET /routed HTTP/1.1\r\nhost: x\r\n\r\n";
+        let request = format!("GET /routed HTTP/1.1\r\n{hosts}\r\n{hidden}");
+        let mut stream = TcpStream::connect(listening.address).await.unwrap();
+        stream.write_all(request.as_bytes()).await.unwrap();
+        stream.shutdown().await.unwrap();
+        let answers = rest_of(&mut stream).await;
+        let all = if wanted == "200" { &["200", "200"][..] } else { &[wanted][..] };
+        assert_eq!(statuses(&answers), all, "{hosts}: {answers}");
+        assert_eq!(answers.contains("\"kind\":\"invalid_request\""), wanted == "400", "{answers}");
     }
     let older = until_closed(&listening, b"GET /routed HTTP/1.0\r\n\r\n").await;
     assert!(older.starts_with("HTTP/1.0 200 "), "HTTP/1.0 does not require a host: {older}");
@@ -301,8 +271,8 @@ const LAST_REQUEST: &[u8] = b"GET /routed HTTP/1.1\r\nhost: x\r\nconnection: clo
 
 #[tokio::test]
 async fn idle_connections_make_room_for_new_ones_of_their_address() {
-    let [fast, routed] = ["fast", "routed"].map(|path| format!("GET /{path} HTTP/1.1\r\nhost: x\r\n\r\n"));
-    for sent in ["", "GET /rou", &fast, &routed, &format!("{routed}GET /rou")] {
+    let routed = "GET /routed HTTP/1.1\r\nhost: x\r\n\r\n";
+    for sent in ["", "GET /rou", routed, &format!("{routed}GET /rou")] {
         let listening = listening(HttpLimits { connections_max: 8, ..HttpLimits::default() }).await;
         let mut other = connect_from(2, &listening, b"").await;
         let mut idle = Vec::new();
@@ -319,7 +289,7 @@ async fn idle_connections_make_room_for_new_ones_of_their_address() {
 #[tokio::test]
 async fn an_address_whose_connections_are_all_busy_is_rejected_and_others_are_served() {
     let listening = listening(HttpLimits { connections_max: 8, ..HttpLimits::default() }).await;
-    let request = b"GET /fast HTTP/1.1\r\nhost: x\r\n\r\n";
+    let request = b"GET /routed HTTP/1.1\r\nhost: x\r\n\r\n";
     let mut busy = Vec::new();
     for _ in 0..7 {
         let head = b"POST /take HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
@@ -332,7 +302,9 @@ async fn an_address_whose_connections_are_all_busy_is_rejected_and_others_are_se
     assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("\"kind\":\"overloaded\""), "{answer}");
     assert_eq!(statuses(&rest_of(&mut connect_from(2, &listening, LAST_REQUEST).await).await), ["200"]);
     busy[0].write_all(b"x").await.unwrap();
-    assert_eq!(statuses(&rest_of(&mut busy[0]).await), ["200"], "a request in progress is answered");
+    let last = rest_of(&mut busy[0]).await;
+    assert_eq!(statuses(&last), ["200"], "a request in flight gets its response");
+    assert!(last.contains("connection: close"), "{last}");
     drop(busy);
     let served = async {
         loop {
@@ -353,9 +325,9 @@ async fn an_address_whose_connections_are_all_busy_is_rejected_and_others_are_se
 async fn a_stopping_listener_refuses_new_connections_while_it_finishes_requests() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let routes = edge(Router::new().route("/large", get(|| async { vec![b'x'; LARGE_BYTES] })));
+    let routes = Router::new().route("/large", get(|| async { vec![b'x'; LARGE_BYTES] }));
     let stop = CancellationToken::new();
-    let serving = tokio::spawn(serve_with_fast_path(listener, FastRoute, routes, HttpLimits::default(), stop.clone()));
+    let serving = tokio::spawn(serve(listener, routes, HttpLimits::default(), stop.clone()));
     let mut client = TcpStream::connect(address).await.unwrap();
     client.write_all(b"GET /large HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
     client.read_u8().await.unwrap();
@@ -364,4 +336,14 @@ async fn a_stopping_listener_refuses_new_connections_while_it_finishes_requests(
     let refused = async { while TcpStream::connect(address).await.is_ok() {} };
     timeout(TIMEOUT, refused).await.expect("new connections are refused");
     assert!(!serving.is_finished(), "the client has not read its response yet");
+}
+
+#[tokio::test]
+async fn a_panic_fails_only_its_own_request_in_a_pipeline() {
+    let listening = listening(HttpLimits::default()).await;
+    let post = |path| format!("POST {path} HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\n\r\nx").into_bytes();
+    let responses = until_closed(&listening, &[&post("/take"), &post("/panic"), LAST_REQUEST].concat()).await;
+    assert_eq!(statuses(&responses), ["200", "500", "200"], "{responses}");
+    assert!(responses.contains(r#""kind":"internal""#), "{responses}");
+    assert_eq!(responses.matches("x-request-id: ").count(), 3, "{responses}");
 }

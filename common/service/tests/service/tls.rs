@@ -7,7 +7,7 @@ use bazaar_domain::{CommitStatus, config::TlsConfig};
 use bazaar_service::{
     CallError, HttpLimits, Postcard, Tls,
     security::tls::{Connector, Identity},
-    serve, serve_internal,
+    serve,
 };
 use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
@@ -87,7 +87,7 @@ async fn served(folder: &Folder) -> Served {
         .route("/look", get(|| async { "seen" }))
         .merge(tls.only(|who| matches!(who, Identity::Replica(_)), replicas_only));
     let stop = CancellationToken::new();
-    tokio::spawn(serve_internal(tls.internal(listener), routes, HttpLimits::default(), stop.clone()));
+    tokio::spawn(serve(tls.internal(listener), routes, HttpLimits::default(), stop.clone()));
     Served { tls, address, _stop: stop.drop_guard() }
 }
 
@@ -109,7 +109,7 @@ async fn a_certificate_permits_only_the_requests_of_its_process() {
     assert_eq!(get_path(&frontend, &served, "/look").await.unwrap(), (200, "seen".into()));
     let (status, body) = get_path(&frontend, &served, "/publish").await.unwrap();
     assert!(status == 403 && body.contains("\"kind\":\"forbidden\""), "{status} {body}");
-    // The same on the fast path. The client must learn that the change did not happen, so that it can safely retry.
+    // The client must learn that the change did not happen, so that it can safely retry.
     let publish = async |connector: &Connector| {
         let caller = connector.caller();
         caller.post::<_, ()>(&caller.url(&served.address, "/publish"), &(), TIMEOUT, None).await

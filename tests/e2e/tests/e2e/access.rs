@@ -117,11 +117,10 @@ enum Scope {
     Admin,
 }
 
-/// The headers of a request decide which code receives it.
+/// How a request is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Way {
-    FastPath,
-    HttpServer,
+    Direct,
     /// A browser sends a `POST` for a page of another site.
     OtherSite,
 }
@@ -265,7 +264,7 @@ async fn find_routes(cluster: &Cluster, url: &str, source: &str) -> Result<BTree
     Ok(routes)
 }
 
-/// Every `POST` has a trade as its body. The fast path takes only valid trades, and other routes reject it.
+/// Every `POST` has a trade as its body. Routes that expect something else reject it, so they change nothing.
 fn request(route: &str, address: &str, token: Option<&str>, way: Way) -> String {
     let mut head = format!("{} HTTP/1.1\r\nhost: {address}\r\n", filled(route));
     head.extend(token.map(|token| format!("authorization: Bearer {token}\r\n")));
@@ -274,8 +273,7 @@ fn request(route: &str, address: &str, token: Option<&str>, way: Way) -> String 
         _ if route == "POST /ui/control" => {
             head += &format!("origin: https://{address}\r\nx-playground-token: {PLAYGROUND_TOKEN}\r\n");
         }
-        Way::HttpServer => head += "connection: close\r\n",
-        Way::FastPath => {}
+        Way::Direct => {}
     }
     let trade = r#"{"name":"S1","type":"buy","quantity":1}"#;
     if route.starts_with("POST") {
@@ -334,11 +332,11 @@ impl Table {
     async fn try_route(&mut self, listener: &str, address: &str, route: &str, rule: Rule) -> Result<()> {
         self.routes += 1;
         let head = route.replacen("GET", "HEAD", 1);
-        let third = if head == route { (route, Way::OtherSite) } else { (head.as_str(), Way::HttpServer) };
+        let second = if head == route { (route, Way::OtherSite) } else { (head.as_str(), Way::Direct) };
         let tokens = if self.is_complete || rule.2.is_some() { TOKENS.len() } else { 1 };
         for (certificate, connector) in self.connectors.clone() {
             for (number, (token, _)) in TOKENS.into_iter().enumerate().take(tokens) {
-                for (route, way) in [(route, Way::FastPath), (route, Way::HttpServer), third] {
+                for (route, way) in [(route, Way::Direct), second] {
                     let answer = exchange(&connector, address, request(route, address, token, way).as_bytes()).await?;
                     let cell = format!("{listener}, {route}, {way:?}, certificate {certificate:?}, token {token:?}");
                     self.record(&cell, http_verdict(&answer)?, self.settings.expected(rule, certificate, number, way));
@@ -366,7 +364,7 @@ impl Table {
                 };
                 let expected = match id {
                     JOINING => Verdict::Disconnected,
-                    _ => self.settings.expected((&[], &[Replica2], None), certificate, 0, Way::FastPath),
+                    _ => self.settings.expected((&[], &[Replica2], None), certificate, 0, Way::Direct),
                 };
                 self.record(&format!("peers of replica {id}, channel {channel}, {certificate:?}"), found, expected);
             }

@@ -15,7 +15,6 @@ mod follow;
 mod guides;
 mod health;
 mod histories;
-mod internal_calls;
 mod large;
 mod limits;
 mod local_cluster;

@@ -1,22 +1,47 @@
 //! Authentication and authorization with tokens. Without `[auth]` in the configuration, all requests are allowed.
 
-mod guard;
 pub mod tokens;
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use anyhow::{Context, Result};
-use axum::http::{HeaderMap, header};
-use bazaar_domain::{ErrorKind, KeyScope, config::AuthConfig};
+use axum::{
+    extract::FromRequestParts,
+    http::{HeaderMap, header, request::Parts},
+};
+use bazaar_domain::{ApiError, ErrorKind, KeyScope, config::AuthConfig};
 
-pub use self::guard::Sender;
 use self::tokens::{Permission, Tokens};
 use crate::{
-    ApiFailure,
     security::{reload, reload::Reloaded},
+    telemetry::metrics::AUTH_REFUSALS,
 };
 
-/// Cheap to clone.
+/// The name of the token that a request was sent with, if it needed one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sender(pub Option<KeyScope>);
+
+impl Sender {
+    /// The sender of a request that passed [`Auth::admit`].
+    pub fn of(extensions: &axum::http::Extensions) -> Self {
+        extensions.get().cloned().unwrap_or(Self(None))
+    }
+
+    /// The scope of the sender's idempotency keys.
+    pub fn scope(&self) -> Option<&KeyScope> {
+        self.0.as_ref()
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Sender {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
+        Ok(Self::of(&parts.extensions))
+    }
+}
+
+/// The tokens of a process. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Auth(Option<Arc<TokensFile>>);
 
@@ -62,8 +87,18 @@ impl Auth {
         move || auth.check(&copy, wanted).is_ok()
     }
 
+    /// Like [`Self::check`], for a request that has just arrived: counts a rejection. `wanted` is `None` for open routes.
+    pub fn admit(&self, headers: &HeaderMap, wanted: Option<Permission>) -> Result<Sender, ApiError> {
+        let Some(wanted) = wanted else { return Ok(Sender(None)) };
+        let checked = self.check(headers, wanted);
+        checked.map(Sender).inspect_err(|error| AUTH_REFUSALS.counter_of(&[error.kind.as_str()]).increment(1))
+    }
+
     /// Checks the token of a request and returns its name, or `None` if the request needs no token.
-    pub fn check(&self, headers: &HeaderMap, wanted: Permission) -> Result<Option<KeyScope>, ApiFailure> {
+    ///
+    /// # Errors
+    /// `unauthenticated` if the token is missing, unknown or expired; `forbidden` if it lacks the permission.
+    pub fn check(&self, headers: &HeaderMap, wanted: Permission) -> Result<Option<KeyScope>, ApiError> {
         let Some(file) = &self.0 else { return Ok(None) };
         let mut values = headers.get_all(header::AUTHORIZATION).iter();
         let token = match (values.next(), values.next()) {
@@ -71,14 +106,14 @@ impl Auth {
             (Some(header), None) => header.to_str().ok().and_then(bearer),
             _ => None,
         };
-        let unauthenticated = |text: &str| ApiFailure::new(ErrorKind::Unauthenticated, text);
+        let unauthenticated = |text: &str| ApiError::new(ErrorKind::Unauthenticated, text);
         let token = token
             .ok_or_else(|| unauthenticated("missing token; send the header 'Authorization: Bearer TOKEN' once"))?;
         let tokens = file.tokens.current();
         let found = tokens.find(token).ok_or_else(|| unauthenticated("the token is invalid or has expired"))?;
         if !found.permits(wanted) {
             let message = format!("the token '{}' lacks the scope '{wanted}'", found.name());
-            return Err(ApiFailure::new(ErrorKind::Forbidden, message));
+            return Err(ApiError::new(ErrorKind::Forbidden, message));
         }
         Ok(Some(found.name().clone()))
     }
@@ -87,7 +122,7 @@ impl Auth {
 /// Parses `Bearer TOKEN` (RFC 6750, section 2.1). The scheme is case-insensitive (RFC 9110, section 11.1).
 fn bearer(header: &str) -> Option<&str> {
     let (scheme, token) = header.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+    if scheme.eq_ignore_ascii_case("bearer") { Some(token.trim()) } else { None }
 }
 
 fn read(file: &str) -> Result<String> {

@@ -1,6 +1,10 @@
 //! The file with the tokens. It contains only their hashes, so nobody who reads it can use them.
 
-use std::{collections::HashSet, fmt, str::FromStr};
+use std::{
+    collections::{HashMap, HashSet},
+    fmt,
+    str::FromStr,
+};
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_domain::{KeyScope, config::parse_toml};
@@ -8,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use time::{Date, Duration, OffsetDateTime};
 use toml::value::Datetime;
 
-/// Each request is compared with all tokens.
+/// Bounds the file, which each process reads again every few seconds.
 const TOKENS_MAX: usize = 1_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,13 +68,14 @@ impl Token {
         has(wanted) || (wanted == Permission::Read && has(Permission::Trade))
     }
 
-    fn is_valid(&self, today: Date) -> bool {
-        self.expires.is_none_or(|day| today < day)
+    fn is_valid(&self) -> bool {
+        self.expires.is_none_or(|day| today() < day)
     }
 }
 
+/// At most 1,000 tokens, by their hashes.
 #[derive(Debug)]
-pub struct Tokens(Vec<Token>);
+pub struct Tokens(HashMap<blake3::Hash, Token>);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -97,15 +102,14 @@ impl Tokens {
         if let Some(duplicate) = tokens.iter().find(|token| !names.insert(token.name.as_str())) {
             bail!("token.name: two tokens have the name {}", duplicate.name);
         }
-        Ok(Self(tokens))
+        Ok(Self(tokens.into_iter().map(|token| (token.hash, token)).collect()))
     }
 
     /// Finds a valid token by its text.
     pub(super) fn find(&self, text: &str) -> Option<&Token> {
-        let hash = blake3::hash(text.as_bytes());
-        // Compares all hashes, each in constant time, so that the duration reveals nothing about the tokens.
-        let found = self.0.iter().fold(None, |found, token| if token.hash == hash { Some(token) } else { found });
-        found.filter(|token| token.is_valid(today()))
+        // The duration depends only on the hash, so it does not tell an attacker how close a guess is to a token.
+        // `blake3::Hash` also compares in constant time.
+        self.0.get(&blake3::hash(text.as_bytes())).filter(|token| token.is_valid())
     }
 }
 

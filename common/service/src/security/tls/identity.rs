@@ -19,6 +19,10 @@ pub enum Identity {
     Operator,
 }
 
+/// The process at the other end of a connection. Requests on internal listeners with TLS have it in their extensions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Peer(pub Identity);
+
 impl Identity {
     /// The name in the certificate, such as `replica-2.bazaar.internal`.
     pub fn dns_name(self) -> String {
@@ -29,7 +33,10 @@ impl Identity {
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let parsed = EndEntityCert::try_from(certificate).ok()?;
         let mut named = parsed.valid_dns_names().filter_map(|name| name.strip_suffix(DOMAIN)?.parse().ok());
-        named.next().filter(|_| named.next().is_none())
+        match (named.next(), named.next()) {
+            (Some(identity), None) => Some(identity),
+            _ => None,
+        }
     }
 }
 

@@ -9,7 +9,6 @@ mod client;
 pub mod expiry;
 mod identity;
 mod listener;
-mod peer;
 mod pem;
 mod reloading_key;
 
@@ -29,9 +28,8 @@ use tokio_util::either::Either;
 use self::{authority::Authority, reloading_key::ReloadingKey};
 pub use self::{
     client::Connector,
-    identity::Identity,
+    identity::{Identity, Peer},
     listener::{HandshakeError, Listener, TlsAcceptor},
-    peer::Peer,
 };
 use crate::{Caller, client::dns, security::reload};
 

@@ -1,0 +1,58 @@
+//! Restricts single routes of internal listeners to certain certificates and tokens.
+
+use axum::{
+    Router,
+    extract::Request,
+    middleware::{Next, from_fn},
+};
+use bazaar_domain::{ApiError, ErrorKind};
+
+use crate::{
+    security::{
+        auth::{Auth, tokens::Permission},
+        tls::{Identity, Peer, Tls},
+    },
+    server::middleware::{reject, set_sender},
+};
+
+impl Tls {
+    /// Restricts routes to the processes that `permits` accepts. Without TLS, everyone can use them.
+    pub fn only<S: Clone + Send + Sync + 'static>(
+        &self,
+        permits: fn(Identity) -> bool,
+        routes: Router<S>,
+    ) -> Router<S> {
+        if !self.is_on() {
+            return routes;
+        }
+        routes.route_layer(from_fn(move |request: Request, next: Next| async move {
+            let message = match request.extensions().get::<Peer>() {
+                Some(Peer(identity)) if permits(*identity) => return next.run(request).await,
+                Some(Peer(identity)) => format!("the certificate of {identity} does not permit this request"),
+                // The listener does not request certificates.
+                None => "only processes of this cluster can send this request".to_owned(),
+            };
+            reject(ApiError::new(ErrorKind::Forbidden, message), &request)
+        }))
+    }
+}
+
+impl Auth {
+    /// Requires a token with the permission that `wanted` returns for a request, or no token if it returns `None`.
+    pub fn guard<S: Clone + Send + Sync + 'static>(
+        &self,
+        wanted: fn(&Request) -> Option<Permission>,
+        routes: Router<S>,
+    ) -> Router<S> {
+        let auth = self.clone();
+        routes.route_layer(from_fn(move |mut request: Request, next: Next| {
+            let admitted = auth.admit(request.headers(), wanted(&request));
+            async move {
+                match admitted {
+                    Ok(sender) => set_sender(&mut request, sender).scope(next.run(request)).await,
+                    Err(error) => reject(error, &request),
+                }
+            }
+        }))
+    }
+}

@@ -1,0 +1,56 @@
+//! Who may use the public listener, and the metrics of its responses.
+
+use axum::{extract::Request, http::Method, response::Response};
+use bazaar_domain::{ApiError, ErrorKind};
+use bazaar_service::{
+    Auth,
+    security::auth::{Sender, tokens::Permission},
+    server::middleware::PublicPolicy,
+};
+use metrics::Counter;
+
+use super::origin_policy::OriginPolicy;
+use crate::metrics::{FAILURES, RESPONSES};
+
+pub(super) struct Policy {
+    origins: OriginPolicy,
+    auth: Auth,
+    /// One counter per status class, from 2xx to 5xx.
+    responses: [Counter; 4],
+}
+
+impl Policy {
+    pub(super) fn new(origins: OriginPolicy, auth: Auth) -> Self {
+        Self { origins, auth, responses: ["2xx", "3xx", "4xx", "5xx"].map(|class| RESPONSES.counter_of(&[class])) }
+    }
+}
+
+impl PublicPolicy for Policy {
+    fn admit(&self, request: &Request) -> Result<Sender, ApiError> {
+        if let Err(reason) = self.origins.check(request.method(), request.uri().path(), request.headers()) {
+            return Err(ApiError::new(ErrorKind::Forbidden, reason));
+        }
+        self.auth.admit(request.headers(), permission(request))
+    }
+
+    fn count(&self, response: &Response) {
+        if let class @ 2..=5 = usize::from(response.status().as_u16() / 100) {
+            self.responses[class - 2].increment(1);
+        }
+        if let Some(error) = response.extensions().get::<ApiError>() {
+            FAILURES.counter_of(&[error.kind.as_str()]).increment(1);
+        }
+    }
+}
+
+/// The permission that a public request needs if tokens are on.
+fn permission(request: &Request) -> Option<Permission> {
+    match (request.method(), request.uri().path()) {
+        (_, "/livez" | "/readyz" | "/openapi.json" | "/docs") => None,
+        // Without a token, the dashboard only has a form for one.
+        (_, "/" | "/ui" | "/ui/page.css" | "/ui/page.js") => None,
+        (_, path) if path.starts_with("/docs/") => None,
+        (&Method::GET | &Method::HEAD, _) => Some(Permission::Read),
+        _ => Some(Permission::Trade),
+    }
+}
