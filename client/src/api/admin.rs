@@ -12,7 +12,7 @@ use bazaar_domain::{
     internal::headers,
     status::raft_view::{EntryView, RaftView},
 };
-use bazaar_service::{Caller, client::dns};
+use bazaar_service::{Caller, dns};
 use reqwest::Response;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};

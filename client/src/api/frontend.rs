@@ -8,7 +8,7 @@ use bazaar_domain::{
     api::{Data, ErrorBody, KeyAnswer, LeaderView, OrderPage, OrderView, StockView, TradeBody, TradeReceipt},
     internal::headers,
 };
-use bazaar_service::{Caller, client::dns};
+use bazaar_service::{Caller, dns};
 use reqwest::{RequestBuilder, Response, Url, header};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::timeout;

@@ -1,8 +1,12 @@
 //! The infrastructure that all processes share: startup, configuration, logs, metrics, listeners, the HTTP server, calls
 //! between processes, and graceful shutdown.
+//!
+//! Each module uses only those before it: `dns`, `storage`, `backup`, `telemetry`, `security`, `client`, `process`,
+//! `server`, `openapi`.
 
 pub mod backup;
 pub mod client;
+pub mod dns;
 pub mod openapi;
 pub mod process;
 pub mod security;

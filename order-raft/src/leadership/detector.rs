@@ -11,7 +11,7 @@ use std::{
 };
 
 use bazaar_domain::status::events::EventDetails;
-use bazaar_service::client::dns;
+use bazaar_service::dns;
 use futures::future::join_all;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
 use tokio::time::MissedTickBehavior;

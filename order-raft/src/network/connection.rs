@@ -4,7 +4,7 @@
 use std::{collections::HashMap, io, sync::Arc, time::Duration};
 
 use bazaar_service::{
-    client::dns,
+    dns,
     security::tls::{Connector, Identity},
 };
 use bytes::Bytes;

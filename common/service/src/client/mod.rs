@@ -1,7 +1,6 @@
 //! Calls between processes: records over HTTP.
 
 pub mod connection;
-pub mod dns;
 
 use std::{
     error::Error,
@@ -20,7 +19,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     client::connection::{Answer, Connection},
-    security::tls::Connector,
+    dns,
+    security::tls::{Connector, Tls},
     telemetry::{
         request_context::{RequestContext, RequestId},
         traces::TRACEPARENT,
@@ -66,7 +66,7 @@ impl Caller {
         Connector::default().caller()
     }
 
-    pub(crate) fn with(connector: Connector, headers: HeaderMap) -> Self {
+    fn with(connector: Connector, headers: HeaderMap) -> Self {
         let client = connector
             .client_builder()
             .default_headers(headers.clone())
@@ -179,6 +179,25 @@ impl Caller {
             result
         };
         tokio::time::timeout(timeout, exchanging).await.unwrap_or(Err(CallError::Timeout))
+    }
+}
+
+impl Tls {
+    /// An HTTP client for calls between processes, with the certificate of this process.
+    pub fn caller(&self) -> Caller {
+        self.connector().caller()
+    }
+}
+
+impl Connector {
+    /// An HTTP client that opens its connections with this connector.
+    pub fn caller(&self) -> Caller {
+        self.caller_with(HeaderMap::new())
+    }
+
+    /// An HTTP client that sends these headers with each request.
+    pub fn caller_with(&self, headers: HeaderMap) -> Caller {
+        Caller::with(self.clone(), headers)
     }
 }
 

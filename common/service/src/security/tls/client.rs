@@ -3,7 +3,6 @@
 use std::{io, sync::Arc};
 
 use anyhow::Result;
-use axum::http::HeaderMap;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -11,7 +10,6 @@ use tokio_rustls::TlsConnector;
 use super::{
     Identity, Stream, authority::Authority, client_config, http_client, http_client_with, reloading_key::ReloadingKey,
 };
-use crate::Caller;
 
 /// Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -34,15 +32,6 @@ impl Connector {
 
     pub fn is_on(&self) -> bool {
         self.0.is_some()
-    }
-
-    pub fn caller(&self) -> Caller {
-        self.caller_with(HeaderMap::new())
-    }
-
-    /// An HTTP client that sends these headers with each request.
-    pub fn caller_with(&self, headers: HeaderMap) -> Caller {
-        Caller::with(self.clone(), headers)
     }
 
     /// For HTTP clients with other settings.

@@ -31,7 +31,7 @@ pub use self::{
     identity::{Identity, Peer},
     listener::{HandshakeError, Listener, TlsAcceptor},
 };
-use crate::{Caller, client::dns, security::reload};
+use crate::{dns, security::reload};
 
 /// A connection without TLS (left) or with it (right), for protocols other than HTTP.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
@@ -113,11 +113,6 @@ impl Tls {
         let Some(files) = &self.0 else { return listener.into() };
         let config = without_resumption(server_config().with_no_client_auth(), &files.public);
         Listener::with_tls(listener, config, false)
-    }
-
-    /// An HTTP client for calls between processes.
-    pub fn caller(&self) -> Caller {
-        self.connector().caller()
     }
 
     /// Opens connections to other processes.
