@@ -168,10 +168,11 @@ pub fn first_contradiction(history: &[Observation]) -> Option<(&Observation, &Ob
 
 #[cfg(test)]
 mod tests {
+    use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
+
     use std::time::Duration;
 
     use super::{Claim, History, Observation, first_contradiction};
-    use crate::chaos::Rng;
 
     fn current(version: u64, began: u64, ended: u64) -> Observation {
         let ([began, ended], claim) = ([began, ended].map(Duration::from_millis), Claim::Current);
@@ -233,12 +234,13 @@ mod tests {
 
     #[test]
     fn the_fast_check_agrees_with_brute_force() {
-        let mut rng = Rng::new(7);
+        let mut rng = StdRng::seed_from_u64(7);
         let mut found = 0;
         for _ in 0..4_000 {
             let mut answer = |_| {
-                let (version, began, lasts) = (rng.below(5), rng.below(30), rng.below(20));
-                let observe = *rng.choose(&[current, created, exists]);
+                let (version, began, lasts) =
+                    (rng.random_range(0..5), rng.random_range(0..30), rng.random_range(0..20));
+                let observe = *[current, created, exists].choose(&mut rng).expect("not empty");
                 observe(version, began, began + lasts)
             };
             let history: Vec<Observation> = (0..5).map(&mut answer).collect();

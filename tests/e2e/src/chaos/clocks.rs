@@ -13,7 +13,7 @@ const JUMPED_FOR: Duration = Duration::from_secs(2);
 
 impl Chaos {
     pub(super) async fn jump_clock(&mut self) -> Result<String> {
-        let (name, seconds) = (self.pick_process().await?, *self.rng.choose(&JUMPS_S));
+        let (name, seconds) = (self.pick_process().await?, self.pick(&JUMPS_S));
         let shim = self.cluster.shim()?;
         let before = shim.shifted_reads(name)?;
         shim.set_clock(name, seconds)?;

@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::{Chaos, Check, SMALL_DISK_REPLICA, expect_recovery, happened};
@@ -34,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Chaos {
     pub(super) async fn fill_disk(&mut self) -> Result<String> {
-        if self.rng.one_in(2) {
+        if self.rng.random_bool(0.5) {
             expect_recovery(&self.traffic, self.cluster.transfer(SMALL_DISK_REPLICA)).await?;
         }
         let leads = self.leader().await? == SMALL_DISK_REPLICA;
@@ -84,7 +85,7 @@ impl Chaos {
 
     pub(super) async fn slow_syncs(&mut self) -> Result<String> {
         let name = Name::Replica(self.pick_replica().await?);
-        let delay_ms = *self.rng.choose(&SLOW_BY_MS);
+        let delay_ms = self.pick(&SLOW_BY_MS);
         // Read now, since a power failure resets the count.
         let before = self.cluster.shim()?.slow_sync_count(name)?;
         self.cluster.shim()?.slow_syncs(name, Some(delay_ms))?;
@@ -99,7 +100,7 @@ impl Chaos {
 
     pub(super) async fn cut_one_power(&mut self) -> Result<String> {
         // Frontends have no disk.
-        let name = if self.rng.one_in(4) { Name::Catalog } else { Name::Replica(self.pick_replica().await?) };
+        let name = if self.rng.random_ratio(1, 4) { Name::Catalog } else { Name::Replica(self.pick_replica().await?) };
         self.cluster.kill(name);
         let lost = self.cut_power(name)?;
         self.launch(name)?;
@@ -125,7 +126,7 @@ impl Chaos {
     /// Leaves the disks alone, delays their syncs, or makes them fail for a while. Returns a text for the report.
     async fn disturb_disks(&mut self, names: &[Name]) -> Result<&'static str> {
         let shim = self.cluster.shim()?;
-        let (description, time) = match self.rng.below(3) {
+        let (description, time) = match self.rng.random_range(0..3) {
             0 => return Ok(""),
             1 => {
                 names.iter().try_for_each(|name| shim.slow_syncs(*name, Some(SLOW_BEFORE_CUT_MS)))?;
@@ -144,7 +145,7 @@ impl Chaos {
     }
 
     fn cut_power(&mut self, name: Name) -> Result<Lost> {
-        let with_names = self.rng.one_in(2);
+        let with_names = self.rng.random_bool(0.5);
         self.cluster.shim()?.cut_power(name, &self.cluster.data(name), with_names, &mut self.rng)
     }
 
@@ -155,8 +156,8 @@ impl Chaos {
         let files =
             files(&self.cluster.data(name))?.into_iter().filter(|file| file.metadata().is_ok_and(|it| it.len() > 0));
         let files: Vec<PathBuf> = files.collect();
-        let file = self.rng.choose(&files).clone();
-        let (place, bit) = (self.rng.below(file.metadata()?.len()), self.rng.below(8));
+        let file = self.pick(&files);
+        let (place, bit) = (self.rng.random_range(0..file.metadata()?.len()), self.rng.random_range(0..8));
         flip(&file, place, 1 << bit)?;
         self.cluster.launch(name, false)?;
         let after = if self.becomes_ready(name).await? {
@@ -232,7 +233,7 @@ impl Chaos {
         let old = data.with_extension("old");
         self.cluster.kill(name);
         copy_folder(&data, &old)?;
-        if self.rng.one_in(2) {
+        if self.rng.random_bool(0.5) {
             self.replace(id).await?;
         } else {
             expect_recovery(&self.traffic, self.cluster.restart(name)).await?;

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt::Write as _, net::IpAddr, time::Duration};
 
 use anyhow::{Context, Result};
+use rand::{RngExt, seq::SliceRandom};
 
 use super::{Chaos, Fault, happened};
 use crate::{
@@ -62,7 +63,7 @@ impl Chaos {
     }
 
     fn time(&mut self) -> Duration {
-        self.rng.between(DURATION_MIN, DURATION_MAX)
+        self.rng.random_range(DURATION_MIN..=DURATION_MAX)
     }
 
     /// Cuts all links between two groups for a while. The link between their first members shows whether it worked.
@@ -73,7 +74,7 @@ impl Chaos {
         self.network()?.partition(&hosts(one), &hosts(other))?;
         self.check_unreachable(&links)?;
         let description = format!("{} from {}", list(one), list(other));
-        self.heal_later().await.map(|time| format!("{description} for {time:?}"))
+        self.heal_later().await.map(|time| format!("{description} for {time:.1?}"))
     }
 
     /// Checks that links are cut. After the fault they must work again.
@@ -101,13 +102,13 @@ impl Chaos {
         let (mut one, mut other) = (vec![minority], Vec::new());
         let (mut frontends, mut others): (Vec<Name>, Vec<Name>) =
             self.cluster.names().filter(|name| *name != minority).partition(|name| matches!(name, Name::Frontend(_)));
-        self.rng.shuffle(&mut frontends);
+        frontends.shuffle(&mut self.rng);
         // One frontend on each side: the answers of both must not contradict each other.
         one.extend(frontends.pop());
         other.extend(frontends.pop());
         others.extend(frontends);
         for name in others {
-            let joins_minority = !matches!(name, Name::Replica(_)) && self.rng.one_in(2);
+            let joins_minority = !matches!(name, Name::Replica(_)) && self.rng.random_bool(0.5);
             if joins_minority { one.push(name) } else { other.push(name) }
         }
         self.partition(&one, &other).await
@@ -124,13 +125,13 @@ impl Chaos {
         let follower = Name::Replica(self.pick_follower().await?);
         let frontend = self.pick_frontend();
         let links = [(leader, follower), (leader, Name::Catalog), (frontend, leader), (Name::Catalog, frontend)];
-        let (a, b) = *self.rng.choose(&links);
-        let (from, to) = if self.rng.one_in(2) { (a, b) } else { (b, a) };
+        let (a, b) = self.pick(&links);
+        let (from, to) = if self.rng.random_bool(0.5) { (a, b) } else { (b, a) };
         let link = [(from, to)];
         self.wait_reachable(&link).await?;
         self.network()?.cut(Cluster::host(from), Cluster::host(to))?;
         self.check_unreachable(&link)?;
-        self.heal_later().await.map(|time| format!("from {from} to {to} for {time:?}"))
+        self.heal_later().await.map(|time| format!("from {from} to {to} for {time:.1?}"))
     }
 
     pub(super) async fn cut_two_replicas(&mut self) -> Result<String> {
@@ -151,8 +152,8 @@ impl Chaos {
 
     pub(super) async fn lose_packets(&mut self) -> Result<String> {
         let victim = self.pick_process().await?;
-        let (hook, field) = if self.rng.one_in(2) { ("output", "daddr") } else { ("input", "saddr") };
-        let (percent, time) = (*self.rng.choose(&LOSS_PERCENT), self.time());
+        let (hook, field) = if self.rng.random_bool(0.5) { ("output", "daddr") } else { ("input", "saddr") };
+        let (percent, time) = (self.pick(&LOSS_PERCENT), self.time());
         let (network, host) = (self.network()?, Cluster::host(victim));
         let observer = network.address(OBSERVER);
         // The links between the host and the clients of the test stay reliable.
@@ -170,11 +171,11 @@ impl Chaos {
         });
         let dropped = self.traffic.fail_fast(dropped).await?;
         self.network()?.filter(host, "")?;
-        Ok(format!("{victim}, {dropped} packets ({percent} % of its {hook}) for {time:?}"))
+        Ok(format!("{victim}, {dropped} packets ({percent} % of its {hook}) for {time:.1?}"))
     }
 
     pub(super) async fn disturb_connections(&mut self, fault: Fault) -> Result<String> {
-        let link = *self.rng.choose(&LINKS);
+        let link = self.pick(&LINKS);
         let proxy_fault = self.proxy_fault(fault)?;
         let proxies = self.insert_proxies(link, proxy_fault).await?;
         let time = self.time();
@@ -187,11 +188,11 @@ impl Chaos {
         for name in self.cluster.names() {
             self.network()?.filter(Cluster::host(name), "")?;
         }
-        Ok(format!("{proxy_fault:?} of {link:?}, {affected} times in {time:?}"))
+        Ok(format!("{proxy_fault:?} of {link:?}, {affected} times in {time:.1?}"))
     }
 
     fn proxy_fault(&mut self, fault: Fault) -> Result<ProxyFault> {
-        let mut choose = |times: &[u64]| Duration::from_millis(*self.rng.choose(times));
+        let mut choose = |times: &[u64]| Duration::from_millis(self.pick(times));
         Ok(match fault {
             Fault::Delay => ProxyFault::Delay(choose(&DELAYS_MS)),
             Fault::Reset => ProxyFault::Reset(choose(&AGES_MS)),

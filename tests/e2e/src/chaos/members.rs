@@ -1,6 +1,7 @@
 //! A replica that joins and leaves.
 
 use anyhow::Result;
+use rand::RngExt;
 
 use super::{Chaos, expect_recovery};
 use crate::{Name, cluster::REPLICAS, disk::empty_folder};
@@ -16,7 +17,7 @@ impl Chaos {
         self.change("add").await?;
         expect_recovery(&self.traffic, self.cluster.wait_ready(guest)).await?;
         // With four voters, three are a majority. Sometimes the new replica leads.
-        if self.rng.one_in(2) {
+        if self.rng.random_bool(0.5) {
             expect_recovery(&self.traffic, self.cluster.transfer(GUEST)).await?;
         }
         self.check_recovery_time().await?;

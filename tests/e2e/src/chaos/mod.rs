@@ -15,13 +15,17 @@ mod overlap;
 mod processes;
 mod recovery;
 mod report;
-mod rng;
 mod spare;
 
 use std::{collections::BTreeSet, fs, mem, path::Path, time::Instant};
 
 use anyhow::{Context, Result, bail};
 use bazaar_service::process::output::print_line;
+use rand::{
+    RngExt, SeedableRng,
+    rngs::StdRng,
+    seq::{IndexedRandom, SliceRandom},
+};
 
 use self::{overlap::SecondFault, recovery::Recovery};
 use crate::{
@@ -36,7 +40,6 @@ pub use check::Check;
 pub use fault::Fault;
 pub use mutants::{Detection, MUTANTS, Mutant};
 pub use report::Report;
-pub use rng::Rng;
 
 /// After this many faults, lookups must succeed at every endpoint too, not only trades.
 const LOOKUPS_EVERY: u64 = 3;
@@ -65,7 +68,7 @@ pub struct Chaos {
     small_disk: Option<SmallDisk>,
     cluster: Cluster,
     pub traffic: Traffic,
-    rng: Rng,
+    rng: StdRng,
     report: Report,
     started: Instant,
     /// A second fault to inject while the next one lasts.
@@ -95,7 +98,7 @@ impl Chaos {
             small_disk: None,
             cluster,
             traffic,
-            rng: Rng::new(seed),
+            rng: StdRng::seed_from_u64(seed),
             report: Report::default(),
             started: Instant::now(),
             second_fault: None,
@@ -133,7 +136,7 @@ impl Chaos {
         while go_on(&self.report) {
             if left.is_empty() {
                 left = faults.to_vec();
-                self.rng.shuffle(&mut left);
+                left.shuffle(&mut self.rng);
             }
             let fault = left.pop().context("no fault was given")?;
             let number = self.report.count() + 1;
@@ -254,24 +257,28 @@ impl Chaos {
         Ok(REPLICAS.into_iter().filter(|id| *id != leader).collect())
     }
 
+    fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices.choose(&mut self.rng).expect("there is at least one choice").clone()
+    }
+
     async fn pick_follower(&mut self) -> Result<u64> {
         let followers = self.followers().await?;
-        Ok(*self.rng.choose(&followers))
+        Ok(self.pick(&followers))
     }
 
     /// Returns the leader in half of the cases.
     async fn pick_replica(&mut self) -> Result<u64> {
-        if self.rng.one_in(2) { self.leader().await } else { self.pick_follower().await }
+        if self.rng.random_bool(0.5) { self.leader().await } else { self.pick_follower().await }
     }
 
     fn pick_frontend(&mut self) -> Name {
         let frontends: Vec<Name> = self.cluster.names().filter(|name| matches!(name, Name::Frontend(_))).collect();
-        *self.rng.choose(&frontends)
+        self.pick(&frontends)
     }
 
     /// Prefers frontends and the catalog, since their caches and leases are the most sensitive.
     async fn pick_process(&mut self) -> Result<Name> {
-        Ok(match self.rng.below(6) {
+        Ok(match self.rng.random_range(0..6) {
             0 => Name::Replica(self.leader().await?),
             1 => Name::Replica(self.pick_follower().await?),
             2 | 3 => Name::Catalog,

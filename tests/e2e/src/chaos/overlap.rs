@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::Chaos;
 use crate::Name;
 
 /// One of this many faults is accompanied by a second one. Of the others, as many test the promise of the status.
-const ONE_IN: u64 = 3;
+const ONE_IN: u32 = 3;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SecondFault {
@@ -21,10 +22,10 @@ pub(super) struct SecondFault {
 impl Chaos {
     /// Called before the first fault begins, since there may be no leader to pick during it.
     pub(super) async fn pick_second_fault(&mut self) -> Result<Option<SecondFault>> {
-        if !self.rng.one_in(ONE_IN) {
+        if !self.rng.random_ratio(1, ONE_IN) {
             return Ok(None);
         }
-        let is_killed = self.rng.one_in(2);
+        let is_killed = self.rng.random_bool(0.5);
         Ok(Some(SecondFault { victim: self.pick_process().await?, is_killed }))
     }
 
@@ -32,7 +33,7 @@ impl Chaos {
     pub(super) async fn sustain(&mut self, time: Duration) -> Result<()> {
         let Some(SecondFault { victim, is_killed }) = self.second_fault.take() else {
             sleep(time).await;
-            if self.rng.one_in(ONE_IN) {
+            if self.rng.random_ratio(1, ONE_IN) {
                 self.check_spare().await?;
             }
             return Ok(());

@@ -3,6 +3,7 @@
 use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::{Chaos, Check, happened};
@@ -11,14 +12,14 @@ use crate::{Name, wait_until};
 /// Pauses below and above the length of a lease.
 const PAUSES_MS: [u64; 4] = [50, 300, 800, 1_500];
 /// One of this many suspensions is long.
-const LONG_ONE_IN: u64 = 8;
+const LONG_ONE_IN: u32 = 8;
 const LONG_MS: [u64; 3] = [5_000, 15_000, 30_000];
 /// In `/proc/PID/stat`.
 const SUSPENDED: char = 'T';
 
 impl Chaos {
     fn pause(&mut self) -> Duration {
-        Duration::from_millis(*self.rng.choose(&PAUSES_MS))
+        Duration::from_millis(self.pick(&PAUSES_MS))
     }
 
     pub(super) async fn kill(&mut self) -> Result<String> {
@@ -82,8 +83,8 @@ impl Chaos {
 
     pub(super) async fn freeze(&mut self) -> Result<String> {
         let victim = self.pick_process().await?;
-        let long = self.rng.one_in(LONG_ONE_IN);
-        let pause = if long { Duration::from_millis(*self.rng.choose(&LONG_MS)) } else { self.pause() };
+        let long = self.rng.random_ratio(1, LONG_ONE_IN);
+        let pause = if long { Duration::from_millis(self.pick(&LONG_MS)) } else { self.pause() };
         self.cluster.signal(victim, "STOP")?;
         let process = self.cluster.process(victim)?.id();
         wait_until(format!("{victim} is suspended"), || async { (state(process)? == SUSPENDED).then_some(()) }).await?;

@@ -32,7 +32,7 @@ impl Chaos {
             self.second_evidence.push_str(", and the status was not tested because trades had paused");
             return Ok(());
         }
-        let victim = Name::Replica(*self.rng.choose(&REPLICAS));
+        let victim = Name::Replica(self.pick(&REPLICAS));
         self.cluster.kill(victim);
         // Let the answers arrive that were under way.
         sleep(STATUS_EVERY).await;

@@ -20,9 +20,10 @@ use std::{
 
 use anyhow::{Result, bail};
 use bazaar_service::process::output::print_line;
+use rand::rngs::StdRng;
 
 pub use self::power::Lost;
-use crate::{Name, chaos::Rng};
+use crate::Name;
 
 const SOURCE: &str = include_str!("shim.c");
 
@@ -129,7 +130,7 @@ impl Shim {
     /// Removes what a killed process had not synced. Each file is truncated to a length between its synced length and its end.
     /// With `with_names`, files that were created or renamed since the last sync of their folder disappear or get their old
     /// name back: POSIX guarantees no more, although most file systems do.
-    pub fn cut_power(&self, process: Name, data: &Path, with_names: bool, rng: &mut Rng) -> Result<Lost> {
+    pub fn cut_power(&self, process: Name, data: &Path, with_names: bool, rng: &mut StdRng) -> Result<Lost> {
         let lost = power::cut(&self.sync_records(process)?, data, with_names, rng)?;
         // The remaining data counts as synced.
         fs::write(self.controls(process).join("synced"), power::records_of(data)?)?;

@@ -11,8 +11,9 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use rand::{RngExt, rngs::StdRng};
 
-use crate::{chaos::Rng, disk::files};
+use crate::disk::files;
 
 /// Recorded instead of a size when a sync fails.
 pub(super) const FAILED: &str = "failed";
@@ -63,7 +64,7 @@ fn identity(metadata: &Metadata) -> Identity {
     format!("{}.{}", metadata.ino(), made.unwrap_or_default().as_nanos())
 }
 
-pub(super) fn cut(records: &str, data: &Path, with_names: bool, rng: &mut Rng) -> Result<Lost> {
+pub(super) fn cut(records: &str, data: &Path, with_names: bool, rng: &mut StdRng) -> Result<Lost> {
     let synced = Synced::parse(records)?;
     let mut lost = Lost::default();
     if with_names {
@@ -88,8 +89,8 @@ pub(super) fn cut(records: &str, data: &Path, with_names: bool, rng: &mut Rng) -
 }
 
 /// Truncates a file, in half of the cases exactly to its synced length; returns the new length.
-fn cut_file(path: &Path, synced: u64, written: u64, rng: &mut Rng) -> Result<u64> {
-    let left = if rng.one_in(2) { synced } else { synced + rng.below(written - synced + 1) };
+fn cut_file(path: &Path, synced: u64, written: u64, rng: &mut StdRng) -> Result<u64> {
+    let left = if rng.random_bool(0.5) { synced } else { rng.random_range(synced..=written) };
     File::options().write(true).open(path)?.set_len(left)?;
     Ok(left)
 }

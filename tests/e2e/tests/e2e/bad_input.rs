@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_tests::{Cluster, Name, chaos::Rng, openapi::Document, wait_until};
+use bazaar_tests::{Cluster, Name, openapi::Document, wait_until};
+use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -108,7 +109,7 @@ async fn malformed_requests_are_rejected_and_change_nothing() -> Result<()> {
 }
 
 /// Two trades, one of them with a chunked body, in which some bytes are replaced, removed, inserted or repeated.
-fn mutated(rng: &mut Rng, number: u64) -> Vec<u8> {
+fn mutated(rng: &mut StdRng, number: u64) -> Vec<u8> {
     let body = br#"{"name":"S1","type":"buy","quantity":1}"#;
     let head = |key: &str, end: &str| {
         format!("POST /orders HTTP/1.1\r\nhost: x\r\nidempotency-key: {number}-{key}\r\n{end}\r\n").into_bytes()
@@ -116,16 +117,16 @@ fn mutated(rng: &mut Rng, number: u64) -> Vec<u8> {
     let chunks = [b"27\r\n", &body[..], b"\r\n0\r\n\r\n"].concat();
     let chunked = [head("chunked", "transfer-encoding: chunked\r\n"), chunks].concat();
     let plain = [head("plain", "content-length: 39\r\n"), body.to_vec()].concat();
-    let mut bytes = if rng.one_in(2) { [plain, chunked].concat() } else { [chunked, plain].concat() };
-    for _ in 0..=rng.below(3) {
-        let place = rng.below(bytes.len() as u64) as usize;
-        let byte = *rng.choose(b"\r\n :;,0129afxPH/\0\x80\xff\t{}\"");
-        match rng.below(4) {
+    let mut bytes = if rng.random_bool(0.5) { [plain, chunked].concat() } else { [chunked, plain].concat() };
+    for _ in 0..=rng.random_range(0..3) {
+        let place = rng.random_range(0..bytes.len());
+        let byte = *b"\r\n :;,0129afxPH/\0\x80\xff\t{}\"".choose(rng).expect("not empty");
+        match rng.random_range(0..4) {
             0 => bytes[place] = byte,
             1 => drop(bytes.remove(place)),
             2 => bytes.insert(place, byte),
             _ => {
-                let end = (place + 1 + rng.below(60) as usize).min(bytes.len());
+                let end = (place + 1 + rng.random_range(0..60)).min(bytes.len());
                 bytes.splice(place..place, bytes[place..end].to_vec());
             }
         }
@@ -152,7 +153,7 @@ async fn answers(address: &str, bytes: &[u8]) -> Result<String> {
 async fn randomly_mutated_requests_trade_only_what_was_acknowledged() -> Result<()> {
     let cluster = Cluster::start().await?;
     let leader = cluster.leader().await?;
-    let (mut rng, mut acknowledged) = (Rng::new(11), BTreeSet::new());
+    let (mut rng, mut acknowledged) = (StdRng::seed_from_u64(11), BTreeSet::new());
     for (turn, name) in (0..).zip([Name::Frontend(1), Name::Replica(leader)]) {
         for number in turn * MUTATED_REQUESTS..(turn + 1) * MUTATED_REQUESTS {
             let bytes = mutated(&mut rng, number);

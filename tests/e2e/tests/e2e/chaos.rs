@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use bazaar_tests::chaos::{Chaos, Fault, Rng, prepare_cluster};
+use bazaar_tests::chaos::{Chaos, Fault, prepare_cluster};
+use rand::{SeedableRng, rngs::StdRng, seq::SliceRandom};
 use tokio::sync::Mutex;
 
 const FRONTENDS: u16 = 2;
@@ -30,7 +31,7 @@ async fn run_chaos(run: u64) -> Result<()> {
 async fn inject_faults(chaos: &mut Chaos, run: u64) -> Result<()> {
     let end = Instant::now() + RUN_TIME;
     let mut all = Fault::ALL.to_vec();
-    Rng::new(DIVISION_SEED).shuffle(&mut all);
+    all.shuffle(&mut StdRng::seed_from_u64(DIVISION_SEED));
     let faults: Vec<Fault> = all.into_iter().skip(usize::try_from(run)? - 1).step_by(RUNS).collect();
     chaos.inject(&faults, u64::try_from(faults.len())?).await?;
     chaos.inject_until(Fault::ALL, end).await

@@ -10,9 +10,9 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bazaar_tests::{
     Name,
-    chaos::Rng,
     shim::{Lost, Shim},
 };
+use rand::{SeedableRng, rngs::StdRng};
 use tempfile::TempDir;
 
 const NAME: Name = Name::Replica(1);
@@ -55,11 +55,11 @@ impl Fixture {
     }
 
     fn cut_power(&self) -> Result<Lost> {
-        self.shim.cut_power(NAME, &self.data(), false, &mut Rng::new(SEED))
+        self.shim.cut_power(NAME, &self.data(), false, &mut StdRng::seed_from_u64(SEED))
     }
 
     fn cut_power_with_names(&self) -> Result<Lost> {
-        self.shim.cut_power(NAME, &self.data(), true, &mut Rng::new(SEED))
+        self.shim.cut_power(NAME, &self.data(), true, &mut StdRng::seed_from_u64(SEED))
     }
 
     fn length(&self, file: &str) -> Result<u64> {
