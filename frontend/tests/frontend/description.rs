@@ -1,6 +1,6 @@
 //! The API description and `GET /docs`
 
-use bazaar_tests::openapi::{Document, schema};
+use bazaar_tests::openapi::Document;
 use serde_json::Value;
 
 use crate::fakes::{Bazaar, bazaar, send};
@@ -54,7 +54,7 @@ async fn every_example_matches_its_schema() {
     for (place, body) in bodies {
         for (media_type, content) in body["content"].as_object().into_iter().flatten() {
             for (name, example) in content["examples"].as_object().into_iter().flatten() {
-                let fits = schema::check(document.value(), &content["schema"], &example["value"]);
+                let fits = document.validate(&content["schema"], &example["value"]);
                 fits.unwrap_or_else(|error| panic!("{place} {media_type} {name}: {error:#}"));
                 examples += 1;
             }

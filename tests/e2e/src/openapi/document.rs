@@ -1,10 +1,12 @@
 //! An OpenAPI document, and the check of one answer against it.
 
-use anyhow::{Context, Result, bail, ensure};
+use std::collections::HashMap;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use jsonschema::Validator;
+use parking_lot::Mutex;
 use reqwest::{Url, header::HeaderMap};
 use serde_json::{Value, json};
-
-use super::schema;
 
 /// Standard headers. All others must be documented.
 const STANDARD_HEADERS: [&str; 6] =
@@ -24,15 +26,39 @@ pub struct Answer<'a> {
 }
 
 #[derive(Debug)]
-pub struct Document(Value);
+pub struct Document {
+    value: Value,
+    /// By schema. Each is compiled when it is first needed.
+    validators: Mutex<HashMap<Value, Validator>>,
+}
 
 impl Document {
-    pub fn new(document: Value) -> Self {
-        Self(document)
+    pub fn new(value: Value) -> Self {
+        Self { value, validators: Mutex::default() }
+    }
+
+    /// Checks a value against a schema of this document. Fields that the schema does not list are errors.
+    pub fn validate(&self, schema: &Value, value: &Value) -> Result<()> {
+        let mut validators = self.validators.lock();
+        if !validators.contains_key(schema) {
+            let mut root =
+                json!({ "allOf": [schema], "components": { "schemas": self.value["components"]["schemas"] } });
+            forbid_other_fields(&mut root);
+            validators.insert(schema.clone(), jsonschema::validator_for(&root)?);
+        }
+        validators[schema]
+            .validate(value)
+            .map_err(|error| anyhow!("at '{}': {:.600}", error.instance_path(), error.to_string()))
+    }
+
+    /// Follows `$ref`, if there is one.
+    fn resolved<'a>(&'a self, value: &'a Value) -> Result<&'a Value> {
+        let Some(reference) = value["$ref"].as_str() else { return Ok(value) };
+        self.value.pointer(reference.trim_start_matches('#')).with_context(|| format!("{reference} does not exist"))
     }
 
     pub fn value(&self) -> &Value {
-        &self.0
+        &self.value
     }
 
     /// Method in lower case, path and description of each operation.
@@ -44,7 +70,7 @@ impl Document {
     }
 
     fn paths(&self) -> impl Iterator<Item = (&str, &Value)> {
-        self.0["paths"].as_object().into_iter().flatten().map(|(path, item)| (path.as_str(), item))
+        self.value["paths"].as_object().into_iter().flatten().map(|(path, item)| (path.as_str(), item))
     }
 
     pub fn check(&self, method: &str, url: &Url, answer: &Answer<'_>) -> Result<()> {
@@ -66,7 +92,7 @@ impl Document {
         if answer.status >= 400 {
             check_error(method, response, answer)?;
         }
-        let response = schema::resolved(&self.0, response)?;
+        let response = self.resolved(response)?;
         self.check_headers(response, answer.headers)?;
         if is_head { Ok(()) } else { self.check_body(&response["content"], answer) }
     }
@@ -88,7 +114,7 @@ impl Document {
         let parameters =
             item.as_object().into_iter().flatten().flat_map(|(_, operation)| operation["parameters"].as_array());
         let named = parameters.flatten().find(|described| described["name"] == parameter);
-        named.is_some_and(|described| schema::check(&self.0, &described["schema"], &json!("a/b")).is_ok())
+        named.is_some_and(|described| self.validate(&described["schema"], &json!("a/b")).is_ok())
     }
 
     fn check_headers(&self, response: &Value, headers: &HeaderMap) -> Result<()> {
@@ -100,13 +126,13 @@ impl Document {
             let described = response["headers"].as_object().into_iter().flatten();
             let mut described = described.filter(|(described, _)| described.eq_ignore_ascii_case(name.as_str()));
             let (_, header) = described.next().with_context(|| format!("the header {name} is not documented"))?;
-            let header = schema::resolved(&self.0, header)?;
+            let header = self.resolved(header)?;
             let text = value.to_str()?;
             let value = match header["schema"]["type"].as_str() {
                 Some("integer") => serde_json::from_str(text)?,
                 _ => json!(text),
             };
-            schema::check(&self.0, &header["schema"], &value).with_context(|| format!("the header {name}"))?;
+            self.validate(&header["schema"], &value).with_context(|| format!("the header {name}"))?;
         }
         Ok(())
     }
@@ -123,7 +149,22 @@ impl Document {
             _ if found.starts_with("text/") => json!(std::str::from_utf8(answer.body)?),
             _ => return Ok(()),
         };
-        schema::check(&self.0, &content["schema"], &value)
+        self.validate(&content["schema"], &value)
+    }
+}
+
+/// The published schemas allow other fields, so that clients keep working when a later version adds one. An object
+/// without any described field stays free-form.
+fn forbid_other_fields(schema: &mut Value) {
+    match schema {
+        Value::Array(schemas) => schemas.iter_mut().for_each(forbid_other_fields),
+        Value::Object(keywords) => {
+            if keywords.contains_key("properties") {
+                keywords.entry("additionalProperties").or_insert(false.into());
+            }
+            keywords.values_mut().for_each(forbid_other_fields);
+        }
+        _ => {}
     }
 }
 
@@ -162,4 +203,21 @@ fn check_rejection(answer: &Answer<'_>, status: u16, kind: &str) -> Result<()> {
     let body: Value = serde_json::from_slice(answer.body)?;
     ensure!(body["error"]["kind"] == kind || body["kind"] == kind, "expected an error of the kind {kind}");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn undocumented_fields_are_rejected_at_every_depth() {
+        let item = json!({"properties": {"a": {"type": "integer"}}});
+        let document = Document::new(json!({"components": {"schemas": {"Item": item}}}));
+        let schema = json!({"properties": {"data": {"items": {"oneOf": [{"$ref": "#/components/schemas/Item"}]}}}});
+        document.validate(&schema, &json!({"data": [{"a": 1}]})).unwrap();
+        for invalid in [json!({"b": 1}), json!({"data": [{"b": 1}]}), json!({"data": [{"a": "1"}]})] {
+            assert!(document.validate(&schema, &invalid).is_err(), "{invalid}");
+        }
+        assert!(document.validate(&json!({"$ref": "#/components/schemas/Missing"}), &json!(1)).is_err());
+    }
 }

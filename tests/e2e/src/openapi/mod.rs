@@ -3,7 +3,6 @@
 //! Tests send their requests through [`send`]. It fails for an undocumented status, body, field or header.
 
 mod document;
-pub mod schema;
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use reqwest::{
@@ -82,10 +81,8 @@ impl SentRequest {
             // A client that may not read the description may not read anything else either.
             Description::Refused => {
                 let is_refusal = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
-                is_refusal
-                    .then_some(())
-                    .context("the client may not read the description, but got an answer")
-                    .with_context(got)
+                ensure!(is_refusal, "the client may not read the description, but {}", got());
+                Ok(())
             }
         }
     }
