@@ -100,7 +100,8 @@ pub async fn run(
     let internal = listeners.internal.local_addr().context("cannot read the address of the internal listener")?;
     let internal_address = advertised(internal, config.frontend.internal_advertised.as_deref())?;
     let lease = LeaseRenewer::new(Arc::clone(&lookups), tls.caller(), Arc::clone(&config), internal_address);
-    let streams = Arc::new(Streams::new(gateway.clone(), &options, shutdown.clone()));
+    let streams =
+        Arc::new(Streams::new(gateway.clone(), options.streams_max, options.keep_alive_every, shutdown.clone()));
     let app = Arc::new(App {
         lookups,
         catalog,
@@ -125,7 +126,14 @@ pub async fn run(
     };
     let ui = config.frontend.ui.then(|| {
         let collector = Collector::new(app.gateway.clone(), app.catalog.clone(), clock, tls.caller(), &config);
-        Ui::start(collector, app.auth.clone(), tls.caller(), &options, shutdown.clone())
+        Ui::start(
+            collector,
+            app.auth.clone(),
+            tls.caller(),
+            options.pages_max,
+            options.playground.clone(),
+            shutdown.clone(),
+        )
     });
     let (ui, mut ui_task) = ui.unzip();
     let origins = OriginPolicy::of(&listeners.public, config.frontend.public_name.as_deref());
@@ -141,7 +149,7 @@ pub async fn run(
     let result = tokio::select! {
         biased;
         result = serving => result,
-        never = streams.follow() => match never {},
+        never = streams.run_poller() => match never {},
         // Exit, so that the process is restarted: without the gateway every trade would fail.
         ended = ended_early(&mut gateway_task, "the order gateway", &shutdown) => Err(ended),
         // Without this task an open dashboard would show old data as if it were current.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::{inventory::Rejection, values::ReplicaId};
+use crate::values::ReplicaId;
 
 /// The kind of an error, for programs to compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
@@ -49,7 +49,7 @@ pub enum ErrorKind {
     /// The leader could not transfer its leadership.
     TransferFailed,
     Overloaded,
-    /// The catalog does not answer, or cannot guarantee a current answer.
+    /// The catalog does not respond, or cannot guarantee a current value.
     CatalogUnavailable,
     /// The trade may or may not have happened. A retry with the same key is safe.
     OutcomeUnknown,
@@ -132,13 +132,15 @@ impl ErrorKind {
 
     /// The value of `Retry-After`, for errors that are temporary.
     pub fn retry_after_secs(self) -> Option<u32> {
-        (self.status() == 503).then_some(1)
+        if self.status() == 503 { Some(1) } else { None }
     }
 }
 
 /// Whether a failed trade may have happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
+// Generated clients use this name.
+#[schema(as = TradeFate)]
 pub enum CommitStatus {
     /// No attempt with this key and this trade has taken effect, or will.
     NotApplied,
@@ -159,7 +161,7 @@ pub struct ApiError {
     /// For trades: whether the trade may have happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<CommitStatus>,
-    /// Between processes: the leader that the answering replica knows.
+    /// Between processes: the leader that the responding replica knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub leader: Option<ReplicaId>,
@@ -244,10 +246,4 @@ pub fn explain_serde(message: &str, table: &str) -> String {
         got => got.find(['"', '`']).map_or(got, |start| got[start..].trim_matches('`')),
     };
     format!("expected {expected}, got {got}")
-}
-
-impl From<Rejection> for ApiError {
-    fn from(rejection: Rejection) -> Self {
-        Self::new(rejection.kind(), rejection.to_string()).with_outcome(CommitStatus::NotApplied)
-    }
 }

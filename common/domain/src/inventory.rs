@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    error::ErrorKind,
+    error::{ApiError, CommitStatus, ErrorKind},
     limits::{STOCK_QUANTITY_MAX, STOCKS_MAX},
     operation::{Listing, ListingChange, Trade},
     values::{Cents, Side, StockName},
@@ -86,6 +86,12 @@ pub enum Rejection {
     PriceLimit { price: Cents },
     #[error("the stock has changed: its version is {version}")]
     StockChanged { version: u64 },
+}
+
+impl From<Rejection> for ApiError {
+    fn from(rejection: Rejection) -> Self {
+        Self::new(rejection.kind(), rejection.to_string()).with_outcome(CommitStatus::NotApplied)
+    }
 }
 
 impl Rejection {

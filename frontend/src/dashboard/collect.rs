@@ -130,6 +130,7 @@ impl Collector {
         let (healths, catalog, frontend, stocks) =
             join4(healths, self.catalog(), self.frontend(), self.fetch_stocks()).await;
         let voters = healths.iter().filter_map(|(_, health, _)| health.as_ref().ok()).filter(|health| votes(health));
+        // Digests are comparable only at the same order number, so use the newest order that every voter has.
         let digest_number = voters.map(|health| health.orders).min().unwrap_or(0);
         let replicas = join_all(healths.into_iter().map(|health| self.fetch_details(health, digest_number))).await;
         self.remember(&replicas);
@@ -139,14 +140,15 @@ impl Collector {
         let at_unix_ms = unix_ms();
         let events = history::events(&replicas);
         let failovers = history::failovers(&events, &self.outages(), orders(&replicas, digest_number));
-        let looks: Vec<ReplicaReport> = replicas.iter().map(|replica| replica.report(at_unix_ms)).collect();
+        let reports: Vec<ReplicaReport> = replicas.iter().map(|replica| replica.report(at_unix_ms)).collect();
+        // Screen readers announce every change of the status, so they get one without the running time of the term.
         let steady: Vec<ReplicaReport> =
-            looks.iter().map(|replica| ReplicaReport { leads_for: None, ..replica.clone() }).collect();
+            reports.iter().map(|replica| ReplicaReport { leads_for: None, ..replica.clone() }).collect();
         let own = [FrontendReport { name: "frontend", problem: frontend.as_deref(), takes_trades: frontend.is_none() }];
-        let assessed = |looks: &[ReplicaReport]| assess(looks, catalog.as_deref(), &own);
+        let assessed = |reports: &[ReplicaReport]| assess(reports, catalog.as_deref(), &own);
         View {
             at_unix_ms,
-            condition: assessed(&looks),
+            condition: assessed(&reports),
             steady: assessed(&steady),
             route: self.gateway.status().leader,
             stocks: self.stocks.clone(),
@@ -162,18 +164,17 @@ impl Collector {
 
     async fn health(&self, id: ReplicaId, address: &ReplicaAddresses) -> (ReplicaId, Result<Health, String>, Duration) {
         let started = Instant::now();
-        let health = self.get(&self.caller.url(&address.service, "/health"), HEALTH_TIMEOUT).await;
-        let health = health.and_then(|health: Health| {
-            let is_it = health.id == id;
-            is_it.then_some(health).ok_or_else(|| "this is the address of another replica".to_owned())
-        });
+        let health = match self.get::<Health>(&self.caller.url(&address.service, "/health"), HEALTH_TIMEOUT).await {
+            Ok(health) if health.id != id => Err("this is the address of another replica".to_owned()),
+            result => result,
+        };
         (id, health, started.elapsed())
     }
 
     /// The reason why the catalog is not ready.
     async fn catalog(&self) -> Option<String> {
         match timeout(HEALTH_TIMEOUT, self.catalog.check_ready(&RequestId::fresh())).await {
-            Ok(answer) => answer.err().map(|error| error.message),
+            Ok(result) => result.err().map(|error| error.message),
             Err(_) => Some("timeout".into()),
         }
     }
@@ -233,8 +234,8 @@ impl Collector {
     where
         Data<T>: DeserializeOwned,
     {
-        let answer: Result<Data<T>, CallError> = self.caller.get_json(url, limit).await;
-        answer.map(|body| body.data).map_err(|error| error.to_string())
+        let response: Result<Data<T>, CallError> = self.caller.get_json(url, limit).await;
+        response.map(|body| body.data).map_err(|error| error.to_string())
     }
 
     /// Stores the state of the replicas, and the addresses of members that are missing in the configuration.
@@ -293,7 +294,7 @@ fn replace_entries(known: &mut BTreeMap<u64, EntrySummary>, after: Option<u64>, 
     }
 }
 
-/// The number of orders on the leader, and whether all voters that answer agree on them.
+/// The number of orders on the leader, and whether all reachable voters agree on them.
 fn orders(replicas: &[ReplicaState], number: u64) -> Orders {
     let leader = newest_leader(replicas);
     let digests: Vec<Option<&str>> =
@@ -302,7 +303,7 @@ fn orders(replicas: &[ReplicaState], number: u64) -> Orders {
         digests.first().is_some_and(|first| first.is_some() && digests.iter().all(|digest| digest == first));
     Orders {
         held: leader.and_then(|leader| Some(leader.health.as_ref().ok()?.orders)),
-        agreed: is_agreed.then_some(number),
+        agreed: if is_agreed { Some(number) } else { None },
     }
 }
 

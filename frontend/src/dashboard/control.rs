@@ -14,10 +14,9 @@ use axum::{
     http::{HeaderMap, HeaderName, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::ErrorKind;
+use bazaar_domain::{ErrorKind, api::Data};
 use bazaar_service::{ApiFailure, Json, JsonAnswer};
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use tokio::{process::Command, sync::Mutex, time::timeout};
 
 use super::Ui;
@@ -104,6 +103,11 @@ pub(crate) struct ControlBody {
     name: String,
 }
 
+#[derive(Serialize)]
+struct CommandOutput {
+    output: String,
+}
+
 /// `POST /ui/control {"verb": "kill", "name": "2"}`.
 pub(super) async fn control(
     State(ui): State<Arc<Ui>>,
@@ -169,7 +173,7 @@ impl Control {
             run_command(command).await
         });
         let output = waiting.await.map_err(|error| failed(&error.to_string()))??;
-        Ok(JsonAnswer(json!({ "data": { "output": output } })).into_response())
+        Ok(JsonAnswer(Data { data: CommandOutput { output } }).into_response())
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         leader: Some(3),
         term: 7,
         ready: true,
-        quorum_ack_age_ms: (id == 3).then_some(12),
+        quorum_ack_age_ms: if id == 3 { Some(12) } else { None },
         last_log_index: Some(40),
         committed: Some(40),
         applied: Some(40),

@@ -107,11 +107,11 @@ fn failover(
     // Events before the previous election belong to an earlier failover.
     let older = events.iter().filter(before).take_while(|(_, event)| !event.is_election());
     let cause = older.filter(|(_, event)| event.is_cause()).last();
-    let first_of_leader = |is_it: fn(&Event) -> bool| {
-        let found = events.iter().find(|(id, event)| *id == leader && event.term == election.term && is_it(event));
+    let first_of_leader = |is_wanted: fn(&Event) -> bool| {
+        let found = events.iter().find(|(id, event)| *id == leader && event.term == election.term && is_wanted(event));
         found.map(|(_, event)| event.unix_ms as UnixMs)
     };
-    let outage = outages.iter().rfind(|outage| belongs(outage, elected)).copied();
+    let outage = outages.iter().rfind(|outage| is_during(outage, elected)).copied();
     Failover {
         term: election.term,
         leader,
@@ -125,9 +125,9 @@ fn failover(
     }
 }
 
-/// Whether an election happened between the last answer of the old leader and the discovery of the new one. Event times
+/// Whether an election happened between the last response of the old leader and the discovery of the new one. Event times
 /// are rounded down to milliseconds.
-fn belongs(outage: &ObservedOutage, elected: UnixMs) -> bool {
+fn is_during(outage: &ObservedOutage, elected: UnixMs) -> bool {
     elected >= outage.last_contact - 1.0 && outage.found.is_none_or(|found| elected <= found)
 }
 
@@ -135,7 +135,15 @@ fn belongs(outage: &ObservedOutage, elected: UnixMs) -> bool {
 /// answered before the failover.
 fn lost(newest: u64, orders: Orders) -> Option<u64> {
     let (held, agreed) = (orders.held?, orders.agreed?);
-    (agreed >= newest || held < newest).then(|| newest.saturating_sub(held))
+    if held < newest {
+        // The new leader has fewer orders than were acknowledged, which Raft must never allow.
+        Some(newest - held)
+    } else if agreed >= newest {
+        Some(0)
+    } else {
+        // A follower is still catching up, so the digests do not cover all acknowledged orders yet.
+        None
+    }
 }
 
 #[cfg(test)]
@@ -180,7 +188,7 @@ mod tests {
     const AGREED: Orders = Orders { held: Some(510), agreed: Some(505) };
 
     #[test]
-    fn a_failover_is_measured_from_the_last_answer_to_the_first() {
+    fn a_failover_is_measured_from_the_last_response_to_the_first() {
         let found = failovers(&story(), &[outage()], AGREED);
         assert_eq!(found.iter().map(|one| (one.term, one.leader)).collect::<Vec<_>>(), [(8, 2), (7, 3)]);
         let newest = &found[0];

@@ -36,8 +36,11 @@ pub(crate) use self::{
     collect::Collector,
     routes::{disabled_routes, routes},
 };
-use self::{control::Control, parts::Parts};
-use crate::{Options, memory::BodyMemory};
+use self::{
+    control::{Control, Playground},
+    parts::Parts,
+};
+use crate::memory::BodyMemory;
 
 /// Interval between updates.
 const UPDATE_EVERY: Duration = Duration::from_secs(1);
@@ -75,19 +78,20 @@ impl Ui {
         collector: Collector,
         auth: Auth,
         caller: Caller,
-        options: &Options,
+        watchers_max: usize,
+        playground: Option<Playground>,
         shutdown: CancellationToken,
     ) -> (Arc<Self>, JoinHandle<()>) {
         let ui = Arc::new(Self {
             auth,
             parts: watch::Sender::default(),
-            watchers: Pool::new(options.pages_max),
+            watchers: Pool::new(watchers_max),
             entries: BodyMemory::default(),
             wakeup: Notify::new(),
             last_visit: Mutex::default(),
             caller,
             admins: Mutex::new(collector.admins()),
-            control: options.playground.clone().map(Control::new),
+            control: playground.map(Control::new),
             shutdown: shutdown.clone(),
         });
         let updating = Arc::clone(&ui);

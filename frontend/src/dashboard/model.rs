@@ -104,8 +104,13 @@ impl ReplicaState {
     /// Input for the assessment of the cluster. `now` is in milliseconds since 1970.
     pub(crate) fn report(&self, now: f64) -> ReplicaReport {
         let elected = self.events().iter().rev().find(|event| event.is_election() && Some(event.term) == self.term());
-        let since = elected.filter(|_| self.leads()).map(|event| (now - event.unix_ms as f64).max(0.0));
-        let leads_for = since.map(|ms| Duration::from_secs_f64(ms / 1_000.0));
+        let leads_for = match elected {
+            // The event has the time of the replica's clock, which can be ahead of ours.
+            Some(event) if self.leads() => {
+                Some(Duration::from_secs_f64((now - event.unix_ms as f64).max(0.0) / 1_000.0))
+            }
+            _ => None,
+        };
         ReplicaReport { id: self.id, health: self.health.clone(), leads_for }
     }
 }

@@ -72,10 +72,10 @@ async function post(path, body, headers, timeoutMs) {
   try {
     const signal = AbortSignal.timeout(timeoutMs);
     const options = { method: "POST", signal, headers: { "Content-Type": "application/json", ...headers } };
-    const answer = await (await request(path, { ...options, body: JSON.stringify(body) })).json();
-    if (answer.data || answer.error?.kind) return answer;
+    const response = await (await request(path, { ...options, body: JSON.stringify(body) })).json();
+    if (response.data || response.error?.kind) return response;
   } catch {
-    // The same as an answer that comes from a proxy.
+    // The same as a response that comes from a proxy.
   }
   return { error: { message: "no answer from the frontend; try again" } };
 }
@@ -144,13 +144,13 @@ async function follow() {
   while (!signal.aborted && !document.hidden) {
     problem = "no connection to the frontend";
     try {
-      const answer = await request("/ui/events", { signal });
-      if (answer.ok) {
-        await readEvents(answer.body);
+      const response = await request("/ui/events", { signal });
+      if (response.ok) {
+        await readEvents(response.body);
       } else {
-        const { error } = await answer.json();
+        const { error } = await response.json();
         problem = error.message;
-        if ([401, 403].includes(answer.status)) {
+        if ([401, 403].includes(response.status)) {
           if (handleRefusal(error.message)) continue;
           return;
         }
@@ -175,8 +175,8 @@ function showConnection() {
 // --- Log entries are shown below the log instead of on their own page. ---
 
 async function showEntry(link) {
-  const answer = await request(link.href);
-  const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+  const response = await request(link.href);
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
   byId("entry").replaceChildren(page.querySelector("article") ?? "Cannot load this entry.");
 }
 
@@ -218,13 +218,13 @@ const REJECTIONS = [404, 409, 412, 422];
 
 const doing = ({ type, quantity, name }) => `${type === "buy" ? "buying" : "selling"} ${quantity} ${name}`;
 
-function showAnswer(text, isBad) {
+function showResult(text, isBad) {
   byId("trade-answer").textContent = text;
   byId("trade-answer").classList.toggle("bad", isBad);
   byId("trade-again").hidden = byId("trade-forget").hidden = isWaiting || !undecided;
 }
 
-const showUndecided = (reason) => showAnswer(`outcome of ${doing(undecided.trade)} unknown (key ${undecided.key}): ${reason}`, true);
+const showUndecided = (reason) => showResult(`outcome of ${doing(undecided.trade)} unknown (key ${undecided.key}): ${reason}`, true);
 
 function dropUndecided() {
   localStorage.removeItem(SAVED + undecided.key);
@@ -256,7 +256,7 @@ async function send({ isFirst }) {
   const { trade, key } = undecided;
   localStorage.setItem(SAVED + key, JSON.stringify(undecided));
   isWaiting = true;
-  showAnswer(`${doing(trade)} …`, false);
+  showResult(`${doing(trade)} …`, false);
   const { data, error } = await post("/orders", trade, { "Idempotency-Key": key }, TRADE_TIMEOUT_MS);
   isWaiting = false;
   const isRejected = error?.outcome === "not_applied" && REJECTIONS.includes(error.code);
@@ -264,7 +264,7 @@ async function send({ isFirst }) {
   const isInvalid = isFirst && error?.kind === "invalid_request";
   if (data || isRejected || isInvalid) {
     dropUndecided();
-    showAnswer(error ? error.message : inWords(data), Boolean(error));
+    showResult(error ? error.message : inWords(data), Boolean(error));
   } else {
     showUndecided(error.message);
   }
@@ -273,7 +273,7 @@ async function send({ isFirst }) {
 function forgetTrade() {
   const { trade, key } = undecided;
   dropUndecided();
-  showAnswer(`${doing(trade)} may have happened (key ${key}); the next click makes a new trade`, true);
+  showResult(`${doing(trade)} may have happened (key ${key}); the next click makes a new trade`, true);
 }
 
 // --- The playground. ---
@@ -292,10 +292,10 @@ function playgroundToken() {
 const CONTROL_TIMEOUT_MS = 90_000;
 
 async function control(verb, name) {
-  const answer = byId("playground-answer");
-  answer.textContent = `${verb} ${name} …`;
+  const output = byId("playground-answer");
+  output.textContent = `${verb} ${name} …`;
   const { data, error } = await post("/ui/control", { verb, name }, { "X-Playground-Token": playgroundToken() }, CONTROL_TIMEOUT_MS);
-  answer.textContent = error ? error.message : data.output;
+  output.textContent = error ? error.message : data.output;
 }
 
 function handleClick(event) {

@@ -55,7 +55,10 @@ fn updates(
 ) -> impl Stream<Item = Result<Event, Infallible>> + Send {
     parts.mark_changed();
     stream::unfold((watcher, parts, may_read, 0), async |(watcher, mut parts, may_read, seen)| {
-        parts.changed().await.ok().filter(|()| may_read())?;
+        parts.changed().await.ok()?;
+        if !may_read() {
+            return None;
+        }
         let (events, newest) = {
             let now = parts.borrow_and_update();
             (now.changed_after(seen).map(event).collect::<Vec<_>>(), now.updates)

@@ -64,7 +64,8 @@ fn quantile_ms(before: &[(f64, f64)], after: &[(f64, f64)], share: f64) -> Optio
     let (bound, count) = counts[at];
     let (lower, below) = at.checked_sub(1).map_or((0.0, 0.0), |at| counts[at]);
     let seconds = lower + (bound - lower) * (wanted - below) / (count - below);
-    seconds.is_finite().then_some(seconds * 1_000.0)
+    // The last bucket has no upper bound, so nothing can be interpolated within it.
+    if seconds.is_finite() { Some(seconds * 1_000.0) } else { None }
 }
 
 /// Rate and latency of one request type.

@@ -1,6 +1,6 @@
 //! Streams of new orders (`GET /orders/stream`).
 //!
-//! One [`follower`] reads new orders from the leader into a [`ring`] buffer, from which every [`subscription`] sends
+//! One [`poller`] reads new orders from the leader into a [`ring`] buffer, from which every [`subscription`] sends
 //! them. A subscription that is behind the buffer reads pages from the leader. All reads go through the gateway, so the
 //! streams contain only released orders. Without subscriptions, nothing is read.
 
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::ring::Ring;
 pub(crate) use self::subscription::{KEEP_ALIVE_EVERY, Subscription};
-use crate::{Options, leader_client::Gateway, metrics};
+use crate::{leader_client::Gateway, metrics};
 
 pub(crate) const STREAMS_MAX: usize = 1_024;
 /// Concurrent page reads for subscriptions that are behind the buffer.
@@ -31,9 +31,9 @@ const PAGE_READS_MAX: usize = 4;
 
 pub(crate) struct Streams {
     gateway: Gateway,
-    /// The newest orders, or `None` until the follower knows the last order. Each subscription has a receiver.
+    /// The newest orders, or `None` until the poller knows the last order. Each subscription has a receiver.
     ring: watch::Sender<Option<Ring>>,
-    /// Wakes the follower before its next regular read.
+    /// Wakes the poller before its next regular read.
     wakeup: Notify,
     slots: Pool,
     page_reads: Pool,
@@ -44,14 +44,19 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
-    pub(crate) fn new(gateway: Gateway, options: &Options, shutdown: CancellationToken) -> Self {
+    pub(crate) fn new(
+        gateway: Gateway,
+        streams_max: usize,
+        keep_alive_every: Duration,
+        shutdown: CancellationToken,
+    ) -> Self {
         Self {
             gateway,
             ring: watch::Sender::new(None),
             wakeup: Notify::new(),
-            slots: Pool::new(options.streams_max),
+            slots: Pool::new(streams_max),
             page_reads: Pool::new(PAGE_READS_MAX),
-            keep_alive_every: options.keep_alive_every,
+            keep_alive_every,
             shutdown,
             open: metrics::STREAMS_OPEN.gauge(),
             sent: metrics::STREAM_EVENTS.counter(),
@@ -79,7 +84,7 @@ impl Streams {
         Ok(Subscription::new(Arc::clone(self), after, is_new, Box::new(may_read), slot))
     }
 
-    /// Makes the follower read now, because there are probably new orders.
+    /// Makes the poller read now, because there are probably new orders.
     pub(crate) fn wake(&self) {
         if self.ring.receiver_count() > 0 {
             self.wakeup.notify_one();

@@ -14,14 +14,14 @@ const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 impl Streams {
-    /// Follows the orders while there are subscriptions. Never ends.
-    pub(crate) async fn follow(&self) -> Infallible {
+    /// Polls the leader while there are subscriptions. Never ends.
+    pub(crate) async fn run_poller(&self) -> Infallible {
         loop {
             self.wakeup.notified().await;
             if self.ring.receiver_count() > 0 {
                 tokio::select! {
                     () = self.ring.closed() => {}
-                    never = self.follow_clusters() => match never {},
+                    never = self.poll_clusters() => match never {},
                 }
                 // The next subscription starts with a new buffer.
                 self.ring.send_replace(None);
@@ -29,18 +29,20 @@ impl Streams {
         }
     }
 
-    async fn follow_clusters(&self) -> Infallible {
+    async fn poll_clusters(&self) -> Infallible {
         loop {
             let newest = self.start_ring().await;
-            self.follow_cluster(newest).await;
+            self.poll_cluster(newest).await;
         }
     }
 
     /// Reads the orders after a position, until another cluster answers.
-    async fn follow_cluster(&self, Position { number: mut last, cluster }: Position) {
+    async fn poll_cluster(&self, Position { number: mut last, cluster }: Position) {
         let mut pause = PAUSE_MIN;
         loop {
             match self.page(last, PAGE_ORDERS_MAX).await {
+                // The cluster was restored or replaced. Its orders do not continue those in the buffer, even if their
+                // numbers do, so the caller starts a new buffer (ADR 0016).
                 Ok(page) if page.cluster != cluster => return,
                 Ok(Page { orders, more, .. }) => {
                     pause = if orders.is_empty() { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
@@ -53,10 +55,12 @@ impl Streams {
                     }
                 }
                 Err(error) => {
+                    // Usually a failover. The next read starts at the same order, so the streams only see a pause.
                     tracing::debug!(%error, "cannot read new orders");
                     pause = PAUSE_MAX;
                 }
             }
+            // Every trade wakes the poller. Without a pause that cannot be cut short, each would cost a quorum read.
             sleep(PAUSE_MIN).await;
             let _ = timeout(pause, self.wakeup.notified()).await;
         }

@@ -67,13 +67,12 @@ impl Ring {
 
     /// Reads the orders after this number.
     pub(super) fn after(&self, number: u64) -> RingRead {
-        let Some(missing) = self.last.checked_sub(number).filter(|missing| *missing > 0) else {
+        if number >= self.last {
+            // A subscription that has read from the leader itself can be ahead of the poller.
             return RingRead::UpToDate;
-        };
-        let Some(first) = usize::try_from(missing).ok().and_then(|missing| self.events.len().checked_sub(missing))
-        else {
-            return RingRead::Behind;
-        };
+        }
+        let missing = usize::try_from(self.last - number).unwrap_or(usize::MAX);
+        let Some(first) = self.events.len().checked_sub(missing) else { return RingRead::Behind };
         let events = self.events.iter().skip(first).take(CHUNK_ORDERS_MAX);
         RingRead::Chunk(chunk(number, events))
     }

@@ -51,7 +51,7 @@ impl Subscription {
         let ring = streams.ring.subscribe();
         streams.open.increment(1);
         streams.wakeup.notify_one();
-        let first = is_new.then(|| start(&after));
+        let first = if is_new { Some(start(&after)) } else { None };
         let Position { number: after, cluster } = after;
         Self { streams, ring, after, cluster, is_started: is_new, first, may_read, checked: Instant::now(), slot }
     }
@@ -86,7 +86,7 @@ impl Subscription {
         Some(bytes)
     }
 
-    /// Waits for the next orders. `None` if the follower has stopped.
+    /// Waits for the next orders. `None` if the poller has stopped.
     async fn chunk(&mut self) -> Option<Chunk> {
         if self.first.is_some() {
             return self.first.take();
@@ -120,24 +120,31 @@ impl Subscription {
         let is_other_cluster = self.cluster.is_some() && self.cluster != cluster;
         if is_other_cluster || self.after > last {
             // The client can be ahead of the buffer, even by a restore, but not of the leader.
-            let newest = self.streams.newest().await.ok().filter(|newest| newest.cluster == cluster)?;
+            let newest = self.streams.newest().await.ok()?;
+            if newest.cluster != cluster {
+                // The buffer is outdated. A reset now would send the client back to the old cluster's orders.
+                return None;
+            }
             last = newest.number;
         }
         let after = self.after;
         let message = if is_other_cluster {
             Some("the cluster was restored from a backup or replaced; all of its orders follow".into())
         } else if after > last {
+            // Waiting for this number would silently skip all orders up to it.
             Some(format!(
                 "order {after} does not exist in this cluster, whose last order is {last}; all of its orders follow"
             ))
         } else if after > 0 && !is_own(self.cluster.as_deref(), cluster.as_deref()) {
+            // The client can hold orders that the restore has lost, and whose numbers were issued again (ADR 0016).
             Some(format!(
                 "position {after} names no cluster, and this one was restored from a backup; all of its orders follow"
             ))
         } else {
             None
         };
-        // Without another await, the returned chunk is certainly sent.
+        // The timeout in `next` can cancel this function at any await. The state changes only after the last one,
+        // or the client could miss the reset.
         self.is_started = true;
         self.cluster.clone_from(&cluster);
         Some(match message {
@@ -150,9 +157,10 @@ impl Subscription {
     async fn catch_up(&self) -> Option<Chunk> {
         let _turn = self.streams.page_reads.take(1).await?;
         match self.streams.page(self.after, CHUNK_ORDERS_MAX).await {
-            Ok(Page { cluster, orders, .. }) => {
-                (cluster == self.cluster && !orders.is_empty()).then(|| chunk_of(self.after, cluster, &orders))
-            }
+            // After a restore, the page does not continue what the client has. The poller notices the new cluster too,
+            // and then `start` sends a reset.
+            Ok(page) if page.cluster != self.cluster || page.orders.is_empty() => None,
+            Ok(Page { cluster, orders, .. }) => Some(chunk_of(self.after, cluster, &orders)),
             Err(error) => {
                 tracing::debug!(%error, "cannot read older orders for a stream");
                 None

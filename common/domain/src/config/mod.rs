@@ -133,11 +133,11 @@ impl Default for CatalogConfig {
     }
 }
 
-/// The timing of the leases (rules R1 to R11).
+/// The timing of the leases (see `docs/leases.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LeaseConfig {
-    /// The duration of a lease.
+    /// The duration of a lease. At least three times `renew_ms`.
     pub ttl_ms: u64,
     /// How often holders renew their lease.
     pub renew_ms: u64,
@@ -186,9 +186,9 @@ impl LeaderPreference {
 pub struct RaftTuning {
     /// How often the leader sends heartbeats.
     pub heartbeat_ms: u64,
-    /// The shortest election timeout.
+    /// The shortest election timeout. At least twice `heartbeat_ms`.
     pub election_min_ms: u64,
-    /// The longest election timeout.
+    /// The longest election timeout. More than `election_min_ms`.
     pub election_max_ms: u64,
     /// After this time without a message from the leader, a majority of the replicas can replace it.
     pub leader_silence_ms: u64,
@@ -254,6 +254,7 @@ pub struct AuthConfig {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplicaConfig {
+    /// From 1, and unique.
     pub id: ReplicaId,
     /// For trades, reads and health checks.
     pub service: Address,
@@ -268,7 +269,7 @@ fn local(port: u16) -> SocketAddr {
 }
 
 impl ClusterConfig {
-    /// Parses and validates `cluster.toml`.
+    /// Parses and validates `cluster.toml`. The result has at least one replica, and they are sorted by id.
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
         let mut config: Self = parse_toml(text)?;
         config.replicas.sort_by_key(|replica| replica.id);
@@ -290,6 +291,7 @@ impl ClusterConfig {
         let mut users: HashMap<Address, String> = HashMap::new();
         for (address, user) in self.addresses() {
             if address.port() == 0 {
+                // The system chooses a free port for each such listener.
                 continue;
             }
             if let Some(other) = users.insert(address.clone(), user.clone()) {
@@ -302,6 +304,7 @@ impl ClusterConfig {
                 return fail(format!("{name}: expected at least 1, got 0"));
             }
         }
+        // Each timeout spans several intervals, so that one late message does not end a lease or start an election.
         for (name, value, factor, other, other_value) in [
             ("leases.ttl_ms", leases.ttl_ms, 3, "leases.renew_ms", leases.renew_ms),
             ("raft.election_min_ms", raft.election_min_ms, 2, "raft.heartbeat_ms", raft.heartbeat_ms),
@@ -312,6 +315,7 @@ impl ClusterConfig {
                 return fail(format!("{name}: expected at least {factor} * {other} ({least}), got {value}"));
             }
         }
+        // Without a range to choose from, candidates would split the vote again and again (Raft paper, section 5.2).
         if raft.election_max_ms <= raft.election_min_ms {
             let (min, max) = (raft.election_min_ms, raft.election_max_ms);
             return fail(format!("raft.election_max_ms: expected more than raft.election_min_ms ({min}), got {max}"));
@@ -337,6 +341,7 @@ impl ClusterConfig {
         all
     }
 
+    /// Fails if the configuration has no replica with this id.
     pub fn replica(&self, id: ReplicaId) -> Result<&ReplicaConfig, ConfigError> {
         self.replicas.iter().find(|replica| replica.id == id).ok_or_else(|| {
             let known: Vec<String> = self.replicas.iter().map(|replica| replica.id.to_string()).collect();

@@ -1,4 +1,4 @@
-//! How long a failover interrupts trading, and which steps take the time. Pure.
+//! How long a failover interrupts trading, and which steps take the time.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,9 +20,9 @@ pub struct Milestones {
 /// The time without an answered trade, and its parts as far as the events of the new leader show them.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub struct Gap {
-    /// From the last answer before the failover to the first one after it.
+    /// From the last response before the failover to the first one after it.
     pub total_ms: f64,
-    /// From the last answer until a replica stood for election.
+    /// From the last response until a replica stood for election.
     pub detect_ms: Option<f64>,
     /// From there until it was elected.
     pub elect_ms: Option<f64>,
@@ -36,8 +36,8 @@ impl Milestones {
     /// The first milestones at or after `since`, from the events of the new leader.
     pub fn since(since: UnixMs, events: &[Event]) -> Self {
         // Event times are rounded down to milliseconds, so an event can appear to precede its cause.
-        let first = |is_it: fn(&Event) -> bool| {
-            let mut found = events.iter().filter(|event| is_it(event)).map(|event| event.unix_ms as UnixMs);
+        let first = |is_wanted: fn(&Event) -> bool| {
+            let mut found = events.iter().filter(|event| is_wanted(event)).map(|event| event.unix_ms as UnixMs);
             found.find(|at| *at >= since - 1.0)
         };
         Self {

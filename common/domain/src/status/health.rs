@@ -33,7 +33,7 @@ pub enum State {
 #[derive(Debug, Clone, PartialEq)]
 pub struct ReplicaReport {
     pub id: ReplicaId,
-    /// The health, or why the replica did not answer.
+    /// The health, or why the replica did not respond.
     pub health: Result<Health, String>,
     /// How long the replica has led its term, if known.
     pub leads_for: Option<Duration>,
@@ -90,6 +90,8 @@ pub fn is_removed(health: &Health, voters: &BTreeSet<ReplicaId>) -> bool {
     is_voter(&health) && !voters.contains(&health.id)
 }
 
+/// Decides whether the cluster accepts trades, and names the first obstacle if it does not.
+///
 /// `catalog` is the reason why the catalog is not ready, or `None` if it is.
 pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[FrontendReport<'_>]) -> ClusterHealth {
     if reports.is_empty() {
@@ -97,6 +99,7 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         return ClusterHealth { state: State::Unknown, sentence, blocker: None, leader_last: None };
     }
     let members = voters(reports);
+    // A removed replica does not count, whether it is down or still believes that it votes.
     let is_relevant = |report: &&ReplicaReport| match &report.health {
         Ok(health) => !is_removed(health, &members),
         Err(_) => members.contains(&report.id),
@@ -116,6 +119,7 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         let reason = format!("no quorum: {} of {total} reachable, need {quorum}", voters.len());
         return unavailable(Blocker::Quorum, reason, &problems);
     }
+    // A deposed leader that is cut off still calls itself the leader. The higher term wins (Raft paper, section 5.1).
     let newest = voters.iter().filter(|health| health.role == Role::Leader).max_by_key(|health| health.term);
     let Some(leader) = newest else {
         let reason = format!("no leader: {} reachable", counted(voters.len() as u64, "voting replica"));
@@ -127,6 +131,7 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         let reason = format!("replica {} leads term {} but does not accept trades yet", leader.id, leader.term);
         return unavailable(Blocker::Leader, reason, &problems);
     }
+    // From here on the replicas accept trades. What remains is how many of them the cluster could lose.
     let unreliable = unreliable(&reports, leader);
     let working = voters.iter().filter(|health| !unreliable.contains_key(&health.id)).count();
     problems.extend(unreliable.into_values());
@@ -201,7 +206,7 @@ fn not_voting(report: &ReplicaReport) -> Option<String> {
         .or_else(|| Some(format!("replica {} does not vote ({})", report.id, health.role_name())))
 }
 
-/// The replicas that answer, but could not keep the cluster running if another one were lost, each with the reason.
+/// The replicas that respond, but could not keep the cluster running if another one were lost, each with the reason.
 fn unreliable(reports: &[&ReplicaReport], leader: &Health) -> BTreeMap<ReplicaId, String> {
     let healths: Vec<&Health> = reports.iter().filter_map(|report| report.health.as_ref().ok()).collect();
     let mut found = BTreeMap::new();

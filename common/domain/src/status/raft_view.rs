@@ -31,7 +31,7 @@ pub struct RaftView {
     pub membership: MembershipView,
     /// The other members. Only the leader knows how far they are.
     pub followers: Vec<FollowerView>,
-    /// On the leader: milliseconds since the newest message that a quorum has answered was sent.
+    /// On the leader: milliseconds since the newest message that a quorum has acknowledged was sent.
     #[schema(required)]
     pub quorum_ack_age_ms: Option<u64>,
     /// Trades up to this log index may be answered.
@@ -118,7 +118,7 @@ pub struct DiskView {
     pub state_bytes_per_order: Option<u64>,
 }
 
-/// An entry in the answer of `GET /admin/log`.
+/// An entry in the response to `GET /admin/log`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryView {
     pub index: u64,

@@ -34,6 +34,8 @@ pub(super) fn diagram(view: &View, is_playground: bool) -> Markup {
     let xs: Vec<(&ReplicaState, i32)> = (0..).zip(&view.replicas).map(centre).collect();
     let x_of = |id| xs.iter().find(|(replica, _)| Some(replica.id) == id && replica.is_reachable()).map(|(_, x)| *x);
     let leader = x_of(view.leader().map(|leader| leader.id));
+    let is_catalog_ready = view.catalog_problem.is_none();
+    let catalog_controls = if is_playground { Some(("catalog", is_catalog_ready)) } else { None };
     let state = |is_ready| if is_ready { ("up", "ready") } else { ("down", "not ready") };
     html! {
         p { "The frontend sends trades to the leader, along the blue line. The leader copies them to the other replicas and to the catalog, which answers lookups." }
@@ -41,11 +43,11 @@ pub(super) fn diagram(view: &View, is_playground: bool) -> Markup {
             div.servers {
                 (process("frontend", "frontend", state(view.frontend_problem.is_none()), None))
                 svg aria-hidden="true" { (arrow_heads()) (line("", (0, 50), (100, 50))) }
-                (process("catalog", "catalog", state(view.catalog_problem.is_none()), is_playground.then_some(("catalog", view.catalog_problem.is_none()))))
+                (process("catalog", "catalog", state(is_catalog_ready), catalog_controls))
             }
             svg.above aria-hidden="true" {
                 @if let Some(x) = x_of(view.route) { (line("trades", (FRONTEND_X, 0), (x - 3, 98))) }
-                @if let Some(x) = leader.filter(|_| view.catalog_problem.is_none()) {
+                @if let (Some(x), true) = (leader, is_catalog_ready) {
                     (line("", (x + 3, 100), (CATALOG_X, 2)))
                 }
             }
@@ -92,7 +94,7 @@ fn replica_node(replica: &ReplicaState, is_playground: bool) -> Markup {
         _ => "candidate",
     };
     let id = replica.id.to_string();
-    let controls = is_playground.then_some((id.as_str(), replica.is_reachable()));
+    let controls = if is_playground { Some((id.as_str(), replica.is_reachable())) } else { None };
     process(&format!("replica-{id}"), &format!("replica {id}"), (class, role.as_str()), controls)
 }
 

@@ -12,7 +12,7 @@ type Row = (&'static str, fn(&ReplicaState) -> Option<String>);
 
 const ROWS: [Row; 8] = [
     ("Role", |replica| Some(replica.role())),
-    ("Response", |replica| replica.is_reachable().then(|| millis(replica.round_trip))),
+    ("Response", |replica| if replica.is_reachable() { Some(millis(replica.round_trip)) } else { None }),
     ("Term", |replica| replica.term().map(grouped)),
     ("Last entry", |replica| Some(grouped(replica.health.as_ref().ok()?.last_log_index?))),
     ("Committed", |replica| Some(grouped(replica.health.as_ref().ok()?.committed?))),
