@@ -19,9 +19,6 @@ IGNORED = [
     ("RejectedPositiveData", "POST /admin/stocks", b"the idempotency keys in the header and in the body differ"),
     # A trade needs its key in the header, a batch in the body. A schema cannot say this.
     ("RejectedPositiveData", "POST /orders", b"send an Idempotency-Key header with the trade"),
-    # The binary record format has no schema, and random bytes are almost never valid.
-    ("RejectedPositiveData", None, b"corrupt record: "),
-    ("RejectedPositiveData", None, b"unsupported record version "),
     # Which replicas are voters, and which one leads, is not part of the description.
     ("RejectedPositiveData", "POST /admin/transfer", b"is not a voter"),
     ("RejectedPositiveData", "POST /admin/transfer", b"already leads"),
@@ -31,12 +28,6 @@ lock = threading.Lock()
 statuses = collections.Counter()
 ignored = collections.Counter()
 failures = collections.Counter()
-
-
-@schemathesis.serializer("application/vnd.bazaar.record.v4")
-def record(context, value):
-    """Sends any bytes, because the binary record format has no schema."""
-    return value if isinstance(value, bytes) else str(value).encode()
 
 
 @schemathesis.hook

@@ -9,13 +9,20 @@ use axum::{
 };
 use bazaar_domain::{
     ApiError, Cents, ErrorKind, IdempotencyKey, Listing, ListingChange, StockName,
-    api::Data,
+    api::{
+        Data,
+        admin::{ListingReceipt, ListingRequest},
+    },
     internal::headers as names,
     limits::TRADE_BODY_BYTES_MAX,
     order::{Decision, Outcome},
 };
-use bazaar_service::{ApiFailure, Json, JsonAnswer, server::extract::idempotency_key};
-use serde::{Deserialize, Serialize};
+use bazaar_service::{
+    ApiFailure, Json, JsonAnswer,
+    openapi::{KeyHeader, SUBMIT_ERRORS},
+    server::extract::idempotency_key,
+};
+use serde::Deserialize;
 
 use super::AppState;
 use crate::leader::new_key;
@@ -32,6 +39,7 @@ enum Action {
     Remove,
 }
 
+/// A [`ListingRequest`] with the fields of all actions, so that an error can say which ones its action needs.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ListingBody {
@@ -41,12 +49,6 @@ pub(super) struct ListingBody {
     price: Option<Cents>,
     quantity: Option<u64>,
     max_quantity: Option<u64>,
-}
-
-#[derive(Debug, Serialize)]
-struct ListingReceipt {
-    name: StockName,
-    stock_version: u64,
 }
 
 impl ListingBody {
@@ -70,6 +72,34 @@ impl ListingBody {
     }
 }
 
+/// List, reprice, restock or remove a stock
+///
+/// The change goes through the order log, like a trade. Its key can be in the header or in the body, and must differ
+/// from the keys of all trades.
+#[utoipa::path(
+    post, path = "/admin/stocks", tag = "stocks",
+    params(KeyHeader),
+    request_body(
+        content = inline(ListingRequest),
+        examples(
+            ("list" = (value = json!({
+                "action": "list", "name": "NewCo", "price": 9.99, "quantity": 500, "max_quantity": 1000, "key": "list-newco",
+            }))),
+            ("reprice" = (value = json!({"action": "reprice", "name": "NewCo", "price": 10.49}))),
+            ("restock" = (value = json!({"action": "restock", "name": "NewCo", "quantity": 100}))),
+            ("remove" = (value = json!({"action": "remove", "name": "NewCo"}))),
+        ),
+    ),
+    responses((
+        status = 200, description = "The change was applied.", body = Data<ListingReceipt>,
+        headers(("Idempotency-Key"), ("Idempotency-Replayed")),
+        example = json!({"data": {"name": "NewCo", "stock_version": 1}}),
+    )),
+    extensions(("x-errors" = json!([
+        SUBMIT_ERRORS, ErrorKind::StockNotFound, ErrorKind::QuantityLimit, ErrorKind::AlreadyListed,
+        ErrorKind::TooManyStocks, ErrorKind::KeyReused,
+    ]))),
+)]
 pub(super) async fn change_listing(
     State(app): State<AppState>,
     headers: HeaderMap,

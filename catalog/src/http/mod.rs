@@ -1,21 +1,25 @@
 //! The catalog's HTTP listener: the routes, and the handlers for internal requests.
 
 mod admin;
-mod openapi;
 mod reads;
 
 use std::{path::PathBuf, sync::Arc};
 
-use axum::{Router, extract::State, http::uri::Authority, routing::get};
+use axum::{
+    extract::State,
+    http::uri::Authority,
+    routing::{get, post},
+};
 use bazaar_domain::internal::{
     InventorySnapshot, PublishBatch, PublishReply, SubscribeReply, SubscribeRequest, UnsubscribeRequest,
 };
 use bazaar_service::{
-    ApiFailure, Auth, Postcard, Tls,
-    openapi::Routes,
+    ApiFailure, Auth, Postcard, Routes, Tls, openapi,
     security::{auth::tokens::Permission, tls::Identity},
+    server::probes::liveness_and_metrics,
     telemetry::process::note_disk,
 };
+use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::{catalog::Catalog, leader::Leader};
 
@@ -31,34 +35,30 @@ pub(crate) struct AppState {
     pub(crate) data: PathBuf,
 }
 
-pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Router {
+pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
     let scraped = app.clone();
     let update_gauges = move || {
         note_disk(&scraped.data);
         scraped.catalog.update_gauges();
     };
-    let published = Routes::default()
-        .post("/orders", openapi::publish(), publish)
-        .post("/inventory", openapi::replace(), replace)
-        .wrapped(|routes| tls.only(|who| matches!(who, Identity::Replica(_)), routes));
-    let leased = Routes::default()
-        .post("/subscribe", openapi::subscribe(), subscribe)
-        .post("/unsubscribe", openapi::unsubscribe(), unsubscribe)
-        .wrapped(|routes| tls.only(|who| who == Identity::Frontend, routes));
-    let changed = Routes::default()
-        .post("/admin/stocks", openapi::change_listing(), admin::change_listing)
-        .wrapped(|routes| auth.guard(|_| Some(Permission::Admin), routes))
-        .wrapped(|routes| tls.only(|who| who == Identity::Operator, routes));
-    let routes = Routes::default()
-        .get("/stocks", openapi::stocks(), reads::list)
-        .get("/stocks/{name}", openapi::stock(), reads::lookup)
-        .get("/readyz", openapi::readyz(), reads::ready)
-        .legacy("/query", get(reads::query))
+    let published = OpenApiRouter::default().route("/orders", post(publish)).route("/inventory", post(replace));
+    let published = tls.only(|who| matches!(who, Identity::Replica(_)), published);
+    let leased = OpenApiRouter::default().route("/subscribe", post(subscribe)).route("/unsubscribe", post(unsubscribe));
+    let leased = tls.only(|who| who == Identity::Frontend, leased);
+    let changed = OpenApiRouter::default().routes(routes!(admin::change_listing));
+    let changed = auth.guard(|_| Some(Permission::Admin), changed);
+    let changed = tls.only(|who| who == Identity::Operator, changed);
+    let routes = OpenApiRouter::default()
+        .routes(routes!(reads::list))
+        .routes(routes!(reads::lookup))
+        .routes(routes!(reads::ready))
+        .route("/query", get(reads::query))
         .merge(published)
         .merge(leased)
         .merge(changed)
         .with_state(app);
-    routes.with_liveness_and_metrics_of(update_gauges).into_router(openapi::ABOUT)
+    let about = "Price, quantity and trading volume of every stock. This listener is not public.";
+    openapi::finish(routes.merge(liveness_and_metrics(update_gauges)), "Stock bazaar: catalog", about)
 }
 
 async fn publish(

@@ -9,10 +9,14 @@ use axum::{
 };
 use bazaar_domain::{
     ApiError, Cents, ErrorKind, Position, Rejection, Stock, StockName,
-    api::{Data, StockView, position::is_cluster_id},
+    api::{Consistency, Data, LookupQuery, StockView, position::is_cluster_id, schemas::stock_example},
     internal::headers,
 };
-use bazaar_service::{ApiFailure, JsonAnswer, Query, offload, server::extract::name_cluster};
+use bazaar_service::{
+    ApiFailure, JsonAnswer, Query, offload,
+    openapi::{Ready, TEXT},
+    server::extract::name_cluster,
+};
 use serde::{Deserialize, Serialize};
 
 use super::AppState;
@@ -21,17 +25,7 @@ use crate::{
     metrics::REFUSED_LOOKUPS,
 };
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Consistency {
-    /// Accept a possibly old value.
-    Stale,
-}
-
-#[derive(Debug, Deserialize)]
-pub(super) struct ReadQuery {
-    consistency: Option<Consistency>,
-}
+const READ_ERRORS: [ErrorKind; 2] = [ErrorKind::NoLeader, ErrorKind::CatalogUnavailable];
 
 #[derive(Debug, Deserialize)]
 pub(super) struct LegacyQuery {
@@ -48,11 +42,21 @@ struct LegacyStock {
     quantity: u64,
 }
 
-/// `GET /stocks/{name}`.
+/// Look up a stock
+#[utoipa::path(
+    get, path = "/stocks/{name}", operation_id = "stock", tag = "stocks",
+    params(LookupQuery, ("name" = inline(StockName), Path, description = "The name of the stock.")),
+    responses((
+        status = 200, description = "The stock.", body = Data<StockView>,
+        headers(("ETag"), ("X-Log-Index"), ("X-Cacheable"), ("X-Consistency"), ("X-Cluster-Id")),
+        example = json!({"data": stock_example()}),
+    )),
+    extensions(("x-errors" = json!([READ_ERRORS, ErrorKind::StockNotFound]))),
+)]
 pub(super) async fn lookup(
     State(app): State<AppState>,
     path: Result<Path<String>, PathRejection>,
-    Query(query): Query<ReadQuery>,
+    Query(query): Query<LookupQuery>,
 ) -> Result<Response, ApiFailure> {
     let Path(name) = path.map_err(|error| ApiFailure::invalid(error.body_text()))?;
     stock_response(&app, &name, query.consistency, |stock| {
@@ -106,8 +110,23 @@ fn stock_not_found() -> ApiFailure {
     ApiFailure::new(ErrorKind::StockNotFound, Rejection::StockNotFound.to_string())
 }
 
-/// `GET /stocks`.
-pub(super) async fn list(State(app): State<AppState>, Query(query): Query<ReadQuery>) -> Result<Response, ApiFailure> {
+/// List all stocks
+///
+/// Sorted by name, as of one log index.
+#[utoipa::path(
+    get, path = "/stocks", operation_id = "stocks", tag = "stocks",
+    params(LookupQuery),
+    responses((
+        status = 200, description = "The stocks.", body = Data<Vec<StockView>>,
+        headers(("X-Log-Index"), ("X-Cacheable"), ("X-Consistency"), ("X-Cluster-Id")),
+        example = json!({"data": [stock_example()]}),
+    )),
+    extensions(("x-errors" = json!([READ_ERRORS]))),
+)]
+pub(super) async fn list(
+    State(app): State<AppState>,
+    Query(query): Query<LookupQuery>,
+) -> Result<Response, ApiFailure> {
     offload(move || {
         let (mut reading, cluster) = {
             let ledger = app.catalog.read();
@@ -121,7 +140,15 @@ pub(super) async fn list(State(app): State<AppState>, Query(query): Query<ReadQu
     .await
 }
 
-/// `GET /readyz`.
+/// Readiness probe
+#[utoipa::path(
+    get, path = "/readyz", operation_id = "readyz", tag = "probes",
+    responses((
+        status = 200, description = "Lookups get current values, and the initial stocks are listed.",
+        body = inline(Ready), content_type = TEXT, example = "ready\n",
+    )),
+    extensions(("x-errors" = json!([READ_ERRORS]))),
+)]
 pub(super) async fn ready(State(app): State<AppState>) -> Result<(StatusCode, &'static str), ApiFailure> {
     refuse_unless_current(app.catalog.read().serving(app.catalog.clock.now()))?;
     if !app.catalog.has_first_stocks.load(Ordering::Acquire) {

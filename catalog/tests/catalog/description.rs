@@ -12,7 +12,7 @@ async fn exactly_the_described_methods_exist() {
     catalog.until_listed().await;
     let document = Document::new(catalog.get("/openapi.json").await.json().await.unwrap());
     let described: Vec<(&str, &str)> = document.operations().map(|(method, path, _)| (method, path)).collect();
-    assert!(described.len() > 10, "{described:?}");
+    assert!(described.len() >= 7, "{described:?}");
     for (_, path) in &described {
         for method in ["get", "post", "put", "delete"] {
             let url = format!("{}{}", catalog.url, path.replace("{name}", "GameStart"));

@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    Address, Cents, Listing, ListingChange, ReplicaId, StockName,
+    Address, Listing, ListingChange, ReplicaId,
     api::{
         BootstrapStep, BootstrapView, Data, DigestView, Health, MemberChange, Members, Role, ServiceAddress, StockView,
+        admin::{Inventory, ListingReceipt, ListingRequest, Transfer},
     },
     config::{ClusterConfig, ReplicaConfig},
     internal::headers,
@@ -14,8 +15,7 @@ use bazaar_domain::{
 };
 use bazaar_service::{Caller, dns};
 use reqwest::Response;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 
 use crate::{
@@ -36,49 +36,6 @@ const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 const HEALTHY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A replica that is further behind the leader has not caught up.
 const LAG_ENTRIES_MAX: u64 = 100;
-
-/// A stock in a replica's `GET /admin/inventory`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeptStock {
-    pub name: StockName,
-    pub price: Cents,
-    pub quantity: u64,
-    pub trade_volume: u64,
-    pub version: u64,
-    /// The listed quantity, including later restocks, without what was left when the stock was removed.
-    pub listed: i64,
-    /// Whether the stock was removed. Earlier versions omit this.
-    #[serde(default)]
-    pub removed: bool,
-}
-
-impl KeptStock {
-    /// The stock as `GET /stocks` shows it.
-    pub fn view(&self) -> StockView {
-        StockView {
-            name: self.name,
-            price: self.price,
-            quantity: self.quantity,
-            trade_volume: self.trade_volume,
-            version: self.version,
-        }
-    }
-}
-
-/// A replica's `GET /admin/inventory`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Inventory {
-    /// The stocks are as of this log index.
-    pub log_index: u64,
-    pub stocks: Vec<KeptStock>,
-}
-
-impl Inventory {
-    /// The stocks that clients find.
-    pub fn listed(&self) -> impl Iterator<Item = &KeptStock> {
-        self.stocks.iter().filter(|stock| !stock.removed)
-    }
-}
 
 /// The replica with this id in the configuration.
 pub fn configured(config: &ClusterConfig, id: ReplicaId) -> Result<&ReplicaConfig, CliError> {
@@ -133,7 +90,7 @@ impl Replica {
 
     /// `POST /admin/transfer`: makes this leader hand its leadership to another replica.
     pub async fn transfer(&self, to: ReplicaId) -> Result<(), Failure> {
-        self.post::<Value>("/admin/transfer", &json!({ "to": to }), LOOK_TIMEOUT).await.map(drop)
+        self.post::<Transfer>("/admin/transfer", &Transfer { to }, LOOK_TIMEOUT).await.map(drop)
     }
 
     /// `GET /admin/backup`. The body of the response is the backup.
@@ -210,24 +167,20 @@ pub struct StockChanged {
 
 /// `POST /admin/stocks` of the catalog.
 pub async fn change_stock(caller: &Caller, catalog: &Address, listing: &Listing) -> Result<StockChanged, Failure> {
-    #[derive(Deserialize)]
-    struct Receipt {
-        stock_version: u64,
-    }
-    let mut body = match listing.change {
+    let (key, name) = (Some(listing.key.clone()), listing.name);
+    let body = match listing.change {
         ListingChange::List { price, quantity, max_quantity } => {
-            json!({ "action": "list", "price": price, "quantity": quantity, "max_quantity": max_quantity })
+            ListingRequest::List { key, name, price, quantity, max_quantity }
         }
-        ListingChange::Reprice { price } => json!({ "action": "reprice", "price": price }),
-        ListingChange::Restock { quantity } => json!({ "action": "restock", "quantity": quantity }),
-        ListingChange::Remove => json!({ "action": "remove" }),
+        ListingChange::Reprice { price } => ListingRequest::Reprice { key, name, price },
+        ListingChange::Restock { quantity } => ListingRequest::Restock { key, name, quantity },
+        ListingChange::Remove => ListingRequest::Remove { key, name },
     };
-    body["name"] = json!(listing.name);
     let request = caller.http().post(caller.url(catalog, "/admin/stocks")).timeout(CHANGE_TIMEOUT);
     let request = request.header(headers::IDEMPOTENCY_KEY, listing.key.as_str()).json(&body);
     let answer = successful(dns::send(request).await?).await?;
     let replayed = answer.headers().contains_key(headers::IDEMPOTENCY_REPLAYED);
-    let Data { data: Receipt { stock_version } } = answer.json().await?;
+    let Data { data: ListingReceipt { stock_version, .. } } = answer.json().await?;
     Ok(StockChanged { stock_version, replayed })
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
-    values::{Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp},
+    values::{Cents, IdempotencyKey, Quantity, Reference, RequestedPrice, Side, StockName, Timestamp},
     version::{self, ClusterVersion},
 };
 
@@ -136,9 +136,10 @@ pub struct Trade {
     pub side: Side,
     pub quantity: Quantity,
     /// A buy at a higher price, or a sell at a lower one, is rejected.
+    #[schema(value_type = Option<RequestedPrice>)]
     pub limit_price: Option<Cents>,
     /// The trade is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
-    #[schema(minimum = 1)]
+    #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
     pub stock_version: Option<u64>,
     /// The client's own text for the order.
     pub reference: Option<Reference>,

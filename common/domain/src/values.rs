@@ -79,7 +79,12 @@ impl Ord for StockName {
 
 /// A client's idempotency key: 1 to 255 printable ASCII characters (0x20 to 0x7e). In records, the name of the client's
 /// token may precede it (see [`KeyScope`]). Client input never parses to such a key.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
+#[schema(
+    description = "The idempotency key of a trade. Requests with the same key happen at most once.",
+    value_type = String, pattern = "^[ -~]{1,255}$", min_length = 1, max_length = 255,
+    examples("0192f0c4-6d1e-7a3b-9f1e-2c5d8e4b7a60"),
+)]
 pub struct IdempotencyKey(Arc<str>);
 
 impl IdempotencyKey {
@@ -162,7 +167,9 @@ fn unquote(text: &str) -> Option<String> {
 }
 
 /// A client's own text for an order, such as the number of a cart: 1 to 64 printable characters.
-#[derive(Clone, PartialEq, Eq, Hash)]
+#[derive(Clone, PartialEq, Eq, Hash, ToSchema)]
+#[schema(value_type = String, min_length = 1, max_length = 64, examples("cart 17"))]
+#[schema(pattern = r"^[^\u0000-\u001f\u007f-\u009f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff]{1,64}$")]
 pub struct Reference(Arc<str>);
 
 impl Reference {
@@ -241,7 +248,9 @@ impl_text!(Reference);
 
 /// A time for people to read, in milliseconds since 1970 (UTC). No decision may depend on it, because clocks can
 /// be wrong. In JSON as in RFC 3339: `2026-03-01T09:30:00.123Z`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
+#[schema(as = Time, description = "A time in UTC, with milliseconds.")]
+#[schema(value_type = String, format = DateTime, examples("2026-03-01T09:30:00.123Z"))]
 pub struct Timestamp(u64);
 
 impl Timestamp {
@@ -318,8 +327,16 @@ impl fmt::Display for KeyScope {
 }
 
 /// Money in whole cents. In JSON a number with two decimals (`15.99`).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
+#[schema(as = Price, description = "The price per unit, with two decimals.")]
+#[schema(value_type = f64, format = "decimal", minimum = 0, maximum = 1_000_000_000, examples(15.99))]
 pub struct Cents(u64);
+
+/// A price in a request, with at most two decimals.
+// Only a schema. Responses do without `multipleOf`, because validators that divide floats would reject valid prices.
+#[derive(ToSchema)]
+#[schema(format = "decimal", minimum = 0, maximum = 1_000_000_000, multiple_of = 0.01, examples(15.99))]
+pub struct RequestedPrice(pub f64);
 
 impl Cents {
     pub fn new(cents: u64) -> Result<Self, InvalidValue> {
@@ -383,8 +400,10 @@ impl<'de> Deserialize<'de> for Cents {
 }
 
 /// The quantity of one trade: 1 to [`TRADE_QUANTITY_MAX`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, ToSchema)]
 #[serde(transparent)]
+#[schema(description = "The quantity of a trade, a whole number without a decimal point or an exponent.")]
+#[schema(value_type = u32, minimum = 1, maximum = 1_000_000_000, examples(3))]
 pub struct Quantity(u64);
 
 impl Quantity {

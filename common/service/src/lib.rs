@@ -28,6 +28,7 @@ pub use crate::{
         error::ApiFailure,
         extract::{Json, JsonAnswer, Payload, Postcard, Query},
         middleware::HttpService,
+        routes::Routes,
         serve::{HttpLimits, serve},
     },
     telemetry::request_context::{RequestContext, RequestId},

@@ -3,33 +3,31 @@
 use std::sync::Arc;
 
 use axum::{
-    Router,
     extract::{Path, State, rejection::PathRejection},
     http::StatusCode,
     response::Response,
-    routing::get,
+    routing::{get, post},
 };
 use bazaar_domain::{
     StockName,
     api::Data,
     internal::{InvalidationAck, InvalidationBatch},
 };
-use bazaar_service::{ApiFailure, Postcard, Tls, openapi::Routes, security::tls::Identity};
+use bazaar_service::{ApiFailure, Postcard, Routes, Tls, openapi, security::tls::Identity, server::probes::liveness};
 use serde::Serialize;
+use utoipa::ToSchema;
+use utoipa_axum::{router::OpenApiRouter, routes};
 
 use super::{App, json, legacy, path_stock, probes};
-use crate::http::openapi;
 
-pub(crate) fn routes(app: Arc<App>, tls: &Tls) -> Router {
-    let batch = Routes::default()
-        .post("/invalidation", openapi::invalidate(), invalidate)
-        .wrapped(|routes| tls.only(|who| who == Identity::Catalog, routes));
-    let single = Routes::default()
-        .post("/invalidation/{name}", openapi::drop_stock(), drop_one)
-        .legacy("/rm", get(legacy::remove))
-        .wrapped(|routes| tls.only(|who| matches!(who, Identity::Catalog | Identity::Operator), routes));
-    let routes = batch.merge(single).get("/readyz", openapi::readyz(), probes::readyz).with_state(app);
-    routes.with_liveness().into_router(openapi::INTERNAL)
+pub(crate) fn routes(app: Arc<App>, tls: &Tls) -> Routes {
+    let batch = OpenApiRouter::default().route("/invalidation", post(invalidate));
+    let batch = tls.only(|who| who == Identity::Catalog, batch);
+    let single = OpenApiRouter::default().routes(routes!(drop_one)).route("/rm", get(legacy::remove));
+    let single = tls.only(|who| matches!(who, Identity::Catalog | Identity::Operator), single);
+    let routes = batch.merge(single).routes(routes!(probes::readyz)).with_state(app);
+    let about = "Operators remove stocks from the cache.";
+    openapi::finish(routes.merge(liveness()), "Stock bazaar: frontend, internal", about)
 }
 
 async fn invalidate(
@@ -41,12 +39,18 @@ async fn invalidate(
     Postcard(app.lookups.invalidate(&batch))
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 struct Dropped {
     name: StockName,
     dropped: bool,
 }
 
+/// Remove a stock
+#[utoipa::path(
+    post, path = "/invalidation/{name}", operation_id = "drop_stock", tag = "cache",
+    params(("name" = inline(StockName), Path, description = "The name of the stock.")),
+    responses((status = 200, description = "Whether the stock was in the cache.", body = Data<Dropped>)),
+)]
 async fn drop_one(
     State(app): State<Arc<App>>,
     path: Result<Path<String>, PathRejection>,

@@ -3,7 +3,6 @@
 mod docs;
 pub(crate) mod internal;
 mod legacy;
-pub(crate) mod openapi;
 mod orders;
 pub(crate) mod origin_policy;
 mod policy;
@@ -23,16 +22,22 @@ use std::{
 
 use ::metrics::Histogram;
 use axum::{
-    Router,
     body::Body,
     extract::{Path, rejection::PathRejection},
     http::{HeaderValue, StatusCode, header},
     response::Response,
     routing::get,
 };
-use bazaar_domain::{StockName, internal::headers};
-use bazaar_service::{ApiFailure, Auth, HttpService, openapi::Routes, server::extract::json_line};
+use bazaar_domain::{ErrorKind, StockName, internal::headers};
+use bazaar_service::{
+    ApiFailure, Auth, HttpService, Routes, openapi,
+    server::{
+        extract::json_line,
+        probes::{liveness, liveness_and_metrics},
+    },
+};
 use serde::Serialize;
+use utoipa_axum::{router::OpenApiRouter, routes};
 
 pub(crate) use self::probes::ReplicaLinks;
 use crate::{
@@ -51,6 +56,9 @@ pub(crate) const FIRST_LIST_BYTES: usize = 4 * 1024 * 1024;
 
 /// Room for all headers of a response, including those of the middleware, so that their map does not have to grow.
 const RESPONSE_HEADERS: usize = 12;
+
+/// The errors of a read from the leader.
+const LEADER_ERRORS: [ErrorKind; 3] = [ErrorKind::NoLeader, ErrorKind::NoQuorum, ErrorKind::Overloaded];
 
 /// What the handlers need.
 pub(crate) struct App {
@@ -121,32 +129,35 @@ impl Drop for Timer<'_> {
 
 /// Routes of the public listener. `ui` is the dashboard, if it is enabled.
 pub(crate) fn public_routes(app: Arc<App>, ui: Option<Arc<Ui>>, origins: OriginPolicy) -> HttpService {
-    let routes = Routes::default()
-        .get("/stocks", openapi::stocks(), stocks::list)
-        .get("/stocks/{name}", openapi::stock(), stocks::one)
-        .get("/orders", openapi::orders(), orders::page)
-        .post("/orders", openapi::trade(), trades::trade)
-        .post("/orders/batch", openapi::trade_batch(), trades::batch)
-        .get("/orders/stream", openapi::order_stream(), stream::stream)
-        .get("/orders/{number}", openapi::one_order(), orders::one)
-        .get("/orders/by-key/{*key}", openapi::order_by_key(), orders::by_key)
-        .get("/leader", openapi::leader(), probes::leader)
-        .get("/readyz", openapi::readyz(), probes::readyz)
-        .legacy("/lookup", get(legacy::lookup))
-        .legacy("/order", get(legacy::order).post(legacy::trade_form))
+    let routes = OpenApiRouter::default()
+        .routes(routes!(stocks::list))
+        .routes(routes!(stocks::one))
+        .routes(routes!(orders::page))
+        .routes(routes!(trades::trade))
+        .routes(routes!(trades::batch))
+        .routes(routes!(stream::stream))
+        .routes(routes!(orders::one))
+        .routes(routes!(orders::by_key))
+        .routes(routes!(probes::leader))
+        .routes(routes!(probes::readyz))
+        .route("/lookup", get(legacy::lookup))
+        .route("/order", get(legacy::order).post(legacy::trade_form))
         .with_state(Arc::clone(&app));
-    let routes = routes.with_liveness().into_router(openapi::PUBLIC).merge(docs::routes());
-    let routes = routes.merge(ui.map_or_else(dashboard::disabled_routes, dashboard::routes));
+    let pages = docs::routes().merge(ui.map_or_else(dashboard::disabled_routes, dashboard::routes));
+    let about = "Look up stocks, trade them, and read orders. Unknown paths return 404 with the kind `not_found`. If \
+                 `Accept` contains `application/problem+json`, errors have the format of RFC 9457.";
+    let routes = openapi::finish(routes.merge(liveness()).merge(pages.into()), "Stock bazaar", about);
     HttpService::public(routes, policy::Policy::new(origins, app.auth.clone()))
 }
 
-pub(crate) fn admin_routes(app: Arc<App>) -> Router {
-    let routes = Routes::default().get("/readyz", openapi::readyz(), probes::readyz).with_state(Arc::clone(&app));
+pub(crate) fn admin_routes(app: Arc<App>) -> Routes {
+    let routes = OpenApiRouter::default().routes(routes!(probes::readyz)).with_state(Arc::clone(&app));
     let update_gauges = move || {
         app.lookups.update_gauges();
         app.gateway.update_gauges();
     };
-    routes.with_liveness_and_metrics_of(update_gauges).into_router(openapi::ADMIN)
+    let routes = routes.merge(liveness_and_metrics(update_gauges));
+    openapi::finish(routes, "Stock bazaar: frontend, admin", "Metrics and probes of this frontend.")
 }
 
 pub(crate) fn json<T: Serialize>(status: StatusCode, body: &T) -> Response {

@@ -9,7 +9,7 @@ use axum::{
 };
 use bazaar_domain::{
     ErrorKind, IdempotencyKey, KeyScope, Order, StockName,
-    api::{Data, KeyAnswer, OrderPage, OrderView},
+    api::{Data, KeyAnswer, OrderPage, OrderView, RejectionView, schemas::order_example},
     internal::headers,
     limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     order::{Outcome, StoredOutcome},
@@ -17,13 +17,25 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     ApiFailure, Query,
+    openapi::ClusterHeader,
     security::auth::Sender,
     server::extract::{json_line, name_cluster, named_cluster},
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
-use super::{App, Timer, json, json_bytes, legacy, path_text};
+use super::{App, LEADER_ERRORS, Timer, json, json_bytes, legacy, path_text};
 
+/// Read an order
+#[utoipa::path(
+    get, path = "/orders/{number}", operation_id = "order", tag = "orders",
+    params(ClusterHeader, ("number" = u64, Path, minimum = 1, description = "The order number.")),
+    responses((
+        status = 200, description = "The order.", body = Data<OrderView>, headers(("X-Cluster-Id")),
+        example = json!({"data": order_example()}),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::OrderNotFound, ErrorKind::WrongCluster]))),
+)]
 pub(super) async fn one(
     State(app): State<Arc<App>>,
     sender: Sender,
@@ -97,17 +109,35 @@ const SEARCHED_ORDERS_MAX: usize = 20_000;
 /// About the size of an order with a long key in JSON.
 const ORDER_BYTES: usize = 512;
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(super) struct PageQuery {
+    /// Return orders with a higher number than this. Default: 0.
+    #[param(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
     after: Option<u64>,
+    /// Maximum number of orders. Default: 100.
+    #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
-    /// Only orders of this stock.
+    /// Return only orders of this stock. A page can then be short or empty although `next_after` is set.
+    #[param(inline)]
     name: Option<StockName>,
     /// Legacy form for one order.
+    #[param(ignore)]
     order_no: Option<String>,
 }
 
-/// `GET /orders?after=&limit=&name=`, and the legacy form `GET /orders?order_no=7`.
+/// List orders
+///
+/// Returns orders sorted by number. For the next page, set `after` to `next_after`.
+#[utoipa::path(
+    get, path = "/orders", operation_id = "orders", tag = "orders",
+    params(ClusterHeader, PageQuery),
+    responses((
+        status = 200, description = "The orders.", body = OrderPage, headers(("X-Log-Index"), ("X-Cluster-Id")),
+        example = json!({"data": [order_example()], "next_after": null}),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::WrongCluster]))),
+)]
 pub(super) async fn page(
     State(app): State<Arc<App>>,
     sender: Sender,
@@ -159,6 +189,40 @@ async fn read_page(
     }
 }
 
+// Generated clients have a type for each form of the whole response, so this describes `Data<KeyAnswer>`.
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "only a schema")]
+enum KeyResponse {
+    Order(Data<OrderView>),
+    Rejected(Data<Rejection>),
+    Listed(Data<Listing>),
+}
+
+#[derive(Serialize, ToSchema)]
+struct Rejection {
+    #[schema(inline)]
+    rejection: RejectionView,
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct Listing {
+    #[schema(minimum = 1)]
+    stock_version: u64,
+}
+
+/// Read the result of a trade by its key
+#[utoipa::path(
+    get, path = "/orders/by-key/{*key}", operation_id = "order_by_key", tag = "orders",
+    params(("key" = inline(IdempotencyKey), Path, description = "The idempotency key, percent-encoded.")),
+    responses((
+        status = 200, description = "The order, the reason for the rejection, or the result of a listing change.",
+        body = inline(KeyResponse), headers(("X-Cluster-Id")),
+        example = json!({"data": order_example()}),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::KeyNotFound]))),
+)]
 pub(super) async fn by_key(
     State(app): State<Arc<App>>,
     sender: Sender,

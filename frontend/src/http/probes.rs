@@ -7,12 +7,20 @@ use std::{
 };
 
 use axum::{extract::State, http::StatusCode, response::Response};
-use bazaar_domain::{ErrorKind, ReplicaId, api::Data, config::ClusterConfig};
-use bazaar_service::{ApiFailure, Caller, Query, RequestId};
+use bazaar_domain::{
+    ErrorKind, ReplicaId,
+    api::{Data, LeaderView},
+    config::ClusterConfig,
+};
+use bazaar_service::{
+    ApiFailure, Caller, Query, RequestId,
+    openapi::{Ready, TEXT},
+};
 use serde::{Deserialize, de::IgnoredAny};
 use tokio::sync::Mutex;
+use utoipa::IntoParams;
 
-use super::{App, Timer, json};
+use super::{App, LEADER_ERRORS, Timer, json};
 
 /// How long a frontend that was ready looks for the leader before it says that it is not. A busy leader can miss a health
 /// check, and balancers would then drop all frontends at once. Shorter than their usual timeout of a second.
@@ -21,14 +29,28 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Shorter than the timeout of `bazaar status`.
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Show the leader
+#[utoipa::path(
+    get, path = "/leader", tag = "probes",
+    responses((
+        status = 200, description = "The leader.", body = Data<LeaderView>,
+        example = json!({"data": {
+            "leader": 3, "address": "127.0.0.1:16008", "term": 5, "ready": true, "quorum_ack_age_ms": 12,
+        }}),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS]))),
+)]
 pub(super) async fn leader(State(app): State<Arc<App>>) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.leader);
     let view = app.gateway.leader().await?;
     Ok(json(StatusCode::OK, &Data { data: view }))
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(crate) struct ReadyQuery {
+    /// Check only that this frontend reaches the replica with this id.
+    #[param(value_type = Option<u64>)]
     replica: Option<ReplicaId>,
 }
 
@@ -64,8 +86,18 @@ impl ReplicaLinks {
     }
 }
 
-/// Ready if there is a leader for trades, and once the catalog has been able to answer lookups. After that, the leader
-/// answers them while the catalog cannot: a frontend must stay behind its load balancer then.
+/// Check whether the service is ready
+// Ready if there is a leader for trades, and once the catalog has been able to answer lookups. After that, the leader
+// answers them while the catalog cannot: a frontend must stay behind its load balancer then.
+#[utoipa::path(
+    get, path = "/readyz", tag = "probes",
+    params(ReadyQuery),
+    responses((
+        status = 200, description = "Trades and lookups work.", body = inline(Ready), content_type = TEXT,
+        example = "ready\n",
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::NotFound, ErrorKind::CatalogUnavailable]))),
+)]
 pub(crate) async fn readyz(
     State(app): State<Arc<App>>,
     Query(query): Query<ReadyQuery>,

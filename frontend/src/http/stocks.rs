@@ -8,7 +8,11 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{ApiError, ErrorKind, StockName, internal::headers};
+use bazaar_domain::{
+    ApiError, ErrorKind, StockName,
+    api::{Data, LookupQuery, StockView, schemas::stock_example},
+    internal::headers,
+};
 use bazaar_service::{ApiFailure, Query, RequestId, server::extract::name_cluster};
 use serde::Deserialize;
 
@@ -18,6 +22,8 @@ use crate::lookup::{LookupResult, catalog_client::Consistency, fallback};
 // A name that is given as a string would be parsed and copied for each response.
 const CLUSTER_ID: HeaderName = HeaderName::from_static(headers::CLUSTER_ID);
 const CACHE: HeaderName = HeaderName::from_static(headers::CACHE);
+
+const LOOKUP_ERRORS: [ErrorKind; 3] = [ErrorKind::NoLeader, ErrorKind::CatalogUnavailable, ErrorKind::Overloaded];
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct ConsistencyQuery {
@@ -34,6 +40,28 @@ impl ConsistencyQuery {
     }
 }
 
+/// Look up a stock
+///
+/// The response includes every trade that was acknowledged before the request.
+#[utoipa::path(
+    get, path = "/stocks/{name}", operation_id = "stock", tag = "stocks",
+    params(
+        LookupQuery, ("name" = inline(StockName), Path, description = "The name of the stock."),
+        ("If-None-Match" = Option<String>, Header, nullable = false, description = "The `ETag`s that the client has."),
+    ),
+    responses(
+        (
+            status = 200, description = "The stock.", body = Data<StockView>,
+            headers(("ETag"), ("X-Cache"), ("X-Consistency"), ("X-Cluster-Id")),
+            example = json!({"data": stock_example()}),
+        ),
+        (
+            status = 304, description = "The client already has this version.",
+            headers(("ETag"), ("X-Cache"), ("X-Consistency"), ("X-Cluster-Id")),
+        ),
+    ),
+    extensions(("x-errors" = json!([LOOKUP_ERRORS, ErrorKind::StockNotFound]))),
+)]
 pub(super) async fn one(
     State(app): State<Arc<App>>,
     Query(query): Query<ConsistencyQuery>,
@@ -123,7 +151,19 @@ pub(super) struct ListQuery {
     consistency: Option<String>,
 }
 
-/// `GET /stocks`, and the legacy form `GET /stocks?stock_name=X`.
+/// List all stocks
+///
+/// Sorted by name, as of one log index.
+#[utoipa::path(
+    get, path = "/stocks", operation_id = "stocks", tag = "stocks",
+    params(LookupQuery),
+    responses((
+        status = 200, description = "The stocks.", body = Data<Vec<StockView>>,
+        headers(("X-Consistency"), ("X-Log-Index"), ("X-Cluster-Id")),
+        example = json!({"data": [stock_example()]}),
+    )),
+    extensions(("x-errors" = json!([LOOKUP_ERRORS]))),
+)]
 pub(super) async fn list(
     State(app): State<Arc<App>>,
     Query(query): Query<ListQuery>,

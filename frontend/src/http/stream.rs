@@ -8,20 +8,49 @@ use axum::{
     http::{HeaderMap, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::Position;
-use bazaar_service::{ApiFailure, Query, security::auth::tokens::Permission, server::extract::named_cluster};
+use bazaar_domain::{Position, api::schemas::order_example};
+use bazaar_service::{
+    ApiFailure, Query, openapi::ClusterHeader, security::auth::tokens::Permission, server::extract::named_cluster,
+};
 use serde::Deserialize;
+use utoipa::IntoParams;
 
-use super::App;
+use super::{App, LEADER_ERRORS};
 
 /// Browsers and client libraries send this header when they reconnect.
 const LAST_EVENT_ID: &str = "last-event-id";
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 pub(super) struct StreamQuery {
+    /// Send the orders after this `id`, or all for 0. Default: only new ones.
+    #[param(pattern = "^[0-9]{1,19}(@[!-~]+)?$")]
     after: Option<String>,
 }
 
+/// Stream new orders
+///
+/// Sends each order as a server-sent event, in order and without gaps. The event has the type `order`, the order number
+/// and the cluster as `id`, and the same `data` as `GET /orders/{number}`. The stream continues during a failover. It
+/// ends when the frontend stops; reconnect with the last `id`. The first event, `start`, only carries an `id`. The
+/// event `reset` means that the cluster was restored from a backup or replaced. Discard the earlier orders; all orders
+/// of the cluster follow.
+#[utoipa::path(
+    get, path = "/orders/stream", operation_id = "order_stream", tag = "orders",
+    params(
+        ClusterHeader, StreamQuery,
+        (
+            "Last-Event-ID" = Option<String>, Header, nullable = false, pattern = "^[0-9]{1,19}(@[!-~]+)?$",
+            description = "The last received `id`. Overrides `after`.",
+        ),
+    ),
+    responses((
+        status = 200, description = "The orders.", body = String, content_type = "text/event-stream",
+        headers(("X-Accel-Buffering")),
+        example = json!(format!("event: order\nid: 7@bazaar-1\ndata: {}\n\n", order_example())),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS]))),
+)]
 pub(super) async fn stream(
     State(app): State<Arc<App>>,
     Query(query): Query<StreamQuery>,

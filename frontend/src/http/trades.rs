@@ -18,6 +18,7 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     ApiFailure, Payload, offload,
+    openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS, TRADE_ERRORS},
     security::auth::Sender,
     server::extract::{
         accept_media_type, idempotency_key, json_line, name_cluster, named_cluster, parse_object, reject_if_match,
@@ -178,7 +179,30 @@ pub(crate) fn trade_response(traded: &Traded) -> Response {
     traded.onto(response)
 }
 
-/// `POST /orders`, in the current or the legacy form.
+/// Buy or sell
+///
+/// A successful trade is durable. During a failover the service retries the trade until its deadline. If the header
+/// `Idempotency-Key` is missing, the frontend generates a key and returns it.
+#[utoipa::path(
+    post, path = "/orders", tag = "trades",
+    params(
+        ClusterHeader, KeyHeader,
+        (
+            "If-Match" = Option<String>, Header, nullable = false, pattern = "^(W/)?\"[0-9]{1,19}(@[!-~]+)?\"$",
+            description = "The `ETag` of the stock. The trade is rejected if the stock has changed since.",
+        ),
+    ),
+    request_body(content = TradeBody, example = json!({"name": "GameStart", "type": "buy", "quantity": 3})),
+    responses((
+        status = 200, description = "The trade was executed.", body = Data<OrderView>,
+        headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
+        example = json!({"data": {
+            "transaction_number": 7, "number": 7, "name": "GameStart", "type": "buy", "quantity": 3, "price": 15.99,
+            "stock_version": 12, "time": "2026-03-01T09:30:00.123Z", "key": "k1",
+        }}),
+    )),
+    extensions(("x-errors" = json!([SUBMIT_ERRORS, TRADE_ERRORS]))),
+)]
 pub(super) async fn trade(State(app): State<Arc<App>>, request: Request) -> Response {
     let _timer = Timer::start(&app.timings.trade);
     let head = match TradeHead::of(&request) {
@@ -198,6 +222,24 @@ pub(super) async fn trade(State(app): State<Arc<App>>, request: Request) -> Resp
     head.onto(response)
 }
 
+/// Trade in a batch
+///
+/// Executes the trades in order and returns their results in the same order. A batch is not a transaction: each trade
+/// can succeed or fail.
+#[utoipa::path(
+    post, path = "/orders/batch", operation_id = "trade_batch", tag = "trades",
+    params(ClusterHeader),
+    request_body(
+        content = TradeBatchBody,
+        example = json!({"orders": [{"key": "k1", "name": "GameStart", "type": "buy", "quantity": 3}]}),
+    ),
+    responses((
+        status = 200, description = "The result of each trade.", body = Data<Vec<BatchAnswer>>,
+        headers(("X-Cluster-Id")),
+        example = json!({"data": [{"transaction_number": 7, "stock_version": 12}]}),
+    )),
+    extensions(("x-errors" = json!([SUBMIT_ERRORS]))),
+)]
 pub(super) async fn batch(State(app): State<Arc<App>>, request: Request) -> Response {
     let _timer = Timer::start(&app.timings.batch);
     trade_batch(&app, request).await.map_err(|failure| failure.undecided(true)).into_response()

@@ -41,29 +41,6 @@ async fn exactly_the_described_methods_are_allowed() {
 }
 
 #[tokio::test]
-async fn every_example_matches_its_schema() {
-    let bazaar = bazaar().await;
-    let document = document(&bazaar).await;
-    let mut examples = 0;
-    let shared = document.value()["components"]["responses"].as_object().into_iter().flatten();
-    let mut bodies: Vec<(String, &Value)> = shared.map(|(name, response)| (name.clone(), response)).collect();
-    for (method, path, operation) in document.operations() {
-        let responses = operation["responses"].as_object().into_iter().flatten().map(|(_, response)| response);
-        bodies.extend(responses.chain([&operation["requestBody"]]).map(|body| (format!("{method} {path}"), body)));
-    }
-    for (place, body) in bodies {
-        for (media_type, content) in body["content"].as_object().into_iter().flatten() {
-            for (name, example) in content["examples"].as_object().into_iter().flatten() {
-                let fits = document.validate(&content["schema"], &example["value"]);
-                fits.unwrap_or_else(|error| panic!("{place} {media_type} {name}: {error:#}"));
-                examples += 1;
-            }
-        }
-    }
-    assert!(examples > 10, "{examples}");
-}
-
-#[tokio::test]
 async fn operation_ids_are_unique_and_path_parameters_are_described() {
     let bazaar = bazaar().await;
     let document = document(&bazaar).await;

@@ -4,30 +4,34 @@
 use std::{io, path::PathBuf, sync::Arc, time::Instant};
 
 use axum::{
-    Router,
     extract::State,
     response::{IntoResponse, Response},
+    routing::post,
 };
 use bazaar_domain::{
     ErrorKind,
-    api::{BootstrapStep, BootstrapView, Data, DigestView, MemberChange, Members, StockView},
+    api::{
+        BootstrapStep, BootstrapView, Data, DigestView, InitialMember, MemberChange, Members, StockView,
+        admin::{Inventory, InventoryStock, Transfer},
+    },
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     inventory::StockRecord,
-    status::raft_view::{DiskView, FollowerView, LogView, MembershipView, RaftView, VoteView},
+    status::raft_view::{DiskView, EntryView, FollowerView, LogView, MembershipView, RaftView, VoteView},
 };
 use bazaar_service::{
-    ApiFailure, Auth, Json, JsonAnswer, Postcard, Query, Tls, offload,
-    openapi::Routes,
+    ApiFailure, Auth, Json, JsonAnswer, Postcard, Query, Routes, Tls, offload, openapi,
     security::{auth::tokens::Permission, tls::Identity},
+    server::probes::liveness_and_metrics,
 };
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::{
     catalog_sync::gate::Gate,
-    http::{backup, gauges, openapi, openapi::LOG_ENTRIES_MAX, service::health_routes},
+    http::{LEADER_ERRORS, backup, gauges, service::health_routes},
     membership::joining,
-    node::Node,
+    node::{Node, catch_up::ReadIndex},
     raft::{
         events::Events,
         log_store::{
@@ -40,6 +44,8 @@ use crate::{
 };
 
 const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
+/// Most log entries in a response.
+const LOG_ENTRIES_MAX: usize = 1_000;
 
 /// What the routes and the metrics of this listener show.
 pub struct Admin {
@@ -53,41 +59,37 @@ pub struct Admin {
 }
 
 type Shared = State<Arc<Admin>>;
-type Answer = Result<JsonAnswer<Data<Value>>, ApiFailure>;
 
-pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Router {
+pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
     let admin = Arc::new(admin);
-    let changes = Routes::default()
-        .post("/admin/snapshot", openapi::snapshot(), snapshot)
-        .post("/admin/transfer", openapi::transfer(), transfer)
-        .post("/admin/members", openapi::change_members(), change_members)
-        .post("/admin/bootstrap", openapi::bootstrap_step(), bootstrap_step)
-        .wrapped(|routes| auth.guard(|_| Some(Permission::Admin), routes))
-        .wrapped(|routes| tls.only(|who| who == Identity::Operator, routes));
+    let changes = OpenApiRouter::default()
+        .routes(routes!(snapshot))
+        .routes(routes!(transfer))
+        .routes(routes!(change_members))
+        .routes(routes!(bootstrap_step));
+    let changes = auth.guard(|_| Some(Permission::Admin), changes);
+    let changes = tls.only(|who| who == Identity::Operator, changes);
     // The dashboard needs only these, so frontends have no access to the other routes.
-    let dashboard = Routes::default()
-        .get("/admin/raft", openapi::raft(), raft)
-        .get("/admin/log", openapi::log(), log)
-        .get("/admin/digest", openapi::digest(), digest)
-        .wrapped(|routes| tls.only(|who| matches!(who, Identity::Operator | Identity::Frontend), routes));
-    let operator = Routes::default()
-        .get("/admin/inventory", openapi::inventory(), inventory)
-        .get("/admin/backup", openapi::backup(), backup::backup)
-        .get("/admin/members", openapi::members(), members)
-        .get("/admin/bootstrap", openapi::bootstrap_view(), bootstrap_view)
-        .wrapped(|routes| tls.only(|who| who == Identity::Operator, routes));
-    let replicas = Routes::default()
-        .post("/admin/join", openapi::join(), join)
-        .post("/admin/rejoin", openapi::rejoin(), rejoin)
-        .get("/admin/read-index", openapi::read_index(), read_index)
-        .wrapped(|routes| tls.only(|who| matches!(who, Identity::Replica(_)), routes));
+    let dashboard = OpenApiRouter::default().routes(routes!(raft)).routes(routes!(log)).routes(routes!(digest));
+    let dashboard = tls.only(|who| matches!(who, Identity::Operator | Identity::Frontend), dashboard);
+    let operator = OpenApiRouter::default()
+        .routes(routes!(inventory))
+        .routes(routes!(backup::backup))
+        .routes(routes!(members))
+        .routes(routes!(bootstrap_view));
+    let operator = tls.only(|who| who == Identity::Operator, operator);
+    let replicas = OpenApiRouter::default()
+        .route("/admin/join", post(join))
+        .route("/admin/rejoin", post(rejoin))
+        .routes(routes!(read_index));
+    let replicas = tls.only(|who| matches!(who, Identity::Replica(_)), replicas);
     let routes = changes.merge(dashboard).merge(operator).merge(replicas).with_state(Arc::clone(&admin));
     let routes = routes.merge(health_routes(Arc::clone(&admin.node)));
-    routes.with_liveness_and_metrics_of(move || gauges::update(&admin)).into_router(openapi::ADMIN)
-}
-
-fn data(value: Value) -> Answer {
-    Ok(JsonAnswer(Data { data: value }))
+    let routes = routes.merge(liveness_and_metrics(move || gauges::update(&admin)));
+    let about = "The state of this replica, snapshots, backups, leadership transfers and membership changes. The state \
+                 is read locally, without a quorum, and may contain trades that are not acknowledged yet. A replica \
+                 that has not joined a cluster returns 503 `no_leader` for most requests.";
+    openapi::finish(routes, "Stock bazaar: order replica, admin", about)
 }
 
 fn store_failed(StoreFault(fault): StoreFault) -> ApiFailure {
@@ -95,6 +97,12 @@ fn store_failed(StoreFault(fault): StoreFault) -> ApiFailure {
     ApiFailure::new(ErrorKind::Internal, fault)
 }
 
+/// The Raft state of this replica
+#[utoipa::path(
+    get, path = "/admin/raft", tag = "raft",
+    responses((status = 200, description = "The state.", body = Data<RaftView>)),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
+)]
 async fn raft(State(admin): Shared) -> Result<JsonAnswer<Data<RaftView>>, ApiFailure> {
     let metrics = admin.node.raft_metrics();
     let status = admin.node.status();
@@ -147,17 +155,37 @@ fn disk(admin: &Admin, orders: u64) -> Result<DiskView, ApiFailure> {
     Ok(DiskView { log_bytes, state_bytes, state_bytes_per_order: state_bytes.checked_div(orders) })
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 struct LogQuery {
-    #[serde(default)]
+    /// Return entries after this index (default: start with the first entry).
+    #[param(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
     after: Option<u64>,
-    #[serde(default)]
+    /// The maximum number of entries (default: 100).
+    #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
-    /// Return the number of items instead of the items. The dashboard requests this every second.
+    /// Return the number of items instead of the items.
     #[serde(default)]
     brief: bool,
 }
 
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "only a schema")]
+enum LogEntry {
+    Full(EntryView),
+    Brief(EntryBrief),
+}
+
+/// Decoded log entries
+///
+/// A response has at most about 1 MiB of entries, so it may have fewer than `limit`.
+#[utoipa::path(
+    get, path = "/admin/log", tag = "raft",
+    params(LogQuery),
+    responses((status = 200, description = "The entries.", body = Data<Vec<LogEntry>>)),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
+)]
 async fn log(State(admin): Shared, Query(query): Query<LogQuery>) -> Result<Response, ApiFailure> {
     let limit = query.limit.unwrap_or(100);
     if !(1..=LOG_ENTRIES_MAX).contains(&limit) {
@@ -175,11 +203,20 @@ async fn log(State(admin): Shared, Query(query): Query<LogQuery>) -> Result<Resp
     response.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 struct DigestQuery {
+    /// The number of the last order (default: all orders).
     number: Option<u64>,
 }
 
+/// The digest over the orders from the first one to a given number
+#[utoipa::path(
+    get, path = "/admin/digest", tag = "raft",
+    params(DigestQuery),
+    responses((status = 200, description = "The digest.", body = Data<DigestView>)),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader, ErrorKind::OrderNotFound]))),
+)]
 async fn digest(
     State(admin): Shared,
     Query(query): Query<DigestQuery>,
@@ -195,28 +232,28 @@ async fn digest(
     Ok(JsonAnswer(Data { data: DigestView { number, digest: digest.to_string(), orders: totals.orders } }))
 }
 
-#[derive(Serialize)]
-struct Inventory {
-    log_index: u64,
-    stocks: Vec<ListedStock>,
-}
-
-#[derive(Serialize)]
-struct ListedStock {
-    #[serde(flatten)]
-    stock: StockView,
-    listed: i64,
-    /// Whether the stock was removed. Its record stays for audits.
-    removed: bool,
-}
-
+/// All stocks, with the total quantity that was listed
+///
+/// Includes removed stocks, so that their orders can be audited.
+#[utoipa::path(
+    get, path = "/admin/inventory", tag = "raft",
+    responses((status = 200, description = "The inventory.", body = Data<Inventory>)),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
+)]
 async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
     let response = offload(move || -> Result<_, StoreFault> {
         let (log_index, records) = admin.state.inventory()?;
-        let listed = |StockRecord { stock, listed }: &StockRecord| ListedStock {
-            stock: stock.into(),
-            listed: *listed,
-            removed: !stock.is_listed(),
+        let listed = |StockRecord { stock, listed }: &StockRecord| {
+            let StockView { name, price, quantity, trade_volume, version } = stock.into();
+            InventoryStock {
+                name,
+                price,
+                quantity,
+                trade_volume,
+                version,
+                listed: *listed,
+                removed: !stock.is_listed(),
+            }
         };
         let data = Inventory { log_index, stocks: records.iter().map(listed).collect() };
         Ok(JsonAnswer(Data { data }).into_response())
@@ -224,19 +261,61 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
     response.await.map_err(store_failed)
 }
 
-async fn read_index(State(admin): Shared) -> Answer {
-    data(json!(admin.node.read_index().await?))
+/// The leader's commit index, confirmed by a quorum
+///
+/// A follower applies the log up to this index before it sends a backup.
+#[utoipa::path(
+    get, path = "/admin/read-index", tag = "raft",
+    responses((status = 200, description = "The log index.", body = Data<ReadIndex>)),
+    extensions(("x-errors" = json!([LEADER_ERRORS]))),
+)]
+async fn read_index(State(admin): Shared) -> Result<JsonAnswer<Data<ReadIndex>>, ApiFailure> {
+    Ok(JsonAnswer(Data { data: admin.node.read_index().await? }))
 }
 
-async fn snapshot(State(admin): Shared) -> Answer {
+#[derive(Serialize, ToSchema)]
+struct SnapshotStart {
+    started: bool,
+}
+
+/// Start a snapshot
+#[utoipa::path(
+    post, path = "/admin/snapshot", tag = "operations",
+    responses((status = 200, description = "The snapshot was started.", body = Data<SnapshotStart>)),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
+)]
+async fn snapshot(State(admin): Shared) -> Result<JsonAnswer<Data<SnapshotStart>>, ApiFailure> {
     admin.node.start_snapshot().await?;
-    data(json!({ "started": true }))
+    Ok(JsonAnswer(Data { data: SnapshotStart { started: true } }))
 }
 
+/// List the members
+#[utoipa::path(
+    get, path = "/admin/members", tag = "operations",
+    responses((status = 200, description = "The members.", body = Data<Members>)),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
+)]
 async fn members(State(admin): Shared) -> JsonAnswer<Data<Members>> {
     JsonAnswer(Data { data: admin.node.members() })
 }
 
+/// Add, promote or remove a member
+#[utoipa::path(
+    post, path = "/admin/members", tag = "operations",
+    request_body(
+        content = MemberChange,
+        examples(
+            ("add" = (value = json!({
+                "action": "add", "id": 4,
+                "service": "127.0.0.1:16009", "peers": "127.0.0.1:16019", "admin": "127.0.0.1:16029",
+            }))),
+            ("promote" = (value = json!({"action": "promote", "id": 4}))),
+            ("remove" = (value = json!({"action": "remove", "id": 4}))),
+        ),
+    ),
+    responses((status = 200, description = "The new members.", body = Data<Members>)),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::MembershipConflict, ErrorKind::MembershipBusy]))),
+)]
 async fn change_members(
     State(admin): Shared,
     Json(change): Json<MemberChange, ADMIN_BODY_BYTES_MAX>,
@@ -259,13 +338,39 @@ async fn rejoin(
     Ok(Postcard(admin.node.readmit(request).await?))
 }
 
+/// The bootstrap state of this replica
+#[utoipa::path(
+    get, path = "/admin/bootstrap", operation_id = "founding", tag = "operations",
+    responses((status = 200, description = "The bootstrap state.", body = Data<BootstrapView>)),
+)]
 async fn bootstrap_view(State(admin): Shared) -> JsonAnswer<Data<BootstrapView>> {
     let (id, incarnation, cluster_id) =
         (admin.node.id(), admin.node.raft_id().incarnation, Some(admin.node.cluster_id().to_owned()));
     JsonAnswer(Data { data: BootstrapView { id, incarnation, cluster_id, prepared: None } })
 }
 
-/// `bazaar init` repeats a step if the first answer was lost.
+// The derived schema of `BootstrapStep` would match nothing, because `BootstrapPlan` forbids the field `step`.
+#[derive(Serialize, ToSchema)]
+#[serde(tag = "step", rename_all = "lowercase")]
+#[expect(dead_code, reason = "only a schema")]
+enum BootstrapRequest {
+    Prepare { cluster_id: String, founders: Vec<InitialMember> },
+    Begin { cluster_id: String, founders: Vec<InitialMember> },
+}
+
+/// One step of the bootstrap of a cluster (`bazaar init`)
+// `bazaar init` repeats a step if the first answer was lost.
+#[utoipa::path(
+    post, path = "/admin/bootstrap", operation_id = "founding_step", tag = "operations",
+    request_body(
+        content = inline(BootstrapRequest),
+        example = json!({"step": "prepare", "cluster_id": "bazaar-1", "founders": [{
+            "id": 1, "life": 42, "service": "127.0.0.1:16006", "peers": "127.0.0.1:16016", "admin": "127.0.0.1:16026",
+        }]}),
+    ),
+    responses((status = 200, description = "The new bootstrap state.", body = Data<BootstrapView>)),
+    extensions(("x-errors" = json!([ErrorKind::WrongCluster, ErrorKind::MembershipConflict]))),
+)]
 async fn bootstrap_step(
     admin: Shared,
     Json(step): Json<BootstrapStep, { joining::BOOTSTRAP_BODY_BYTES_MAX }>,
@@ -278,13 +383,21 @@ async fn bootstrap_step(
     Ok(bootstrap_view(admin).await)
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TransferBody {
-    to: u64,
-}
-
-async fn transfer(State(admin): Shared, Json(body): Json<TransferBody, ADMIN_BODY_BYTES_MAX>) -> Answer {
+/// Transfer the leadership to another voter
+///
+/// The response is sent when the other replica leads.
+#[utoipa::path(
+    post, path = "/admin/transfer", tag = "operations",
+    request_body(content = Transfer, example = json!({"to": 2})),
+    responses((
+        status = 200, description = "The new leader.", body = Data<Transfer>, example = json!({"data": {"to": 2}}),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::TransferFailed]))),
+)]
+async fn transfer(
+    State(admin): Shared,
+    Json(body): Json<Transfer, ADMIN_BODY_BYTES_MAX>,
+) -> Result<JsonAnswer<Data<Transfer>>, ApiFailure> {
     admin.node.admit()?;
     let report = admin.node.raft_metrics();
     // During a membership change, a replica number may have two incarnations. Use the newer configuration's.
@@ -297,5 +410,5 @@ async fn transfer(State(admin): Shared, Json(body): Json<TransferBody, ADMIN_BOD
     // In a separate task, so that it continues if the client disconnects.
     let transfer = tokio::spawn(async move { admin.node.hand_over_to(to, "requested by an operator").await });
     transfer.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))??;
-    data(json!({ "to": body.to }))
+    Ok(JsonAnswer(Data { data: body }))
 }

@@ -21,9 +21,10 @@ use bazaar_service::{
 use bytes::Bytes;
 use futures::stream;
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
+use utoipa::ToSchema;
 
 use crate::{
-    http::admin::Admin,
+    http::{LEADER_ERRORS, admin::Admin},
     node::Node,
     raft::data_dir::DATA_FORMAT,
     snapshot_dir::SnapshotDir,
@@ -33,7 +34,7 @@ use crate::{
     },
 };
 
-pub(crate) const MEDIA_TYPE: &str = "application/vnd.bazaar.backup";
+const MEDIA_TYPE: &str = "application/vnd.bazaar.backup";
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// Chunks that are read ahead.
 const CHUNKS_WAITING_MAX: usize = 4;
@@ -48,7 +49,21 @@ struct Outgoing {
     checkpoint: TemporaryCheckpoint,
 }
 
-/// The backup contains everything that was acknowledged before the request.
+#[derive(ToSchema)]
+#[schema(content_media_type = "application/octet-stream")]
+#[expect(dead_code, reason = "only a schema")]
+struct BackupFile(String);
+
+/// Take a backup
+///
+/// The backup contains everything that was acknowledged before the request. A follower asks the leader how far that is,
+/// and returns `overloaded` if it does not catch up in time. Use `bazaar backup`, which verifies the backup. The format
+/// is described in `common/service/src/backup/mod.rs`.
+#[utoipa::path(
+    get, path = "/admin/backup", tag = "operations",
+    responses((status = 200, description = "The backup.", body = inline(BackupFile), content_type = MEDIA_TYPE)),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Overloaded]))),
+)]
 pub(crate) async fn backup(State(admin): State<Arc<Admin>>) -> Result<Response, ApiFailure> {
     admin.node.catch_up().await?;
     let prepared = spawn_blocking(move || prepare(&admin)).await;

@@ -3,5 +3,9 @@
 pub mod admin;
 mod backup;
 mod gauges;
-pub(crate) mod openapi;
 pub mod service;
+
+use bazaar_domain::ErrorKind;
+
+/// The errors of requests that need a ready leader.
+const LEADER_ERRORS: [ErrorKind; 3] = [ErrorKind::NotLeader, ErrorKind::NoLeader, ErrorKind::NoQuorum];

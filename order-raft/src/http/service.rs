@@ -3,17 +3,16 @@
 use std::{sync::Arc, time::Instant};
 
 use axum::{
-    Router,
     extract::{FromRequest, Path, RawQuery, Request, State},
     http::{HeaderMap, StatusCode},
     response::{IntoResponse, Response},
-    routing::get,
+    routing::{get, post},
 };
 use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, Operation,
     api::{
-        BatchAnswer, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, position::is_own,
-        trade_answer,
+        BatchAnswer, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
+        position::is_own, schemas::order_example, trade_answer,
     },
     internal::{FROM_FRONTEND, LeaseRequest, OPERATIONS_PATH, QUERIES_PATH, Submitted, headers},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
@@ -21,52 +20,46 @@ use bazaar_domain::{
     query::{OrderByNumber, OrdersAfter, QueryResult},
 };
 use bazaar_service::{
-    ApiFailure, JsonAnswer, Payload, Postcard, Query, RequestId, Tls,
-    openapi::Routes,
+    ApiFailure, JsonAnswer, Payload, Postcard, Query, RequestId, Routes, Tls, openapi,
+    openapi::{KeyHeader, Ready, SUBMIT_ERRORS, TEXT, TRADE_ERRORS},
     security::tls::{Identity, Peer},
     server::{
         extract::{accept_media_type, idempotency_key, named_cluster, parse_object, reject_if_match, required_version},
         middleware::may_have_client_key,
+        probes::liveness,
     },
     telemetry::request_log,
 };
-use serde::{Deserialize, de::IgnoredAny};
-use serde_json::json;
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::{router::OpenApiRouter, routes};
 
-use crate::{http::openapi, node::Node};
+use crate::{http::LEADER_ERRORS, node::Node};
 
 type Shared = State<Arc<Node>>;
 
-pub fn routes(node: Arc<Node>, tls: &Tls) -> Router {
-    let from_frontends = Routes::default()
-        .post("/orders", openapi::submit_trades(), submit_trades)
-        .post(QUERIES_PATH, openapi::reads(), queries)
-        .post("/lead", openapi::lead(), lead)
-        .wrapped(|routes| tls.only(|who| who == Identity::Frontend, routes));
-    let from_catalog = Routes::default()
-        .post("/lease", openapi::lease(), lease)
-        .wrapped(|routes| tls.only(|who| who == Identity::Catalog, routes));
-    let from_both = Routes::default()
-        .post(OPERATIONS_PATH, openapi::submit_listings(), operations)
-        .wrapped(|routes| tls.only(|who| matches!(who, Identity::Frontend | Identity::Catalog), routes));
-    let routes = Routes::default()
-        .get("/orders", openapi::order_page(), order_page)
-        .get("/orders/{number}", openapi::order(), order)
-        .wrapped(|routes| tls.only(|who| matches!(who, Identity::Frontend | Identity::Operator), routes))
-        .merge(from_frontends)
-        .merge(from_catalog)
-        .merge(from_both)
-        .with_state(Arc::clone(&node));
-    routes.merge(health_routes(node)).with_liveness().into_router(openapi::SERVICE)
+pub fn routes(node: Arc<Node>, tls: &Tls) -> Routes {
+    let from_frontends = OpenApiRouter::default()
+        .routes(routes!(submit_trades))
+        .route(QUERIES_PATH, post(queries))
+        .route("/lead", post(lead));
+    let from_frontends = tls.only(|who| who == Identity::Frontend, from_frontends);
+    let from_catalog = OpenApiRouter::default().route("/lease", post(lease));
+    let from_catalog = tls.only(|who| who == Identity::Catalog, from_catalog);
+    let from_both = OpenApiRouter::default().route(OPERATIONS_PATH, post(operations));
+    let from_both = tls.only(|who| matches!(who, Identity::Frontend | Identity::Catalog), from_both);
+    let routes = OpenApiRouter::default().routes(routes!(order_page)).routes(routes!(order));
+    let routes = tls.only(|who| matches!(who, Identity::Frontend | Identity::Operator), routes);
+    let routes = routes.merge(from_frontends).merge(from_catalog).merge(from_both).with_state(Arc::clone(&node));
+    let about = "Trades, order reads and health. Only the leader accepts trades and reads. The other replicas return \
+                 421 `not_leader` and name the leader. A replica that has not joined a cluster returns 503 \
+                 `no_leader` for most requests.";
+    openapi::finish(routes.merge(health_routes(node)).merge(liveness()), "Stock bazaar: order replica, service", about)
 }
 
 /// Also part of the admin listener.
-pub fn health_routes(node: Arc<Node>) -> Routes {
-    Routes::default()
-        .legacy("/ping", get(ping))
-        .get("/health", openapi::health(), health)
-        .get("/readyz", openapi::ready(), ready)
-        .with_state(node)
+pub fn health_routes(node: Arc<Node>) -> OpenApiRouter {
+    OpenApiRouter::default().route("/ping", get(ping)).routes(routes!(health)).routes(routes!(ready)).with_state(node)
 }
 
 /// Rejects requests for another cluster. After a restore, the new cluster has the addresses of the old one.
@@ -81,10 +74,30 @@ fn check_cluster(node: &Node, request_headers: &HeaderMap) -> Result<(), ApiErro
     }
 }
 
-async fn ping(State(node): Shared) -> impl IntoResponse {
-    axum::Json(json!({ "alive order server": node.id(), "port": node.service_port() }))
+#[derive(Serialize)]
+struct Ping {
+    #[serde(rename = "alive order server")]
+    id: u64,
+    port: u16,
 }
 
+async fn ping(State(node): Shared) -> impl IntoResponse {
+    axum::Json(Ping { id: node.id(), port: node.service_port() })
+}
+
+/// Role and progress of this replica
+#[utoipa::path(
+    get, path = "/health", tag = "probes",
+    params(("from" = Option<String>, Query, description = "`frontend` tells the leader that a frontend reaches it.")),
+    responses((
+        status = 200, description = "The replica's health.", body = Data<Health>,
+        example = json!({"data": {
+            "id": 3, "role": "leader", "leader": 3, "term": 5, "ready": true, "quorum_ack_age_ms": 12,
+            "last_log_index": 40, "committed": 40, "applied": 40, "orders": 25, "cluster_id": "bazaar-1",
+            "voters": [{"id": 3, "service": "127.0.0.1:16008"}],
+        }}),
+    )),
+)]
 async fn health(State(node): Shared, RawQuery(query): RawQuery) -> JsonAnswer<Data<Health>> {
     if query.as_deref() == Some(FROM_FRONTEND) {
         node.heard_frontend();
@@ -92,6 +105,14 @@ async fn health(State(node): Shared, RawQuery(query): RawQuery) -> JsonAnswer<Da
     JsonAnswer(Data { data: node.health() })
 }
 
+/// Whether this replica leads with a quorum or hears from the leader
+#[utoipa::path(
+    get, path = "/readyz", operation_id = "readyz", tag = "probes",
+    responses((
+        status = 200, description = "It is ready.", body = inline(Ready), content_type = TEXT, example = "ready\n",
+    )),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
+)]
 async fn ready(State(node): Shared) -> Response {
     if node.health().ready {
         return (StatusCode::OK, "ready\n").into_response();
@@ -103,6 +124,50 @@ async fn ready(State(node): Shared) -> Response {
     ApiFailure(reason.unwrap_or_else(|| ApiError::new(ErrorKind::NoLeader, why()))).into_response()
 }
 
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "only a schema")]
+enum TradesRequest {
+    One(TradeBody),
+    Batch(TradeBatchBody),
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "only a schema")]
+enum TradesResponse {
+    One(Data<TradeReceipt>),
+    Batch(BatchAnswerList),
+}
+
+#[derive(Serialize, ToSchema)]
+struct BatchAnswerList {
+    data: Vec<BatchAnswer>,
+}
+
+/// Submit a trade or a batch of trades
+///
+/// The key of a single trade is in the header. In a batch, each trade has its own key.
+#[utoipa::path(
+    post, path = "/orders", tag = "trades",
+    params(KeyHeader),
+    request_body(
+        content = inline(TradesRequest),
+        examples(
+            ("trade" = (value = json!({"name": "GameStart", "type": "buy", "quantity": 3}))),
+            ("batch" = (value = json!({"orders": [{"key": "k1", "name": "GameStart", "type": "buy", "quantity": 3}]}))),
+        ),
+    ),
+    responses((
+        status = 200, description = "The results.", body = inline(TradesResponse),
+        headers(("Idempotency-Key"), ("Idempotency-Replayed")),
+        examples(
+            ("trade" = (value = json!({"data": {"transaction_number": 7, "stock_version": 12}}))),
+            ("batch" = (value = json!({"data": [{"transaction_number": 7, "stock_version": 12}]}))),
+        ),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS, SUBMIT_ERRORS, TRADE_ERRORS, ErrorKind::WrongCluster]))),
+)]
 async fn submit_trades(State(node): Shared, id: RequestId, request: Request) -> Response {
     let may_be_retry = may_have_client_key(&request);
     match answer_trades(&node, &id, request).await {
@@ -240,6 +305,15 @@ async fn lead(State(node): Shared, Postcard(()): Postcard<()>) -> Result<Postcar
     Ok(Postcard(()))
 }
 
+/// Read an order
+#[utoipa::path(
+    get, path = "/orders/{number}", tag = "orders",
+    params(("number" = u64, Path, minimum = 1, description = "The order number.")),
+    responses((
+        status = 200, description = "The order.", body = Data<OrderView>, example = json!({"data": order_example()}),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::OrderNotFound, ErrorKind::WrongCluster]))),
+)]
 async fn order(
     State(node): Shared,
     Path(number): Path<String>,
@@ -256,13 +330,30 @@ async fn order(
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 struct PageQuery {
+    /// Return orders with a higher number than this. Default: 0.
+    #[param(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
     #[serde(default)]
     after: u64,
+    /// Maximum number of orders. Default: 100.
+    #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
 }
 
+/// List orders
+///
+/// Returns orders sorted by number. For the next page, set `after` to `next_after`.
+#[utoipa::path(
+    get, path = "/orders", operation_id = "orders", tag = "orders",
+    params(PageQuery),
+    responses((
+        status = 200, description = "The orders.", body = OrderPage,
+        example = json!({"data": [order_example()], "next_after": null}),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::WrongCluster]))),
+)]
 async fn order_page(
     State(node): Shared,
     Query(query): Query<PageQuery>,

@@ -7,11 +7,12 @@ use bazaar_domain::{
 use openraft::ReadPolicy;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
+use utoipa::ToSchema;
 
 use super::{Node, READ_TIMEOUT};
 
 /// Everything that was acknowledged before the request is in the log of this cluster up to this index.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct ReadIndex {
     cluster_id: String,
     index: u64,

@@ -3,7 +3,7 @@
 //! Its submodules start it, change its members, and transfer its leadership. Only they know its fields.
 
 mod auditor;
-mod catch_up;
+pub(crate) mod catch_up;
 mod handover;
 mod maintenance;
 mod members;

@@ -18,7 +18,7 @@ use bazaar_service::{
     ApiFailure, Auth, HttpLimits, Json, JsonAnswer, Postcard, Tls,
     security::{auth::tokens::Permission, tls::Identity as ProcessIdentity},
     serve,
-    server::middleware::liveness_and_metrics,
+    server::probes::liveness_and_metrics,
 };
 use futures::future::try_join_all;
 use parking_lot::Mutex;
@@ -64,7 +64,7 @@ pub async fn wait(
         .route("/health", get(health))
         .route("/readyz", get(not_joined))
         .with_state(Arc::clone(&waiting))
-        .merge(liveness_and_metrics());
+        .merge(liveness_and_metrics(|| {}));
     let join = Router::new().route("/admin/join", post(join));
     let bootstrap = Router::new().route("/admin/bootstrap", post(bootstrap_step));
     let bootstrap = auth.guard(|_| Some(Permission::Admin), bootstrap).route("/admin/bootstrap", get(bootstrap_view));

@@ -26,7 +26,7 @@ use bazaar_domain::{
 use bazaar_service::{
     ApiFailure, Caller, JsonAnswer, Tls,
     process::start::{exit_now, restart_now},
-    server::middleware::liveness_and_metrics,
+    server::probes::liveness_and_metrics,
     storage::data_dir::{DataDir, write_durably},
 };
 use parking_lot::Mutex;
@@ -104,7 +104,7 @@ impl Damaged<'_> {
         let (explanation, newest) = watch::channel(disk_errors::without_advice(self.reason));
         let routes = Router::new()
             .route("/health", get(async move || JsonAnswer(Data { data: health.clone() })))
-            .merge(liveness_and_metrics())
+            .merge(liveness_and_metrics(|| {}))
             .route("/{*path}", any(async move || ApiFailure::new(ErrorKind::NoLeader, newest.borrow().clone())));
         let done = shutdown.child_token();
         let serving = joining::serve_without_raft(listeners, self.tls, routes.clone(), routes, &done);

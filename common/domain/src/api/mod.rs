@@ -1,26 +1,29 @@
 //! The JSON bodies of the HTTP interfaces. Comments on types with a schema appear in the API descriptions.
 
+pub mod admin;
 pub mod position;
-pub(crate) mod schemas;
+pub mod schemas;
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use crate::{
     error::ApiError,
     inventory::{Rejection, Stock},
     operation::Trade,
     order::{Decision, Order, Outcome},
-    values::{Cents, IdempotencyKey, KeyScope, Quantity, Reference, ReplicaId, Side, StockName, Timestamp},
+    values::{
+        Cents, IdempotencyKey, KeyScope, Quantity, Reference, ReplicaId, RequestedPrice, Side, StockName, Timestamp,
+    },
 };
 
-/// `{"data": …}`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// The response to a successful request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Data<T> {
     pub data: T,
 }
 
-/// The answer to a failed request.
+/// The response to a failed request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Error)]
 pub struct ErrorBody {
@@ -57,6 +60,21 @@ impl From<&Stock> for StockView {
     }
 }
 
+/// The query of a lookup.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct LookupQuery {
+    /// `stale` accepts a possibly old value, marked by the header `X-Consistency`, if no current one is available.
+    #[param(inline)]
+    pub consistency: Option<Consistency>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Consistency {
+    Stale,
+}
+
 /// A trade.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -67,6 +85,7 @@ pub struct TradeBody {
     pub quantity: Quantity,
     /// A buy at a higher price, or a sell at a lower one, is rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<RequestedPrice>)]
     pub limit_price: Option<Cents>,
     /// Your own text for the order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -140,7 +159,7 @@ pub fn trade_answer(decision: &Decision) -> (bool, Result<TradeReceipt, ApiError
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[schema(as = Order)]
 pub struct OrderView {
-    /// Equal to `number`; only in the answer to a trade.
+    /// Equal to `number`; only in the response to a trade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, example = 7)]
     pub transaction_number: Option<u64>,

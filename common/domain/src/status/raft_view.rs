@@ -119,7 +119,7 @@ pub struct DiskView {
 }
 
 /// An entry in the response to `GET /admin/log`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EntryView {
     pub index: u64,
     pub term: u64,
@@ -129,6 +129,7 @@ pub struct EntryView {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<Timestamp>,
     #[serde(default)]
+    #[schema(value_type = Vec<Object>, required)]
     pub items: Vec<Value>,
 }
 

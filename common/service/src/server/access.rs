@@ -1,11 +1,12 @@
-//! Restricts single routes of internal listeners to certain certificates and tokens.
+//! Restricts single routes of internal listeners to certain certificates and tokens. The routes can be a `Router` or an
+//! `OpenApiRouter`.
 
 use axum::{
-    Router,
     extract::Request,
     middleware::{Next, from_fn},
 };
 use bazaar_domain::{ApiError, ErrorKind};
+use utoipa_axum::router::OpenApiRouter;
 
 use crate::{
     security::{
@@ -17,15 +18,15 @@ use crate::{
 
 impl Tls {
     /// Restricts routes to the processes that `permits` accepts. Without TLS, everyone can use them.
-    pub fn only<S: Clone + Send + Sync + 'static>(
+    pub fn only<S: Clone + Send + Sync + 'static, R: Into<OpenApiRouter<S>> + From<OpenApiRouter<S>>>(
         &self,
         permits: fn(Identity) -> bool,
-        routes: Router<S>,
-    ) -> Router<S> {
+        routes: R,
+    ) -> R {
         if !self.is_on() {
             return routes;
         }
-        routes.route_layer(from_fn(move |request: Request, next: Next| async move {
+        R::from(routes.into().route_layer(from_fn(move |request: Request, next: Next| async move {
             let message = match request.extensions().get::<Peer>() {
                 Some(Peer(identity)) if permits(*identity) => return next.run(request).await,
                 Some(Peer(identity)) => format!("the certificate of {identity} does not permit this request"),
@@ -33,19 +34,19 @@ impl Tls {
                 None => "only processes of this cluster can send this request".to_owned(),
             };
             reject(ApiError::new(ErrorKind::Forbidden, message), &request)
-        }))
+        })))
     }
 }
 
 impl Auth {
     /// Requires a token with the permission that `wanted` returns for a request, or no token if it returns `None`.
-    pub fn guard<S: Clone + Send + Sync + 'static>(
+    pub fn guard<S: Clone + Send + Sync + 'static, R: Into<OpenApiRouter<S>> + From<OpenApiRouter<S>>>(
         &self,
         wanted: fn(&Request) -> Option<Permission>,
-        routes: Router<S>,
-    ) -> Router<S> {
+        routes: R,
+    ) -> R {
         let auth = self.clone();
-        routes.route_layer(from_fn(move |mut request: Request, next: Next| {
+        R::from(routes.into().route_layer(from_fn(move |mut request: Request, next: Next| {
             let admitted = auth.admit(request.headers(), wanted(&request));
             async move {
                 match admitted {
@@ -53,6 +54,6 @@ impl Auth {
                     Err(error) => reject(error, &request),
                 }
             }
-        }))
+        })))
     }
 }

@@ -4,8 +4,9 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{ApiError, ErrorKind, Rejection, api::ErrorBody, values::InvalidValue};
-use serde_json::{Value, json};
+use bazaar_domain::{ApiError, CommitStatus, ErrorKind, Rejection, api::ErrorBody, values::InvalidValue};
+use serde::Serialize;
+use utoipa::ToSchema;
 
 use crate::server::extract::json_line;
 
@@ -68,27 +69,35 @@ pub(super) fn accepts_problem(headers: &HeaderMap) -> bool {
 /// Replaces the body of an [`ApiFailure`] by its problem details. Other responses stay as they are.
 pub(super) fn render_as_problem(response: &mut Response) {
     let Some(error) = response.extensions().get::<ApiError>() else { return };
-    let body = json_line(&problem(error));
+    let body = json_line(&Problem::of(error));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(PROBLEM_MEDIA_TYPE));
     response.headers_mut().insert(header::CONTENT_LENGTH, body.len().into());
     *response.body_mut() = body.into();
 }
 
-pub(crate) fn problem(error: &ApiError) -> Value {
-    let mut body = json!({
-        "type": format!("urn:bazaar:error:{}", error.kind.as_str()),
-        "title": error.kind.as_str(),
-        "status": error.code,
-        "detail": error.message,
-        "kind": error.kind,
-    });
-    if let Some(outcome) = error.outcome {
-        body["outcome"] = json!(outcome);
+/// An error as in RFC 9457.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Problem {
+    #[schema(pattern = "^urn:bazaar:error:[a-z_]+$")]
+    r#type: String,
+    title: &'static str,
+    #[schema(minimum = 400, maximum = 599)]
+    status: u16,
+    detail: String,
+    kind: ErrorKind,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    outcome: Option<CommitStatus>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stale_available: bool,
+}
+
+impl Problem {
+    pub(crate) fn of(error: &ApiError) -> Self {
+        let ApiError { code: status, message: detail, kind, outcome, stale_available, .. } = error.clone();
+        let title = kind.as_str();
+        Self { r#type: format!("urn:bazaar:error:{title}"), title, status, detail, kind, outcome, stale_available }
     }
-    if error.stale_available {
-        body["stale_available"] = json!(true);
-    }
-    body
 }
 
 fn with_status(error: &ApiError, body: Vec<u8>) -> Response {

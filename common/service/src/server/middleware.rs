@@ -9,10 +9,9 @@ use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Instant};
 use axum::{
     Extension, Router,
     extract::Request,
-    http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, header},
     middleware::{Next, from_fn},
     response::{IntoResponse, Response},
-    routing::get,
 };
 use bazaar_domain::{ApiError, ErrorKind, codec::RECORD_MEDIA_TYPE, internal::headers};
 use futures::FutureExt;
@@ -27,10 +26,9 @@ use crate::{
         error::{ApiFailure, accepts_problem, render_as_problem},
         fair::Client,
         framing,
+        routes::{QueryParameters, Routes},
     },
     telemetry::{
-        metrics::metrics_handle,
-        process,
         request_context::{RequestContext, RequestId},
         request_log::{RequestSummary, log_request},
         traces::{Span, TracePoint},
@@ -54,11 +52,12 @@ pub trait PublicPolicy: Send + Sync + 'static {
     fn count(&self, response: &Response);
 }
 
-/// The routes of a listener with their middleware. A plain [`Router`] converts into the service of an internal listener.
+/// The routes of a listener with their middleware. [`Routes`] convert into the service of an internal listener.
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct HttpService {
     routes: Router,
+    parameters: Arc<QueryParameters>,
     audience: Audience,
 }
 
@@ -78,22 +77,24 @@ enum Audience {
 #[derive(Clone)]
 struct Internal;
 
-impl From<Router> for HttpService {
-    fn from(routes: Router) -> Self {
+impl<R: Into<Routes>> From<R> for HttpService {
+    fn from(routes: R) -> Self {
+        let Routes { router: routes, parameters } = routes.into();
         let routes = with_fallbacks(routes, "path not found; docs/http.md lists all paths");
-        Self { routes, audience: Audience::Internal }
+        Self { routes, parameters: Arc::new(parameters), audience: Audience::Internal }
     }
 }
 
 impl HttpService {
     /// The service of a listener for clients. Their requests can start a trace, and all their failures are logged.
-    pub fn public(routes: Router, policy: impl PublicPolicy) -> Self {
+    pub fn public(routes: impl Into<Routes>, policy: impl PublicPolicy) -> Self {
+        let Routes { router: routes, parameters } = routes.into();
         let not_found = "path not found; GET /docs lists the API, GET /ui shows the dashboard if it is enabled";
         let rejection =
             async |Extension(error): Extension<ApiError>, request: Request, _handler: Next| reject(error, &request);
         let rejecting = with_fallbacks(routes.clone().route_layer(from_fn(rejection)), not_found);
         let audience = Audience::Public { policy: Arc::new(policy), rejecting };
-        Self { routes: with_fallbacks(routes, not_found), audience }
+        Self { routes: with_fallbacks(routes, not_found), parameters: Arc::new(parameters), audience }
     }
 
     /// Handles one request. `peer` is the owner of the connection's client certificate.
@@ -115,7 +116,7 @@ impl HttpService {
         let context = RequestContext::of(self.request_id(request.headers())).within(span.as_ref());
 
         let framing = framing::check(&request);
-        let mut response = if let Err(error) = self.check_headers(&request).and(framing.map_err(ApiError::invalid)) {
+        let mut response = if let Err(error) = self.check_head(&request).and(framing.map_err(ApiError::invalid)) {
             let response = reject(error, &request);
             // This hands the body over to `unread_body`.
             drop(request);
@@ -180,7 +181,7 @@ impl HttpService {
         }
     }
 
-    fn check_headers(&self, request: &Request) -> Result<(), ApiError> {
+    fn check_head(&self, request: &Request) -> Result<(), ApiError> {
         let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         if header_bytes > HEADER_BYTES_MAX {
             return Err(ApiError::new(ErrorKind::HeaderTooLarge, "request header is larger than 64 KiB"));
@@ -190,7 +191,8 @@ impl HttpService {
             let message = "web pages cannot use this listener; send the request without the header Origin";
             return Err(ApiError::new(ErrorKind::Forbidden, message));
         }
-        Ok(())
+        // On a public listener, `admit` checks the query after the token.
+        if self.is_public() { Ok(()) } else { self.parameters.check(request) }
     }
 
     /// Returns the router for the request, and the client whose share of queues and memory it uses.
@@ -198,7 +200,7 @@ impl HttpService {
         let Audience::Public { policy, rejecting } = &self.audience else {
             return (self.routes.clone(), Client::current());
         };
-        match policy.admit(request) {
+        match policy.admit(request).and_then(|sender| self.parameters.check(request).map(|()| sender)) {
             Ok(sender) => (self.routes.clone(), set_sender(request, sender)),
             Err(error) => {
                 request.extensions_mut().insert(error);
@@ -262,31 +264,4 @@ fn finish_span(mut span: Span, id: &RequestId, request: &RequestSummary<'_>, res
         let error = response.extensions().get::<ApiError>();
         span.fail(error.map_or("internal", |error| error.kind.as_str()));
     }
-}
-
-/// `GET /livez` and `GET /metrics`, for admin listeners.
-pub fn liveness_and_metrics() -> Router {
-    liveness_and_metrics_of(|| {})
-}
-
-/// Like [`liveness_and_metrics`]. `update_gauges` is called before each response to `GET /metrics`.
-pub fn liveness_and_metrics_of(update_gauges: impl Fn() + Clone + Send + Sync + 'static) -> Router {
-    let metrics = async move || {
-        let update_gauges = update_gauges.clone();
-        // The process's metrics are read from files, which would block the runtime's only thread.
-        let rendered = tokio::task::spawn_blocking(move || {
-            update_gauges();
-            let mut text = metrics_handle().render();
-            process::render(&mut text);
-            text
-        });
-        let text = rendered.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))?;
-        Ok::<_, ApiFailure>(([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text))
-    };
-    liveness().route("/metrics", get(metrics))
-}
-
-/// `GET /livez` succeeds while the process runs. It does not depend on other processes.
-pub fn liveness() -> Router {
-    Router::new().route("/livez", get(|| async { (StatusCode::OK, "ok\n") }))
 }

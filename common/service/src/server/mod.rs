@@ -8,5 +8,7 @@ pub mod extract;
 pub mod fair;
 pub(crate) mod framing;
 pub mod middleware;
+pub mod probes;
+pub mod routes;
 pub mod serve;
 pub(crate) mod write_timeout;

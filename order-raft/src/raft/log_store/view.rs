@@ -10,16 +10,17 @@ use bazaar_domain::{
 use openraft::EntryPayload;
 use serde::Serialize;
 use serde_json::{Value, json};
+use utoipa::ToSchema;
 
 use super::LogStore;
 use crate::raft::types::{Entry, LogId};
 
 /// A log entry with the number of its items in place of the items.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
 pub struct EntryBrief {
     pub index: u64,
     pub term: u64,
-    /// As [`EntryView::kind`].
+    /// As in a full entry.
     pub kind: &'static str,
     /// The number of items.
     pub count: usize,

@@ -52,7 +52,7 @@ impl Document {
     }
 
     /// Follows `$ref`, if there is one.
-    fn resolved<'a>(&'a self, value: &'a Value) -> Result<&'a Value> {
+    pub fn resolved<'a>(&'a self, value: &'a Value) -> Result<&'a Value> {
         let Some(reference) = value["$ref"].as_str() else { return Ok(value) };
         self.value.pointer(reference.trim_start_matches('#')).with_context(|| format!("{reference} does not exist"))
     }

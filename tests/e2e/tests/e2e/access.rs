@@ -250,7 +250,12 @@ async fn find_routes(cluster: &Cluster, url: &str, source: &str) -> Result<BTree
     let mut paths = description["paths"].as_object().into_iter().flatten().map(|(path, _)| filled(path)).collect();
     add_paths(&project().join(source).join("src"), &Regex::new(r#""(/[\w/.{}*-]*)""#)?, &mut paths)?;
     // Shared code also mentions paths of other programs, which a route with a parameter would answer.
-    add_paths(&project().join("common/service/src"), &Regex::new(r#"\.route\(\s*"([^"]*)""#)?, &mut paths)?;
+    add_paths(
+        &project().join("common/service/src"),
+        &Regex::new(r#"(?:\.route\(\s*|, path = )"([^"]*)""#)?,
+        &mut paths,
+    )?;
+    add_paths(&project().join("common/domain/src"), &Regex::new(r#"_PATH: &str = "([^"]*)""#)?, &mut paths)?;
     let mut routes = BTreeSet::new();
     for path in paths {
         let answer = cluster.client().request(Method::TRACE, format!("{url}{path}")).send().await?;

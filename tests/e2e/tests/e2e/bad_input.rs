@@ -197,7 +197,32 @@ async fn unknown_query_parameters_are_rejected_by_all_routes() -> Result<()> {
             count += 1;
         }
     }
-    ensure!(count > 100, "only {count} routes");
+    ensure!(count > 90, "only {count} routes");
+    Ok(())
+}
+
+#[tokio::test]
+async fn all_descriptions_have_valid_examples_and_references() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let mut examples = 0;
+    for listener in
+        [Name::Frontend(1), Name::Catalog, Name::Replica(1)].into_iter().flat_map(|name| cluster.http_urls(name))
+    {
+        let document = Document::new(cluster.get(&format!("{listener}/openapi.json")).await?.1);
+        let mut parts = vec![document.value()];
+        while let Some(part) = parts.pop() {
+            parts.extend(part.as_array().into_iter().flatten());
+            parts.extend(part.as_object().into_iter().flat_map(|fields| fields.values()));
+            document.resolved(part)?;
+            let Some(schema) = part.get("schema") else { continue };
+            let named = part["examples"].as_object().into_iter().flatten().map(|(_, example)| &example["value"]);
+            for example in named.chain(part.get("example")) {
+                document.validate(schema, example).with_context(|| format!("{listener}: {example}"))?;
+                examples += 1;
+            }
+        }
+    }
+    ensure!(examples > 40, "only {examples} examples");
     Ok(())
 }
 

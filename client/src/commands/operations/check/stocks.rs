@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use bazaar_domain::{ReplicaId, StockName, api::StockView, limits::STOCK_QUANTITY_MAX};
-
-use crate::{
-    api::admin::{Inventory, KeptStock},
-    output::verdicts::Row,
+use bazaar_domain::{
+    ReplicaId, StockName,
+    api::{
+        StockView,
+        admin::{Inventory, InventoryStock},
+    },
+    limits::STOCK_QUANTITY_MAX,
 };
+
+use crate::output::verdicts::Row;
 
 use super::audit::Sums;
 
@@ -45,12 +49,13 @@ fn conservation(copies: &StockCopies, sums: &BTreeMap<StockName, Sums>) -> Row {
 
 /// The stocks of a replica that do not match the orders.
 fn wrong_stocks(inventory: &Inventory, sums: &BTreeMap<StockName, Sums>) -> Vec<String> {
-    let known: BTreeMap<StockName, &KeptStock> = inventory.stocks.iter().map(|stock| (stock.name, stock)).collect();
+    let known: BTreeMap<StockName, &InventoryStock> =
+        inventory.stocks.iter().map(|stock| (stock.name, stock)).collect();
     let unlisted =
         sums.keys().filter(|name| !known.contains_key(name)).map(|name| format!("{name} has orders but no stock"));
     let wrong = known.values().filter_map(|stock| {
         let Sums { orders, bought, sold, version } = sums.get(&stock.name).copied().unwrap_or_default();
-        let KeptStock { name, quantity, trade_volume, listed, version: found_version, .. } = stock;
+        let InventoryStock { name, quantity, trade_volume, listed, version: found_version, .. } = stock;
         // 128 bits cannot overflow here, whatever a faulty replica returns.
         let expected = i128::from(*listed) + sold - bought;
         let volume = bought + sold;
@@ -72,7 +77,7 @@ fn wrong_stocks(inventory: &Inventory, sums: &BTreeMap<StockName, Sums>) -> Vec<
 
 fn agreement(copies: &StockCopies) -> Row {
     let replicas = copies.replicas.iter().map(|(id, inventory)| {
-        let views = inventory.as_ref().map(|inventory| inventory.listed().map(KeptStock::view).collect());
+        let views = inventory.as_ref().map(|inventory| inventory.listed().map(InventoryStock::view).collect());
         (format!("replica {id}"), views.map_err(Clone::clone))
     });
     let others =
@@ -122,8 +127,8 @@ mod tests {
     }
 
     /// 100 listed, 10 bought and 4 sold in three orders, and one listing change.
-    fn stock() -> KeptStock {
-        KeptStock {
+    fn stock() -> InventoryStock {
+        InventoryStock {
             name: name(),
             price: Cents::new(1).unwrap(),
             quantity: 94,
@@ -138,7 +143,7 @@ mod tests {
         [(name(), Sums { orders: 3, bought: 10, sold: 4, version: 5 })].into()
     }
 
-    fn copies(stock: &KeptStock) -> StockCopies {
+    fn copies(stock: &InventoryStock) -> StockCopies {
         let inventory = Inventory { log_index: 9, stocks: vec![stock.clone()] };
         StockCopies {
             replicas: vec![(1, Ok(inventory.clone())), (2, Ok(inventory))],
@@ -153,7 +158,7 @@ mod tests {
 
     #[test]
     fn counters_at_their_limits_match_the_orders() {
-        let much_traded = KeptStock { trade_volume: STOCK_QUANTITY_MAX, ..stock() };
+        let much_traded = InventoryStock { trade_volume: STOCK_QUANTITY_MAX, ..stock() };
         let sums = [(name(), Sums { orders: 3, bought: (1 << 64) + 10, sold: 4, version: 5 })].into();
         assert!(failed(&copies(&much_traded), &sums).is_empty());
     }
@@ -166,10 +171,10 @@ mod tests {
     #[test]
     fn a_wrong_quantity_volume_or_version_is_found_even_if_all_copies_agree() {
         for wrong in [
-            KeptStock { quantity: 93, ..stock() },
-            KeptStock { trade_volume: 13, ..stock() },
-            KeptStock { version: 4, ..stock() },
-            KeptStock { listed: i64::MAX, ..stock() },
+            InventoryStock { quantity: 93, ..stock() },
+            InventoryStock { trade_volume: 13, ..stock() },
+            InventoryStock { version: 4, ..stock() },
+            InventoryStock { listed: i64::MAX, ..stock() },
         ] {
             assert_eq!(failed(&copies(&wrong), &sums()), ["listed + sold - bought = quantity"], "{wrong:?}");
         }
@@ -178,9 +183,9 @@ mod tests {
     #[test]
     fn a_removed_stock_is_audited_but_only_replicas_show_it() {
         // Clients sold more than was listed.
-        let removed = KeptStock { quantity: 0, listed: -3, version: 6, removed: true, ..stock() };
+        let removed = InventoryStock { quantity: 0, listed: -3, version: 6, removed: true, ..stock() };
         let sums = [(name(), Sums { orders: 3, bought: 5, sold: 8, version: 5 })].into();
-        let shown = copies(&KeptStock { trade_volume: 13, ..removed });
+        let shown = copies(&InventoryStock { trade_volume: 13, ..removed });
         let copies = StockCopies { catalog: Ok(vec![]), frontend: Ok(vec![]), ..shown.clone() };
         assert!(failed(&copies, &sums).is_empty());
         assert_eq!(failed(&shown, &sums), ["replicas, catalog and frontend agree on all stocks"]);
@@ -195,7 +200,7 @@ mod tests {
 
     #[test]
     fn each_copy_that_differs_is_named() {
-        let old = KeptStock { version: 4, ..stock() };
+        let old = InventoryStock { version: 4, ..stock() };
         let mut wrong = copies(&stock());
         wrong.catalog = Ok(vec![old.view()]);
         let row = agreement(&wrong);

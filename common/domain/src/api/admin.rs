@@ -1,0 +1,102 @@
+//! The JSON bodies with which operators read and change stocks, and move the leadership.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    api::StockView,
+    values::{Cents, IdempotencyKey, ReplicaId, RequestedPrice, StockName},
+};
+
+/// A stock in a replica's `GET /admin/inventory`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InventoryStock {
+    pub name: StockName,
+    pub price: Cents,
+    pub quantity: u64,
+    pub trade_volume: u64,
+    #[schema(minimum = 1)]
+    pub version: u64,
+    /// The listed quantity, including later restocks, without what was left when the stock was removed.
+    pub listed: i64,
+    /// Whether the stock was removed. Its record stays for audits.
+    pub removed: bool,
+}
+
+impl InventoryStock {
+    /// The stock as `GET /stocks` shows it.
+    pub fn view(&self) -> StockView {
+        StockView {
+            name: self.name,
+            price: self.price,
+            quantity: self.quantity,
+            trade_volume: self.trade_volume,
+            version: self.version,
+        }
+    }
+}
+
+/// A replica's `GET /admin/inventory`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Inventory {
+    /// The stocks are as of this log index.
+    pub log_index: u64,
+    pub stocks: Vec<InventoryStock>,
+}
+
+impl Inventory {
+    /// The stocks that clients find.
+    pub fn listed(&self) -> impl Iterator<Item = &InventoryStock> {
+        self.stocks.iter().filter(|stock| !stock.removed)
+    }
+}
+
+/// A change of a stock.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(tag = "action", rename_all = "lowercase")]
+pub enum ListingRequest {
+    List {
+        key: Option<IdempotencyKey>,
+        name: StockName,
+        #[schema(value_type = RequestedPrice)]
+        price: Cents,
+        #[schema(maximum = 1_000_000_000_000_000_u64)]
+        quantity: u64,
+        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        max_quantity: Option<u64>,
+    },
+    Reprice {
+        key: Option<IdempotencyKey>,
+        name: StockName,
+        #[schema(value_type = RequestedPrice)]
+        price: Cents,
+    },
+    Restock {
+        key: Option<IdempotencyKey>,
+        name: StockName,
+        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        quantity: u64,
+    },
+    Remove {
+        key: Option<IdempotencyKey>,
+        name: StockName,
+    },
+}
+
+/// An applied change of a stock.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct ListingReceipt {
+    pub name: StockName,
+    /// The stock's version after the change.
+    #[schema(minimum = 1)]
+    pub stock_version: u64,
+}
+
+/// A transfer of the leadership.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Transfer {
+    /// The id of the new leader.
+    #[schema(value_type = u64)]
+    pub to: ReplicaId,
+}
