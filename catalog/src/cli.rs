@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, process::ExitCode, sync::Arc};
 
-use crate::{DATA_FORMAT, DATA_KIND, Options};
+use crate::startup::{DATA_FORMAT, DATA_KIND, Options};
 use anyhow::{Context, Result};
 use bazaar_domain::{Address, config::stocks_file::parse_stocks};
 use bazaar_service::{

@@ -7,7 +7,10 @@ use std::{
     sync::Arc,
 };
 
-use crate::{Listeners, Options, Playground, advertised, run};
+use crate::{
+    Playground,
+    startup::{Listeners, Options, advertised, run},
+};
 use anyhow::{Context, Result};
 use bazaar_domain::{
     Address,

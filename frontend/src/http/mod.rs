@@ -41,8 +41,6 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 pub(crate) use self::probes::ReplicaLinks;
 use crate::{
-    dashboard,
-    dashboard::Ui,
     http::origin_policy::OriginPolicy,
     leader_client::Gateway,
     lookup::{Lookups, catalog_client::Catalog},
@@ -127,8 +125,8 @@ impl Drop for Timer<'_> {
     }
 }
 
-/// Routes of the public listener. `ui` is the dashboard, if it is enabled.
-pub(crate) fn public_routes(app: Arc<App>, ui: Option<Arc<Ui>>, origins: OriginPolicy) -> HttpService {
+/// Routes of the public listener, with those of the dashboard.
+pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router, origins: OriginPolicy) -> HttpService {
     let routes = OpenApiRouter::default()
         .routes(routes!(stocks::list))
         .routes(routes!(stocks::one))
@@ -143,7 +141,7 @@ pub(crate) fn public_routes(app: Arc<App>, ui: Option<Arc<Ui>>, origins: OriginP
         .route("/lookup", get(legacy::lookup))
         .route("/order", get(legacy::order).post(legacy::trade_form))
         .with_state(Arc::clone(&app));
-    let pages = docs::routes().merge(ui.map_or_else(dashboard::disabled_routes, dashboard::routes));
+    let pages = docs::routes().merge(dashboard);
     let about = "Look up stocks, trade them, and read orders. Unknown paths return 404 with the kind `not_found`. If \
                  `Accept` contains `application/problem+json`, errors have the format of RFC 9457.";
     let routes = openapi::finish(routes.merge(liveness()).merge(pages.into()), "Stock bazaar", about);

@@ -8,7 +8,7 @@ use std::{
 };
 
 use bazaar_domain::{
-    Cents, Command, Listing, ListingChange, Quantity, Side, Trade, config::ClusterConfig, order::digest::Digest,
+    Cents, Command, Listing, ListingChange, Quantity, Side, Trade, config::ClusterConfig, records::digest::Digest,
 };
 use bazaar_service::backup::{Archive, Manifest, Nowhere, Restored, read_archive};
 use openraft::RaftLogReader;

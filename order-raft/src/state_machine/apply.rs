@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, fmt, iter};
 use bazaar_domain::{
     Command, IdempotencyKey, Listing, Operation, Order, Outcome, Rejection, StockChange, StockName, Timestamp, Trade,
     inventory::{StockRecord, decide, decide_listing},
-    order::{Decision, StoredOutcome, digest::Digest},
-    records::{Record, v1},
+    order::{Decision, StoredOutcome},
+    records::{Record, digest::Digest, v1},
     version::ClusterVersion,
 };
 use serde::{Deserialize, Serialize};

@@ -15,8 +15,8 @@ use bazaar_domain::{
     IdempotencyKey, Order, codec,
     codec::DecodeError,
     inventory::StockRecord,
-    order::{StoredOutcome, digest::Digest},
-    records::{Record, v1},
+    order::StoredOutcome,
+    records::{Record, digest::Digest, v1},
 };
 use bazaar_service::{process::open_files, telemetry::process::require_room};
 use rocksdb::{

@@ -6,8 +6,9 @@ use bazaar_domain::{
     self, Cents, Command, IdempotencyKey, Listing, ListingChange, Quantity, Reference, Rejection, Side, StockName,
     Timestamp, Trade,
     limits::STOCK_QUANTITY_MAX,
-    order::{Decision, Outcome, digest::Digest},
+    order::{Decision, Outcome},
     query::{NewestOrder, OrderByNumber, OutcomeByKey, Query, StocksFrom, TypedQuery},
+    records::digest::Digest,
 };
 use openraft::{EntryPayload, RaftSnapshotBuilder, storage::RaftStateMachine, vote::RaftLeaderId};
 use proptest::prelude::*;

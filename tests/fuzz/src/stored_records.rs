@@ -5,8 +5,8 @@ use std::path::Path;
 use bazaar_domain::{
     Order, Stock, codec,
     inventory::StockRecord,
-    order::{StoredOutcome, digest::Digest},
-    records::Record,
+    order::StoredOutcome,
+    records::{Record, digest::Digest},
     version,
 };
 use bazaar_order_raft::{

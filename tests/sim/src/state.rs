@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, ops::Bound, rc::Rc};
 use bazaar_domain::{
     Command, IdempotencyKey, Listing, Order, Outcome, Stock,
     internal::InventorySnapshot,
-    order::{Decision, StoredOutcome, digest::Digest},
+    order::{Decision, StoredOutcome},
     query::{Page, Query, QueryResult, TypedQuery},
-    records::Record,
+    records::{Record, digest::Digest},
 };
 use bazaar_order_raft::state_machine::{
     apply::{AppliedState, Applier, OutcomeLookup, StoreFault, Totals},

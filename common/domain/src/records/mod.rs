@@ -4,6 +4,7 @@
 //! converted when they are read. So an upgrade takes no time, a crash cannot leave it half done, and digests and backups
 //! stay valid. Types that have had only one layout use [`crate::codec`] directly.
 
+pub mod digest;
 pub mod v1;
 
 use serde::{Serialize, de::DeserializeOwned};

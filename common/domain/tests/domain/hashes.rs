@@ -1,8 +1,9 @@
 //! The exact bytes that are hashed. Replicas of different versions compare fingerprints and digests.
 
 use bazaar_domain::{
-    Cents, IdempotencyKey, Listing, Order, Quantity, Side, StockName, Trade, operation::ListingChange,
-    order::digest::Digest, records::Record,
+    Cents, IdempotencyKey, Listing, Order, Quantity, Side, StockName, Trade,
+    operation::ListingChange,
+    records::{Record, digest::Digest},
 };
 
 fn first_eight(message: &[u8]) -> u64 {

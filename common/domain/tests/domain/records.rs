@@ -7,8 +7,8 @@ use bazaar_domain::{
     codec::{DecodeError, RECORD_VERSION, decode, encode},
     config::{ClusterConfig, stocks_file::parse_stocks},
     inventory::StockRecord,
-    order::{Decision, digest::Digest},
-    records::{Record, decode_command, encode_command},
+    order::Decision,
+    records::{Record, decode_command, digest::Digest, encode_command},
     version,
 };
 use proptest::prelude::*;

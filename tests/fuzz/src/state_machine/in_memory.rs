@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange, codec,
     inventory::StockRecord,
-    order::{Decision, StoredOutcome, digest::Digest},
-    records::Record,
+    order::{Decision, StoredOutcome},
+    records::{Record, digest::Digest},
 };
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},

@@ -12,7 +12,8 @@ use arbitrary::Unstructured;
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange,
     inventory::StockRecord,
-    order::{Decision, StoredOutcome, digest::Digest},
+    order::{Decision, StoredOutcome},
+    records::digest::Digest,
 };
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},

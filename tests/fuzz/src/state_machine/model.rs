@@ -7,7 +7,8 @@ use bazaar_domain::{
     StockName, Trade,
     inventory::StockRecord,
     limits::STOCK_QUANTITY_MAX,
-    order::{Decision, StoredOutcome, digest::Digest},
+    order::{Decision, StoredOutcome},
+    records::digest::Digest,
 };
 use bazaar_order_raft::{raft::types::Entry, state_machine::apply::Totals};
 use openraft::EntryPayload;

@@ -5,7 +5,8 @@ use std::{fs, path::Path, sync::Arc};
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange,
     inventory::StockRecord,
-    order::{Decision, StoredOutcome, digest::Digest},
+    order::{Decision, StoredOutcome},
+    records::digest::Digest,
 };
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},

@@ -1,7 +1,5 @@
 //! Orders, and the outcomes stored by idempotency key.
 
-pub mod digest;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{

@@ -1,0 +1,186 @@
+//! Starts the frontend, runs it, and shuts it down in order.
+
+use std::{
+    net::SocketAddr,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize},
+    },
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use bazaar_domain::config::ClusterConfig;
+use bazaar_service::{Auth, Clock, HttpLimits, Tls, ended_early, process::open_files, security::tls::Identity, serve};
+use tokio::{net::TcpListener, task::JoinHandle};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    dashboard::{self, Collector, Ui, control::Playground},
+    http::{self, App, Timings, origin_policy::OriginPolicy},
+    leader_client::Gateway,
+    lookup::{Lookups, cache_log::CacheLog, catalog_client::Catalog, lease::LeaseRenewer},
+    memory::BodyMemory,
+    metrics,
+    order_stream::{self, Streams},
+};
+
+/// The default of `frontend.connections_max`.
+const CONNECTIONS_MAX: usize = 20_000;
+
+#[derive(Debug)]
+pub struct Listeners {
+    pub public: TcpListener,
+    /// Receives the catalog's invalidations.
+    pub internal: TcpListener,
+    pub admin: TcpListener,
+}
+
+/// Settings that are not in the configuration file.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The cluster whose processes can be killed and restarted from the dashboard.
+    pub playground: Option<Playground>,
+    /// Maximum number of open order streams.
+    pub streams_max: usize,
+    /// Maximum number of open dashboards.
+    pub pages_max: usize,
+    /// An idle order stream sends a comment this often. The reader's permission is checked at the same interval.
+    pub keep_alive_every: Duration,
+    /// Close a public connection if the client reads nothing of its answer for this long.
+    pub write_stall_max: Duration,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            playground: None,
+            streams_max: order_stream::STREAMS_MAX,
+            pages_max: dashboard::stream::WATCHERS_MAX,
+            keep_alive_every: order_stream::KEEP_ALIVE_EVERY,
+            write_stall_max: HttpLimits::default().write_stall_max,
+        }
+    }
+}
+
+/// Serves until `shutdown`, then finishes open requests and returns the cache's lease.
+///
+/// # Errors
+/// If the cache log cannot be opened, the TLS or token files are invalid, a listener fails, or a background task ends
+/// unexpectedly.
+pub async fn run(
+    options: Options,
+    listeners: Listeners,
+    config: Arc<ClusterConfig>,
+    shutdown: CancellationToken,
+) -> Result<()> {
+    bazaar_service::telemetry::metrics::begin(&[metrics::METRICS]);
+    let tls = Tls::load(config.tls.as_ref(), Identity::Frontend)?;
+    let auth = Auth::load(config.auth.as_ref())?;
+    let clock = Clock::start();
+    let catalog = Catalog::new(tls.caller(), config.catalog.service.clone(), config.frontend.read_consistency);
+    let log = match &config.frontend.cache_log {
+        Some(path) => Some(CacheLog::open(Path::new(path)).await?),
+        None => None,
+    };
+    let lookups = Arc::new(Lookups::new(config.frontend.cache_size, clock, catalog.clone(), log));
+    let (gateway, mut gateway_task) = Gateway::start(&config, tls.caller(), clock);
+    let internal = listeners.internal.local_addr().context("cannot read the address of the internal listener")?;
+    let internal_address = advertised(internal, config.frontend.internal_advertised.as_deref())?;
+    let lease = LeaseRenewer::new(Arc::clone(&lookups), tls.caller(), Arc::clone(&config), internal_address);
+    let streams =
+        Arc::new(Streams::new(gateway.clone(), options.streams_max, options.keep_alive_every, shutdown.clone()));
+    let app = Arc::new(App {
+        lookups,
+        catalog,
+        gateway,
+        replicas: http::ReplicaLinks::new(tls.caller(), &config),
+        streams: Arc::clone(&streams),
+        auth,
+        timings: Timings::new(),
+        batches: BodyMemory::default(),
+        pages: BodyMemory::default(),
+        lists: BodyMemory::default(),
+        list_bytes: AtomicUsize::new(http::FIRST_LIST_BYTES),
+        was_ready: AtomicBool::new(false),
+    });
+
+    let limits = HttpLimits::default();
+    let public_limits = HttpLimits {
+        connections_max: connections_max(&config),
+        header_read_timeout: Duration::from_millis(config.frontend.idle_timeout_ms.max(1)),
+        write_stall_max: options.write_stall_max,
+        ..limits
+    };
+    let ui = config.frontend.ui.then(|| {
+        let collector = Collector::new(app.gateway.clone(), app.catalog.clone(), clock, tls.caller(), &config);
+        Ui::start(
+            collector,
+            app.auth.clone(),
+            tls.caller(),
+            options.pages_max,
+            options.playground.clone(),
+            shutdown.clone(),
+        )
+    });
+    let (ui, mut ui_task) = ui.unzip();
+    let origins = OriginPolicy::of(&listeners.public, config.frontend.public_name.as_deref());
+    let dashboard = ui.map_or_else(dashboard::disabled_routes, dashboard::routes);
+    let public_routes = http::public_routes(Arc::clone(&app), dashboard, origins);
+    let public = serve(tls.public(listeners.public), public_routes, public_limits, shutdown.clone());
+    let (listener, routes) = (tls.internal(listeners.internal), http::internal::routes(Arc::clone(&app), &tls));
+    let internal = serve(listener, routes, limits, shutdown.clone());
+    let admin = serve(tls.internal(listeners.admin), http::admin_routes(app), limits, shutdown.clone());
+    let serving = async {
+        let (public, internal, admin, ()) = tokio::join!(public, internal, admin, lease.run(shutdown.clone()));
+        public.and(internal).and(admin).context("a listener failed")
+    };
+    let result = tokio::select! {
+        biased;
+        result = serving => result,
+        never = streams.run_poller() => match never {},
+        // Exit, so that the process is restarted: without the gateway every trade would fail.
+        ended = ended_early(&mut gateway_task, "the order gateway", &shutdown) => Err(ended),
+        // Without this task an open dashboard would show old data as if it were current.
+        Some(ended) = ui_ended(ui_task.as_mut(), &shutdown) => Err(ended),
+    };
+    // The gateway ends when its last handle is dropped. Connections that were aborted can still hold one. Their clients
+    // can safely retry with the same keys.
+    gateway_task.abort();
+    if let Some(task) = ui_task {
+        task.abort();
+    }
+    result
+}
+
+async fn ui_ended(task: Option<&mut JoinHandle<()>>, shutdown: &CancellationToken) -> Option<anyhow::Error> {
+    Some(ended_early(task?, "the dashboard's task", shutdown).await)
+}
+
+/// The maximum of public connections, reduced to what the open file limit allows.
+fn connections_max(config: &ClusterConfig) -> usize {
+    let allowed = open_files::percent(40);
+    if let Some(configured) = config.frontend.connections_max.filter(|configured| *configured > allowed) {
+        tracing::warn!(
+            "frontend.connections_max is {configured}, but the open file limit allows only {allowed} connections; \
+             raise the limit to {} (ulimit -n, or LimitNOFILE= in systemd)",
+            configured.saturating_mul(5) / 2
+        );
+    }
+    config.frontend.connections_max.unwrap_or(CONNECTIONS_MAX).min(allowed)
+}
+
+/// The address at which the catalog reaches the internal listener.
+pub(crate) fn advertised(internal: SocketAddr, configured: Option<&str>) -> Result<String> {
+    if let Some(address) = configured {
+        return Ok(address.to_owned());
+    }
+    // The catalog would send the invalidations to itself, and every trade would wait until a lease has ended.
+    anyhow::ensure!(
+        !internal.ip().is_unspecified(),
+        "frontend.internal listens on all addresses ({internal}); set frontend.internal_advertised to the host:port at \
+         which the catalog reaches this frontend"
+    );
+    Ok(internal.to_string())
+}
