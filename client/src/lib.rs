@@ -24,4 +24,3 @@ pub mod local_cluster;
 pub mod cli;
 
 pub use cli::main;
-pub use context::Context;

@@ -11,7 +11,7 @@ use clap_complete::Shell;
 use serde::Serialize;
 
 use crate::{
-    Context,
+    context::Context,
     output::{Report, counted},
 };
 

@@ -1,5 +1,6 @@
 //! The command tree, and the dispatch to each command.
 
+mod arguments;
 pub mod manual;
 
 use std::{io, process::ExitCode};
@@ -19,7 +20,7 @@ use crate::{
         },
         trading::{orders, query, stocks, trade},
     },
-    context::{Context, GlobalArgs, arguments},
+    context::{Context, GlobalArgs},
     output::{exit::Exit, terminal},
 };
 

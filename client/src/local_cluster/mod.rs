@@ -32,12 +32,11 @@ pub(crate) use self::{
     servers::{Server, did_not_start},
 };
 use crate::{
-    Context,
     api::{
         admin::{Replica, configured, ready},
         frontend::untrusted,
     },
-    context::{CONFIG_DEFAULT, reachable},
+    context::{CONFIG_DEFAULT, Context, reachable},
     output::{
         counted,
         exit::{CliError, Exit, Failure},

@@ -15,11 +15,11 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::{
         admin::{Replica, wait_healthy},
         frontend::explained,
     },
+    context::Context,
     load::load_clients::{LoadClients, WallClock, longest_pause},
     local_cluster::{LocalArgs, Verb, fault_guard::FaultGuard},
     output::{Report, counted, or_dash, table, table_text},

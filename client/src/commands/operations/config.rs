@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
-    Context,
+    context::Context,
     local_cluster::{Listener, Name, Server, processes},
     output::{Report, table, table_text},
 };

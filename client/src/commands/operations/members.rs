@@ -13,8 +13,8 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::admin::{Replica, configured, ready},
+    context::Context,
     output::{
         Report,
         exit::{CliError, Exit, Failure},

@@ -7,9 +7,9 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::{admin, frontend::is_http},
-    context::arguments::WAIT_S_MAX,
+    commands::WAIT_S_MAX,
+    context::Context,
     output::{
         Report,
         exit::{CliError, Exit},

@@ -18,8 +18,8 @@ use futures::future::{join, join_all};
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::admin::{Replica, is_cut_off, ready},
+    context::Context,
     output::{
         Report,
         exit::{CliError, Exit, Failure},

@@ -6,7 +6,7 @@ use bazaar_service::security::auth::tokens::{Permission, date_in, hash};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::{Context, output::Report};
+use crate::{context::Context, output::Report};
 
 /// Lets secret scanners recognize the tokens.
 const PREFIX: &str = "bazaar_";

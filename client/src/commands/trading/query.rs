@@ -6,8 +6,8 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::frontend::{CacheCounts, Lookup, explained},
+    context::Context,
     load::latency::{Latencies, REPEATS_MAX, Repeated, timed, with_repeats},
     output::{
         Report,

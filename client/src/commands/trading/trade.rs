@@ -9,9 +9,9 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::frontend::{Accepted, sentence},
     commands::trading::change::Change,
+    context::Context,
     load::latency::{Latencies, REPEATS_MAX, Repeated, timed, with_repeats},
     output::{
         Report,

@@ -29,8 +29,8 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep_until};
 
 use crate::{
-    Context,
     api::frontend::{Frontend, explained},
+    context::Context,
     output::{counted, exit::Failure, terminal},
 };
 use generator::LoadSpec;

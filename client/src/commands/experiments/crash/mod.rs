@@ -19,7 +19,6 @@ use indicatif::ProgressBar;
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::index::sample};
 
 use crate::{
-    Context,
     api::admin::{Replica, wait_healthy},
     commands::{
         experiments::{
@@ -28,6 +27,7 @@ use crate::{
         },
         operations::check,
     },
+    context::Context,
     local_cluster::{LocalArgs, Verb, fault_guard::FaultGuard},
     output::{make_folder, terminal, write_json},
 };

@@ -19,12 +19,12 @@ use clap::Args;
 use indicatif::ProgressBar;
 
 use crate::{
-    Context,
     api::frontend::Frontend,
     commands::experiments::{
         workload,
         workload::{WorkloadArgs, report::WorkloadReport},
     },
+    context::Context,
     output::{
         chart::{Axis, Chart, Line, svg_file::svg_file},
         exit::{CliError, Exit},

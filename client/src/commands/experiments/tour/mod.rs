@@ -21,12 +21,11 @@ use futures::future::join_all;
 use tokio::{process::Command, time::sleep};
 
 use crate::{
-    Context,
     api::{
         admin::{Replica, wait_healthy},
         frontend::explained,
     },
-    context::CONFIG_DEFAULT,
+    context::{CONFIG_DEFAULT, Context},
     load::record::Record,
     local_cluster::{LocalArgs, LocalCluster, Name, Verb, fault_guard::FaultGuard, quoted},
     output::{

@@ -22,12 +22,12 @@ use report::{WorkloadReport, undecided_line};
 use tokio::{signal::unix::SignalKind, task::JoinSet};
 
 use crate::{
-    Context,
     api::{
         frontend::{Frontend, explained},
         retry::retrying,
     },
-    context::arguments::WAIT_S_MAX,
+    commands::WAIT_S_MAX,
+    context::Context,
     load::{record::RecordFile, tally::Tally, trader::Trader},
     output::{
         exit::{CliError, Exit},

@@ -24,7 +24,7 @@ use tokio::task::spawn_blocking;
 
 use self::take::{Draft, take, to_standard_output};
 use crate::{
-    Context,
+    context::Context,
     output::{
         Report, counted,
         exit::{CliError, Exit},

@@ -8,8 +8,8 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    Context,
     commands::operations::backup::restore::{created, next_steps},
+    context::Context,
     local_cluster::programs::run_job,
     output::{Report, or_dash, table, table_text, verdict_cell},
 };

@@ -8,7 +8,7 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    Context,
+    context::Context,
     local_cluster::programs::run_job,
     output::{Report, counted},
 };

@@ -32,8 +32,8 @@ use tokio::{
 };
 
 use crate::{
-    Context,
     api::admin::{Replica, configured},
+    context::Context,
     output::exit::{CliError, Exit, Failure},
 };
 

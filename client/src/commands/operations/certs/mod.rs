@@ -16,7 +16,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use self::{files::NewFile, issue::Issuer};
-use crate::{Context, output::Report};
+use crate::{context::Context, output::Report};
 
 const AUTHORITY: &str = "authority.pem";
 const AUTHORITY_KEY: &str = "authority.key";

@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::AUTHORITY_KEY;
 use crate::{
-    Context,
+    context::Context,
     output::{Report, table, table_text, verdict_cell},
 };
 

@@ -16,12 +16,12 @@ use futures::future::{join_all, join3};
 use tokio::time::Instant;
 
 use crate::{
-    Context,
     api::{
         admin::{Replica, catalog_stocks},
         frontend::Frontend,
         retry::retrying,
     },
+    context::Context,
     load::record::{Records, parse_records},
     output::{
         exit::Failure,

@@ -17,8 +17,8 @@ use tokio::{net::TcpStream, time::timeout};
 
 use self::start::StartArgs;
 use crate::{
-    Context,
     commands::operations::{status, status::StatusReport},
+    context::Context,
     context::reachable,
     local_cluster::{DATA_DEFAULT, Folder, LocalCluster, Name, TARGETS, Target, Verb, processes},
     output::{

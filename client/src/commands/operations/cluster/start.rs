@@ -15,8 +15,8 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::admin::Replica,
+    context::Context,
     local_cluster::{FRONTENDS_MAX, Folder, LocalCluster, Name, leader, processes},
     output::{Report, terminal},
 };

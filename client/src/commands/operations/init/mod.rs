@@ -12,10 +12,10 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::admin::Replica,
+    commands::WAIT_S_MAX,
     commands::operations::init::action::{Action, Unfinished, choose},
-    context::arguments::WAIT_S_MAX,
+    context::Context,
     output::{
         Report,
         exit::{CliError, Exit},

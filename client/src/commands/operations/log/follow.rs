@@ -8,8 +8,8 @@ use serde::Serialize;
 
 use super::{ENTRIES_MAX, LogArgs, candidates, choose, text};
 use crate::{
-    Context,
     api::admin::Replica,
+    context::Context,
     output::{Printer, exit::Failure, terminal, terminal::print_line},
 };
 

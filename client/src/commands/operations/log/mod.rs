@@ -19,8 +19,8 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::admin::{Replica, configured},
+    context::Context,
     local_cluster::programs::run_job,
     output::{
         Report,

@@ -9,12 +9,12 @@ use tokio::time::{sleep, timeout};
 
 use super::OrdersArgs;
 use crate::{
-    Context,
     api::{
         frontend::{Frontend, explained},
         retry::is_retryable,
         sse::{Event, Parser},
     },
+    context::Context,
     output::{
         Printer,
         exit::Failure,

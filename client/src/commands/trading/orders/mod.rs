@@ -14,8 +14,8 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::frontend::{Frontend, explained},
+    context::Context,
     output::{
         Report,
         exit::{CliError, Exit, Failure},

@@ -10,12 +10,12 @@ use serde::Serialize;
 
 use super::catalog_error;
 use crate::{
-    Context,
     api::{
         admin::{catalog_stocks, change_stock},
         frontend::fresh_key,
         retry::retrying,
     },
+    context::Context,
     output::{
         Report, counted,
         exit::{CliError, Exit, Failure},

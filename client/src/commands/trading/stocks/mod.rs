@@ -12,12 +12,12 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
-    Context,
     api::{
         admin::change_stock,
         frontend::{explained, sentence},
     },
     commands::trading::change::Change,
+    context::Context,
     output::{
         Report,
         exit::{CliError, Failure},

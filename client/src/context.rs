@@ -1,7 +1,5 @@
 //! The global flags, and what every command gets from them.
 
-pub mod arguments;
-
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::{Path, PathBuf},

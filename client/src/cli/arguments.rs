@@ -1,4 +1,4 @@
-//! The command line: environment variables for all flags, common limits, and errors.
+//! The command line: environment variables for all flags, and errors.
 
 use bazaar_service::process::output;
 use clap::{Arg, ArgAction, Command, Error, FromArgMatches, builder::FalseyValueParser, error::ErrorKind};
@@ -7,9 +7,6 @@ use crate::output::{
     exit::Exit,
     terminal::{print_json_error, print_note},
 };
-
-/// Upper bound of flags that take a waiting time in seconds: one day.
-pub const WAIT_S_MAX: u64 = 86_400;
 
 /// Parses the command line. Exits if it is invalid or asks for help.
 pub(crate) fn parse<A: FromArgMatches>(tree: Command) -> A {
