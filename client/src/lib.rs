@@ -1,26 +1,22 @@
 //! `bazaar`, the command-line client.
 //!
-//! Each command has its own module. It collects data, evaluates it with pure functions, prints a report, and returns an
-//! error if something is wrong.
+//! Each of these modules uses only the ones above it:
 //!
-//! A module uses only modules of earlier groups. Among the commands, some run others as a whole: `crash` and `sweep` run
-//! a `workload`, `crash` ends with a `check`, and `cluster` includes `status` and `members replace`. `recover`
-//! reports like `restore`.
+//! - [`output`]: tables, JSON, charts, errors and exit codes.
+//! - [`api`]: typed requests to the processes of a cluster, and their retries.
+//! - [`load`]: the load loop that verifies its results.
+//! - [`context`]: the global flags, which every command gets.
+//! - [`local_cluster`]: starts, stops and kills the processes of a cluster on this machine.
+//! - [`commands`]: one module per command, grouped as in `bazaar --help`. A command collects data, prints a report, and
+//!   returns an error if something is wrong. Experiments may use the other two groups, but not the reverse.
+//! - [`cli`]: the command tree. A new command gets a variant, a place in a group, and a line in `run` there.
 
-// Output and errors.
 pub mod api;
-pub mod commands;
-pub mod load;
-pub mod output;
-
-// Requests, and what every command gets.
-pub mod context;
-
-// Clusters on this machine, and experiments with them.
-pub mod local_cluster;
-
-// Commands.
-
 pub mod cli;
+pub mod commands;
+pub mod context;
+pub mod load;
+pub mod local_cluster;
+pub mod output;
 
 pub use cli::main;

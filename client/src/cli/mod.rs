@@ -6,13 +6,14 @@ pub mod manual;
 use std::{io, process::ExitCode};
 
 use anyhow::{Context as _, Result};
+use bazaar_domain::Side;
 use bazaar_service::process::output;
 use clap::{CommandFactory, Parser, Subcommand};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::{
     commands::{
-        experiments::{bench, crash, failover, sweep, tour, workload},
+        experiments::{bench, failover, sweep, tour, workload},
         operations::{
             backup,
             backup::{recover, restore},
@@ -27,12 +28,22 @@ use crate::{
 /// Worker threads of every command except `bench`.
 const WORKER_THREADS: usize = 2;
 
+/// The headings in `bazaar --help`, each with the names of its commands.
+const GROUPS: [(&str, &str); 3] = [
+    ("Trading", "stocks query buy sell trade order orders"),
+    (
+        "Operating",
+        "status cluster check log ready init members backup restore recover config certs tokens completions man",
+    ),
+    ("Experimenting", "tour workload failover bench sweep"),
+];
+
 const EXAMPLES: &str = "\
 Examples:
   bazaar cluster start                  start a cluster on this machine
   bazaar tour                           take a guided tour of it
   bazaar stocks                         list all stocks
-  bazaar trade buy GameStart 3          buy three, and print the order
+  bazaar buy GameStart 3                buy three, and print the order
   bazaar orders --follow                show new orders as they are made
   bazaar status                         show the state of the cluster
 
@@ -59,9 +70,22 @@ pub enum Command {
     /// List, add, change, remove or import stocks.
     Stocks(stocks::StocksArgs),
     /// Look up a stock.
+    #[command(visible_alias = "lookup")]
     Query(query::QueryArgs),
-    /// Buy or sell a stock.
-    Trade(trade::TradeArgs),
+    /// Buy a stock.
+    #[command(after_help = trade::examples("buy"))]
+    Buy(trade::TradeArgs),
+    /// Sell a stock.
+    #[command(after_help = trade::examples("sell"))]
+    Sell(trade::TradeArgs),
+    /// Buy or sell a stock, with the type of trade as an argument.
+    #[command(after_help = trade::examples("trade buy"))]
+    Trade {
+        /// Type of trade: buy or sell.
+        side: Side,
+        #[command(flatten)]
+        args: trade::TradeArgs,
+    },
     /// Show an order.
     Order(orders::OrderArgs),
     /// List orders, or follow new ones.
@@ -80,10 +104,8 @@ pub enum Command {
     Ready(ready::ReadyArgs),
     /// List, add, remove or replace the members of the cluster.
     Members(members::MembersArgs),
-    /// Stop the leader under load, and measure how long trades are interrupted.
+    /// Stop replicas under load, measure how long trades are interrupted, and verify all data.
     Failover(failover::FailoverArgs),
-    /// Kill and restart random replicas under load, then compare all copies of the data.
-    Crash(crash::CrashArgs),
     /// Show the log entries of a replica.
     Log(log::LogArgs),
     /// Back up all orders and stocks from a running replica, or verify a backup.
@@ -133,7 +155,23 @@ impl Cli {
 pub fn tree() -> clap::Command {
     let codes: Vec<String> = Exit::ALL.iter().map(|exit| format!("  {:>3}  {}", exit.code(), exit.meaning())).collect();
     let after = format!("{EXAMPLES}\n\nExit codes:\n{}", codes.join("\n"));
-    arguments::with_variables(Cli::command(), &[]).after_help(after)
+    let tree = arguments::with_variables(Cli::command(), &[]).after_help(after);
+    let template = help_template(&tree);
+    tree.help_template(template)
+}
+
+/// The layout of `bazaar --help`. clap itself lists all subcommands under one heading.
+fn help_template(tree: &clap::Command) -> String {
+    let (header, literal) = (tree.get_styles().get_header(), tree.get_styles().get_literal());
+    let mut text = String::from("{about}\n\n{usage-heading} {usage}\n");
+    for (heading, names) in GROUPS {
+        text += &format!("\n{header}{heading}:{header:#}\n");
+        for command in names.split(' ').filter_map(|name| tree.find_subcommand(name)) {
+            let names = command.get_name_and_visible_aliases().join(", ");
+            text += &format!("  {literal}{names:<15}{literal:#}{}\n", command.get_about().unwrap_or_default());
+        }
+    }
+    text + &format!("\n{header}Global options:{header:#}\n{{options}}{{after-help}}")
 }
 
 /// Parses the arguments of the process and runs the command.
@@ -153,7 +191,9 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Workload(args) => workload::run(&context, args).await,
         Command::Stocks(args) => stocks::run(&context, args).await,
         Command::Query(args) => query::run(&context, args).await,
-        Command::Trade(args) => trade::run(&context, args).await,
+        Command::Buy(args) => trade::run(&context, Side::Buy, args).await,
+        Command::Sell(args) => trade::run(&context, Side::Sell, args).await,
+        Command::Trade { side, args } => trade::run(&context, side, args).await,
         Command::Order(args) => orders::show(&context, args).await,
         Command::Orders(args) => orders::run(&context, args).await,
         Command::Check(args) => check::run(&context, args).await,
@@ -164,7 +204,6 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Ready(args) => ready::run(&context, args).await,
         Command::Members(args) => members::run(&context, args).await,
         Command::Failover(args) => failover::run(&context, args).await,
-        Command::Crash(args) => crash::run(&context, args).await,
         Command::Log(args) => log::run(&context, args).await,
         Command::Backup(args) => backup::run(&context, args).await,
         Command::Restore(args) => restore::run(&context, args).await,
@@ -225,6 +264,16 @@ mod tests {
         }
         for expected in ["BAZAAR_URL", "BAZAAR_CONFIG", "BAZAAR_OUTPUT", "BAZAAR_WORKLOAD_REQUESTS"] {
             assert!(seen.contains(expected), "{expected}");
+        }
+    }
+
+    #[test]
+    fn the_help_lists_every_command_in_one_group() {
+        let help = tree().render_help().to_string();
+        let listed: Vec<&str> =
+            help.lines().filter_map(|line| line.strip_prefix("  ")?.split([' ', ',']).next()).collect();
+        for command in tree().get_subcommands() {
+            assert_eq!(listed.iter().filter(|name| **name == command.get_name()).count(), 1, "{command}: {help}");
         }
     }
 

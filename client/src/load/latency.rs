@@ -3,15 +3,13 @@
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
+use serde::{Serialize, Serializer};
 
 use crate::output::{table, table_text};
 
 /// Longer latencies are counted as this.
 const LATENCY_MICROS_MAX: u64 = 600_000_000;
 const SIGNIFICANT_DIGITS: u8 = 3;
-/// Points of a percentile curve per nine (90 %, 99 %, 99.9 %).
-const CURVE_STEPS: u32 = 10;
 
 /// Upper bound of `-n`.
 pub const REPEATS_MAX: u64 = 10_000_000;
@@ -51,26 +49,17 @@ impl Latencies {
             max_ms: self.0.max() as f64 / 1_000.0,
         }
     }
+}
 
-    /// The latency at each percentile, with [`CURVE_STEPS`] points per nine, as far as the count allows.
-    pub fn curve(&self) -> Vec<Percentile> {
-        let steps = (self.count() as f64).log10() * f64::from(CURVE_STEPS);
-        let reached = (0_u32..).take_while(|step| f64::from(*step) <= steps);
-        let quantiles = reached.map(|step| 1.0 - 10_f64.powf(-f64::from(step) / f64::from(CURVE_STEPS)));
-        let ms = |quantile| self.0.value_at_quantile(quantile) as f64 / 1_000.0;
-        quantiles.map(|quantile| Percentile { percentile: quantile * 100.0, ms: ms(quantile) }).collect()
+/// The JSON form is the summary.
+impl Serialize for Latencies {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.summary().serialize(serializer)
     }
 }
 
-/// A point of a percentile curve.
-#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Percentile {
-    pub percentile: f64,
-    pub ms: f64,
-}
-
 /// All values are 0 if nothing was recorded.
-#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct LatencySummary {
     pub p50_ms: f64,
     pub p90_ms: f64,
@@ -96,7 +85,10 @@ pub struct Repeated {
 impl Repeated {
     /// `None` for a single request.
     pub fn of(latencies: &Latencies) -> Option<Self> {
-        (latencies.count() > 1).then(|| Self { count: latencies.count(), latency: latencies.summary() })
+        match latencies.count() {
+            0 | 1 => None,
+            count => Some(Self { count, latency: latencies.summary() }),
+        }
     }
 
     pub fn to_text(&self, colour: bool) -> String {
@@ -150,17 +142,5 @@ mod tests {
         all.merge(&one);
         assert_eq!(all.count(), 2);
         assert!(all.summary().max_ms >= 600_000.0, "a latency above the bound counts as the bound");
-    }
-
-    #[test]
-    fn a_percentile_curve_rises_and_ends_where_the_count_is_too_small() {
-        let mut latencies = Latencies::default();
-        assert_eq!(latencies.curve(), []);
-        (1..=1_000).for_each(|millis| latencies.record(Duration::from_millis(millis)));
-        let curve = latencies.curve();
-        assert!(curve.is_sorted_by(|a, b| a.percentile < b.percentile && a.ms <= b.ms), "{curve:?}");
-        let (first, last) = (curve[0], curve[curve.len() - 1]);
-        assert_eq!((first.percentile, first.ms), (0.0, 1.0));
-        assert!((last.percentile - 99.9).abs() < 0.001 && (last.ms - 999.0).abs() <= 1.0, "{last:?}");
     }
 }

@@ -27,15 +27,17 @@ pub struct Record {
 impl Record {
     /// Describes how the stored order differs from the acknowledged one, if it does.
     pub fn difference(&self, order: &OrderView) -> Option<String> {
-        let stored = Self {
-            number: order.number,
-            name: order.name,
-            side: order.side,
-            quantity: order.quantity,
-            stock_version: order.stock_version,
-            key: order.key.clone(),
-        };
-        (stored != *self).then(|| format!("order {} was acknowledged as {self}, but is {stored}", self.number))
+        let stored = Self::from(order.clone());
+        if stored == *self {
+            return None;
+        }
+        Some(format!("order {} was acknowledged as {self}, but is {stored}", self.number))
+    }
+}
+
+impl From<OrderView> for Record {
+    fn from(OrderView { number, name, side, quantity, stock_version, key, .. }: OrderView) -> Self {
+        Self { number, name, side, quantity, stock_version, key }
     }
 }
 
@@ -89,7 +91,7 @@ pub fn parse_records(text: &str) -> Result<(Records, Option<String>)> {
         let line: Line<Record> =
             serde_json::from_str(line).with_context(|| format!("invalid record in line {}", at + 1))?;
         let Line { record, cluster_id } = line;
-        // The id is missing if an older version answered the trade or wrote the line.
+        // A line without an id, as the tour writes it, belongs to the same cluster as the lines around it.
         if let Some(id) = cluster_id {
             if cluster.as_ref().is_some_and(|previous| *previous != id) {
                 records.clear();

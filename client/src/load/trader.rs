@@ -1,196 +1,156 @@
-//! One client of the workload.
+//! One client of a load.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bazaar_domain::{
-    ErrorKind, IdempotencyKey, Quantity, Side, StockName,
-    api::{OrderView, TradeBody},
-};
+use bazaar_domain::{ErrorKind, IdempotencyKey, Quantity, Side, StockName, api::TradeBody};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
+use tokio::time::sleep;
 
-use super::tally::Tally;
-use crate::{
-    api::{
-        frontend::{Accepted, Frontend},
-        retry::{Attempted, retrying},
-    },
-    commands::experiments::workload::{Plan, undecided},
-    load::record::Record,
-    output::exit::Failure,
-};
+use super::{Plan, Shared, record::Record};
+use crate::api::{frontend::Accepted, retry::retrying};
 
 const TRADE_QUANTITY_MAX: u64 = 10;
+/// Wait after a failed lookup, so that clients do not busy-loop while the frontend is down.
+const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 
-#[derive(Debug)]
-pub struct Trader {
-    frontend: Frontend,
-    plan: Arc<Plan>,
-    random: StdRng,
-    /// Unique for each client and run. It does not depend on the seed: otherwise a second run with the same seed would
-    /// only replay the trades of the first.
-    key_prefix: String,
+pub(super) struct Trader {
+    shared: Arc<Shared>,
+    /// Counts from 0.
+    client: u64,
     versions: VersionsSeen,
     acknowledged: Vec<Record>,
-    tally: Tally,
 }
 
 impl Trader {
-    /// The seed and the number of the client determine its choices.
-    pub fn new(frontend: Frontend, plan: Arc<Plan>, seed: u64, client: u64) -> Self {
-        Self {
-            frontend,
-            plan,
-            random: StdRng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(client)),
-            key_prefix: format!("workload-{:032x}-{client}", rand::random::<u128>()),
-            versions: VersionsSeen::default(),
-            acknowledged: Vec::new(),
-            tally: Tally::default(),
-        }
+    pub(super) fn new(shared: Arc<Shared>, client: u64) -> Self {
+        Self { shared, client, versions: VersionsSeen::default(), acknowledged: Vec::new() }
     }
 
-    /// Looks up and trades stocks, then verifies the orders.
-    pub async fn run(mut self, iterations: u64) -> Tally {
-        for iteration in 0..iterations {
-            if self.plan.is_over() {
-                break;
+    /// Looks up and trades stocks, then verifies the orders. The seed and the client's number determine its choices.
+    pub(super) async fn run(mut self) {
+        let shared = Arc::clone(&self.shared);
+        let Plan { stocks, clients, lookups, probability, seed, pause, progress, .. } = &shared.plan;
+        let mut random = StdRng::seed_from_u64(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(self.client));
+        // Keys do not depend on the seed. Otherwise a second run with the same seed would only replay the first.
+        let run: u128 = rand::random();
+        // The lookups are numbered, and dealt to the clients in turn.
+        let mut number = self.client;
+        while lookups.is_none_or(|lookups| number < lookups) && !shared.is_over() {
+            let name = stocks[random.random_range(0..stocks.len())];
+            match self.look_up(name).await {
+                Some(available) if available > 0 && random.random_bool(*probability) => {
+                    let side = if random.random_bool(0.5) { Side::Buy } else { Side::Sell };
+                    let quantity = Quantity::new(random.random_range(1..=TRADE_QUANTITY_MAX)).expect("it is positive");
+                    let key = IdempotencyKey::new(&format!("workload-{run:032x}-{number}")).expect("short ASCII text");
+                    self.trade(key, &TradeBody::new(name, side, quantity)).await;
+                }
+                Some(_) => {}
+                None => sleep(FAILURE_PAUSE).await,
             }
-            self.tally.iterations += 1;
-            self.iterate(iteration).await;
-            self.plan.progress.inc(1);
+            number += clients;
+            progress.iter().for_each(|progress| progress.inc(1));
+            // The shortest sleep takes a millisecond, which is longer than many trades.
+            if !pause.is_zero() {
+                sleep(*pause).await;
+            }
         }
-        verify_orders(&self.frontend, self.plan.retry_budget, &self.acknowledged, &mut self.tally).await;
-        self.tally
-    }
-
-    async fn iterate(&mut self, iteration: u64) {
-        let name = self.plan.stocks[self.random.random_range(0..self.plan.stocks.len())];
-        let Some(available) = self.look_up(name).await else { return };
-        if available > 0 && self.random.random_bool(self.plan.probability) {
-            let side = if self.random.random_bool(0.5) { Side::Buy } else { Side::Sell };
-            let quantity = Quantity::new(self.random.random_range(1..=TRADE_QUANTITY_MAX)).expect("1 to 10 is valid");
-            let key = IdempotencyKey::new(&format!("{}-{iteration}", self.key_prefix)).expect("a short ASCII text");
-            self.trade(key, name, side, quantity).await;
-        }
+        self.verify_orders().await;
+        shared.report.lock().orders.append(&mut self.acknowledged);
     }
 
     /// Returns the quantity of the stock, or `None` after an error.
     async fn look_up(&mut self, name: StockName) -> Option<u64> {
-        let lookup = retrying(self.plan.retry_budget, || self.frontend.lookup(name)).await;
-        self.tally.lookups.count(lookup.retries, lookup.elapsed, lookup.result.is_ok());
-        match lookup.result {
-            Ok(answer) => {
-                self.tally.cache.count(answer.cache);
-                let version = answer.stock.version;
+        let sent = retrying(self.shared.plan.retry_budget, || self.shared.frontend.lookup(name)).await;
+        let mut report = self.shared.report.lock();
+        report.iterations += 1;
+        report.lookup.add(&sent);
+        match sent.result {
+            Ok(lookup) => {
+                report.cache.count(lookup.cache);
+                let version = lookup.stock.version;
                 if !self.versions.lookup(name, version) {
-                    self.tally.stale_reads += 1;
-                    self.tally
-                        .complain(|| format!("stale lookup: {name} had version {version}, which is older than before"));
+                    report.stale_reads += 1;
+                    report.complain(format!("stale lookup: {name} had version {version}, which is older than before"));
                 }
-                Some(answer.stock.quantity)
+                Some(lookup.stock.quantity)
             }
             Err(failure) => {
-                self.tally.complain(|| format!("cannot look up {name}: {failure}"));
+                report.lookup.failed += 1;
+                report.complain(format!("cannot look up {name}: {failure}"));
                 None
             }
         }
     }
 
-    async fn trade(&mut self, key: IdempotencyKey, name: StockName, side: Side, quantity: Quantity) {
-        let body = TradeBody::new(name, side, quantity);
-        undecided().insert(key.clone());
-        let sent = retrying(self.plan.retry_budget, || self.frontend.trade(&key, &body)).await;
-        let Attempted { result, retries, elapsed } = sent;
-        if !result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(retries > 0)) {
-            undecided().remove(&key);
+    async fn trade(&mut self, key: IdempotencyKey, body: &TradeBody) {
+        let Shared { frontend, plan, report, .. } = &*self.shared;
+        // The key is undecided from before it is sent, so that the user learns it even if this task is aborted.
+        report.lock().undecided.insert(key.clone());
+        let sent = retrying(plan.retry_budget, || frontend.trade(&key, body)).await;
+        let mut report = report.lock();
+        report.trade.add(&sent);
+        if !sent.result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(sent.retries > 0)) {
+            report.undecided.remove(&key);
         }
-        let succeeded = match result {
-            Ok(accepted) => {
-                self.accept(
-                    &accepted,
-                    Record {
-                        number: accepted.order.number,
-                        name,
-                        side,
-                        quantity,
-                        stock_version: accepted.order.stock_version,
-                        key,
-                    },
-                );
-                true
+        match sent.result {
+            Ok(Accepted { order, replayed, cluster_id }) => {
+                report.accepted += 1;
+                report.replayed += u64::from(replayed);
+                // The time is read under the lock, so the times of all clients are in ascending order.
+                report.accepted_at.push(self.shared.now_ms());
+                // The record has what was sent. A copy of the response would hide that the server stored another trade.
+                let record = Record { key, name: body.name, side: body.side, quantity: body.quantity, ..order.into() };
+                if !self.versions.trade(record.name, record.stock_version) {
+                    report.stale_reads += 1;
+                    report.complain(format!("stale trade: {record} does not have a higher version than before"));
+                }
+                if let Some(file) = &plan.records
+                    && let Err(error) = file.append(&record, cluster_id)
+                {
+                    // The order exists, but a run with incomplete records must not succeed.
+                    report.trade.failed += 1;
+                    report.complain(format!("cannot write to the file of --records: {error}"));
+                }
+                self.acknowledged.push(record);
             }
-            Err(failure) if is_rejection(&failure) => {
-                self.tally.rejected += 1;
-                true
-            }
-            Err(failure) => {
-                self.tally.complain(|| format!("cannot trade {name}: {failure}"));
-                false
-            }
-        };
-        self.tally.trades.count(retries, elapsed, succeeded);
-    }
-
-    fn accept(&mut self, accepted: &Accepted, record: Record) {
-        self.tally.accepted += 1;
-        self.tally.replayed += u64::from(accepted.replayed);
-        if !self.versions.trade(record.name, record.stock_version) {
-            self.tally.stale_reads += 1;
-            self.tally.complain(|| format!("stale trade: {record} does not have a higher version than before"));
-        }
-        if let Some(file) = &self.plan.records
-            && let Err(error) = file.append(&record, accepted.cluster_id.clone())
-        {
-            // The order exists, but a run with incomplete records must not succeed.
-            self.tally.trades.failed += 1;
-            self.tally.complain(|| format!("cannot write to the file of --records: {error}"));
-        }
-        self.acknowledged.push(record);
-    }
-}
-
-/// Whether the cluster rejected the trade, which is a valid result.
-fn is_rejection(failure: &Failure) -> bool {
-    let Failure::Answered(error) = failure else { return false };
-    matches!(error.kind, ErrorKind::InsufficientQuantity | ErrorKind::QuantityLimit)
-}
-
-/// Reads all orders again, and counts those that are missing, changed or unreadable. After the first unreadable order,
-/// the others get only one attempt each: the service is down, and retrying each of them would take too long.
-async fn verify_orders(frontend: &Frontend, retry_budget: Duration, orders: &[Record], tally: &mut Tally) {
-    let mut budget = retry_budget;
-    for record in orders {
-        let read = retrying(budget, || frontend.order(record.number)).await;
-        let verdict = compare(record, read.result);
-        tally.order_reads.count(read.retries, read.elapsed, !matches!(verdict, Verdict::Unread(_)));
-        match verdict {
-            Verdict::Same => {}
-            Verdict::Mismatch(complaint) => {
-                tally.mismatches += 1;
-                tally.complain(|| complaint);
-            }
-            Verdict::Unread(complaint) => {
-                budget = Duration::ZERO;
-                tally.unread += 1;
-                tally.complain(|| complaint);
-            }
+            Err(failure) => match failure.kind() {
+                // Random trades can exhaust or overfill a stock, so these rejections are correct results.
+                Some(ErrorKind::InsufficientQuantity | ErrorKind::QuantityLimit) => report.rejected += 1,
+                _ => {
+                    report.trade.failed += 1;
+                    report.complain(format!("cannot trade {}: {failure}", body.name));
+                }
+            },
         }
     }
-}
 
-#[derive(Debug, PartialEq, Eq)]
-enum Verdict {
-    Same,
-    Mismatch(String),
-    Unread(String),
-}
-
-fn compare(record: &Record, answer: Result<OrderView, Failure>) -> Verdict {
-    match answer {
-        Ok(order) => record.difference(&order).map_or(Verdict::Same, Verdict::Mismatch),
-        Err(Failure::Answered(error)) if error.kind == ErrorKind::OrderNotFound => {
-            Verdict::Mismatch(format!("an acknowledged order is missing: {record}"))
+    /// Reads all orders again, and counts those that are missing, changed or unreadable. This also finds a number that
+    /// two trades got, because the stored order has the key of only one of them.
+    async fn verify_orders(&self) {
+        let mut budget = self.shared.plan.retry_budget;
+        for record in &self.acknowledged {
+            let read = retrying(budget, || self.shared.frontend.order(record.number)).await;
+            let mut report = self.shared.report.lock();
+            report.order_read.add(&read);
+            let mismatch = match read.result {
+                Ok(order) => record.difference(&order),
+                Err(failure) if failure.kind() == Some(ErrorKind::OrderNotFound) => {
+                    Some(format!("an acknowledged order is missing: {record}"))
+                }
+                Err(failure) => {
+                    // The service is down. Retrying each of the remaining orders would take too long.
+                    budget = Duration::ZERO;
+                    report.order_read.failed += 1;
+                    report.unread += 1;
+                    report.complain(format!("cannot read order {}: {failure}", record.number));
+                    None
+                }
+            };
+            if let Some(complaint) = mismatch {
+                report.mismatches += 1;
+                report.complain(complaint);
+            }
         }
-        Err(failure) => Verdict::Unread(format!("cannot read order {}: {failure}", record.number)),
     }
 }
 

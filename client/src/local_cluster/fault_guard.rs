@@ -4,14 +4,11 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
 use bazaar_domain::ReplicaId;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::{
     local_cluster::{LocalCluster, Name, Verb},
-    output::{
-        exit::{CliError, Exit},
-        terminal::{interrupted, print_note},
-    },
+    output::terminal::{interruptible, print_note},
 };
 
 #[derive(Debug)]
@@ -34,25 +31,22 @@ impl FaultGuard {
     pub async fn inject(&self, replica: ReplicaId, fault: Verb) -> Result<String> {
         let remedy = if fault == Verb::Pause { Verb::Resume } else { Verb::Restart };
         // Recorded first, in case the command is interrupted while this runs.
-        self.faults().insert(replica, remedy);
+        self.faults.lock().insert(replica, remedy);
         self.cluster.act(fault, Name::Replica(replica)).await
     }
 
     /// Restarts or resumes a replica, if it has a fault. Returns the output of the command.
     pub async fn restore(&self, replica: ReplicaId) -> Result<String> {
-        let remedy = self.faults().get(&replica).copied();
+        let remedy = self.faults.lock().get(&replica).copied();
         let Some(remedy) = remedy else { return Ok(String::new()) };
         let output = self.cluster.act(remedy, Name::Replica(replica)).await?;
-        self.faults().remove(&replica);
+        self.faults.lock().remove(&replica);
         Ok(output)
     }
 
     /// Runs `work` until it ends, or until Ctrl-C, SIGTERM or SIGHUP. Then restores all replicas.
     pub async fn protect<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
-        let result = tokio::select! {
-            result = work => result,
-            signal = interrupted() => signal.and_then(|()| Err(CliError::new(Exit::Interrupted, "interrupted").into())),
-        };
+        let result = interruptible(work).await;
         match (result, self.restore_all().await) {
             (result, Ok(())) => result,
             (Ok(_), Err(error)) => Err(error),
@@ -65,7 +59,7 @@ impl FaultGuard {
     }
 
     async fn restore_all(&self) -> Result<()> {
-        let faults = self.faults().clone();
+        let faults = self.faults.lock().clone();
         let mut failures = Vec::new();
         for (replica, remedy) in faults {
             print_note(&format!("restoring replica {replica}"));
@@ -76,9 +70,5 @@ impl FaultGuard {
         }
         ensure!(failures.is_empty(), "{}", failures.join("; "));
         Ok(())
-    }
-
-    fn faults(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Verb>> {
-        self.faults.lock()
     }
 }

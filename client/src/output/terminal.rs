@@ -1,4 +1,4 @@
-//! The terminal: notes, progress, colours and Ctrl-C.
+//! The terminal: notes, questions, progress, colours and Ctrl-C.
 
 use std::{
     io::{self, IsTerminal, Write},
@@ -9,8 +9,12 @@ use anyhow::{Context, Result};
 use bazaar_service::process::start;
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use rustix::{process::getpgrp, termios::tcgetpgrp};
 use serde_json::json;
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::{
+    signal::unix::{Signal, SignalKind, signal},
+    sync::oneshot,
+};
 
 use crate::output::exit::{CliError, Exit};
 
@@ -85,6 +89,26 @@ pub fn print_hint(text: &str) {
     }
 }
 
+/// Whether a user sees the output and can reply. A job in the background would be suspended if it read the terminal.
+pub fn is_interactive() -> bool {
+    io::stderr().is_terminal() && tcgetpgrp(io::stdin()) == Ok(getpgrp())
+}
+
+/// Asks a question, and returns whether the reply is yes. Fails after a signal.
+pub async fn confirm(question: &str) -> Result<bool> {
+    let _ = write!(io::stderr(), "{question} [y/N] ");
+    let reply = interruptible(async { Ok(read_line().await) }).await?;
+    Ok(matches!(reply.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
+/// The next line of standard input, or `None` at its end.
+pub async fn read_line() -> Option<String> {
+    // A blocking read cannot be cancelled. On a thread of the runtime, it would keep the process alive after Ctrl-C.
+    let (sender, receiver) = oneshot::channel();
+    std::thread::spawn(move || sender.send(io::stdin().lines().next()));
+    receiver.await.ok()??.ok()
+}
+
 /// A progress bar on standard error. Hidden if that is not a terminal, or if the output is JSON.
 pub fn progress_bar(format: Format, steps: u64) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(Some(steps), draw_target(format));
@@ -119,7 +143,7 @@ pub(crate) struct Signals {
 
 impl Signals {
     pub(crate) fn handle() -> Result<Self> {
-        let hangup = (!ignores_hangup()).then(|| signal(SignalKind::hangup()));
+        let hangup = if ignores_hangup() { None } else { Some(signal(SignalKind::hangup())) };
         Ok(Self {
             interrupt: signal(SignalKind::interrupt()).context("cannot handle SIGINT")?,
             terminate: signal(SignalKind::terminate()).context("cannot handle SIGTERM")?,
@@ -154,6 +178,15 @@ fn ignores_hangup() -> bool {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     // Bit 0 stands for signal 1, SIGHUP.
     ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+}
+
+/// Runs `work`. Ctrl-C, SIGTERM and SIGHUP cancel it with an error, so that the caller can clean up.
+pub async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    let mut signals = Signals::handle()?;
+    tokio::select! {
+        result = work => result,
+        _ = signals.next() => Err(CliError::new(Exit::Interrupted, "interrupted").into()),
+    }
 }
 
 /// Runs an endless task. Ctrl-C, SIGTERM and SIGHUP end it successfully.

@@ -54,13 +54,17 @@ impl CheckReport {
 
 impl Report for CheckReport {
     fn to_text(&self, colour: bool) -> String {
-        let mut rows = table(&["RESULT", "CHECK", "DETAILS"], colour);
-        for Row { name, passed, details } in &self.checks {
-            let verdict = verdict_cell(if *passed { "PASS" } else { "FAIL" }, *passed);
-            rows.add_row([verdict, name.into(), details.into()]);
-        }
-        format!("{}\n{}", table_text(&rows), if self.ok { "ok" } else { "FAILED" })
+        format!("{}\n{}", rows_text("CHECK", &self.checks, colour), if self.ok { "ok" } else { "FAILED" })
     }
+}
+
+/// A table of results. `heading` is that of the column with their names.
+pub fn rows_text(heading: &str, rows: &[Row], colour: bool) -> String {
+    let mut table = table(&["RESULT", heading, "DETAILS"], colour);
+    for Row { name, passed, details } in rows {
+        table.add_row([verdict_cell(if *passed { "PASS" } else { "FAIL" }, *passed), name.into(), details.into()]);
+    }
+    table_text(&table)
 }
 
 #[cfg(test)]

@@ -1,122 +1,106 @@
 //! The commands and their output.
 
-use std::{
-    fs,
-    process::Output,
-    sync::{Arc, atomic::AtomicBool},
-};
+use std::{fs, process::Output};
 
-use bazaar_client::{
-    api::frontend::Frontend,
-    commands::experiments::{
-        sweep::report::{Request, SweepReport},
-        workload::{WorkloadArgs, execute, report::WorkloadReport},
-    },
-    output::Report,
-};
-use clap::Parser;
-use indicatif::ProgressBar;
+use bazaar_client::commands::experiments::sweep::report::{Request, SweepReport};
 use serde_json::Value;
 
 use crate::{
     fake::Fake,
-    support::{bazaar, closed_port, cluster_of_one, text},
+    support::{bazaar, closed_port, cluster_of_one, in_time, text},
 };
 
-#[derive(Debug, Parser)]
-struct Workload {
-    #[command(flatten)]
-    args: WorkloadArgs,
-}
-
-async fn workload(fake: &Fake, flags: &[&str]) -> WorkloadReport {
-    let args = Workload::parse_from([&["workload"], flags].concat()).args;
-    let frontend = Frontend::new(&fake.url()).unwrap();
-    execute(&frontend, &args, Arc::new(AtomicBool::new(false)), ProgressBar::hidden()).await.unwrap()
+/// The report of a workload, which must end with this exit code.
+async fn workload(fake: &Fake, flags: &str, code: i32) -> Value {
+    let args: Vec<&str> = ["workload", "--output", "json"].into_iter().chain(flags.split(' ')).collect();
+    let output = bazaar(fake, &args).await;
+    assert_eq!(output.status.code(), Some(code), "{}", text(&output.stderr));
+    serde_json::from_slice(&output.stdout).unwrap()
 }
 
 #[tokio::test]
 async fn a_workload_finds_every_order_again() {
     let fake = Fake::start().await;
-    let report = workload(&fake, &["--requests", "200", "--clients", "4", "--prob", "0.8", "--seed", "7"]).await;
-    assert_eq!(report.complaint(), None);
-    assert_eq!((report.mismatches, report.stale_reads, report.iterations), (0, 0, 200));
-    assert!(report.accepted > 100, "{report:?}");
-    assert_eq!(report.order_read.count, report.accepted);
-    assert_eq!(report.cache.hit, 200);
-    assert!(report.to_text(false).ends_with("stale reads: 0\nmismatches: 0"));
+    let report = workload(&fake, "--requests 201 --clients 4 --prob 0.8 --seed 7", 0).await;
+    assert_eq!([&report["mismatches"], &report["stale_reads"], &report["iterations"]], [0, 0, 201]);
+    assert!(report["accepted"].as_u64() > Some(100) && report["trade"]["p99_ms"].is_f64(), "{report}");
+    assert_eq!(report["order_read"]["count"], report["accepted"]);
+    assert_eq!(report["cache"]["hit"], 201);
 }
 
 #[tokio::test]
 async fn a_lost_order_is_one_mismatch_and_a_non_zero_exit() {
     let fake = Fake::start().await;
     fake.state().lost = Some(3);
-    let flags = ["workload", "--requests", "40", "--clients", "2", "--prob", "1", "--output", "json"];
-    let output = bazaar(&fake, &flags).await;
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    assert_eq!(report["mismatches"], 1);
-    assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).contains("1 lost or changed order"), "{}", text(&output.stderr));
+    assert_eq!(workload(&fake, "--requests 40 --clients 2 --prob 1", 1).await["mismatches"], 1);
 }
 
 #[tokio::test]
-async fn a_refused_trade_is_retried_with_the_same_key() {
-    let fake = Fake::start().await;
-    fake.state().refused_trades = 2;
-    let report = workload(&fake, &["--requests", "1", "--clients", "1", "--prob", "1"]).await;
-    assert_eq!(report.complaint(), None);
-    assert_eq!((report.accepted, report.replayed, report.trade.retries), (1, 0, 2));
-    let keys = fake.state().keys.clone();
-    assert_eq!(keys.len(), 3);
-    assert!(keys.iter().all(|key| *key == keys[0]), "{keys:?}");
-}
-
-#[tokio::test]
-async fn a_retry_settles_a_trade_with_an_unknown_outcome() {
-    let fake = Fake::start().await;
-    fake.state().unknown_trades = 1;
-    let report = workload(&fake, &["--requests", "1", "--clients", "1", "--prob", "1"]).await;
-    assert_eq!(report.complaint(), None);
-    assert_eq!((report.accepted, report.replayed), (1, 1));
-    assert_eq!(fake.state().orders.len(), 1);
-}
-
-#[tokio::test]
-async fn a_retry_settles_a_trade_after_a_proxy_error() {
-    let fake = Fake::start().await;
-    fake.state().foreign_trades = 2;
-    let report = workload(&fake, &["--requests", "2", "--clients", "1", "--prob", "1"]).await;
-    assert_eq!(report.complaint(), None);
-    assert_eq!((report.accepted, report.replayed), (2, 2));
-    assert_eq!(fake.state().orders.len(), 2);
+async fn a_trade_is_retried_with_its_key_after_a_refusal_an_unknown_outcome_or_a_proxy_error() {
+    for (refused, unknown, foreign) in [(2, 0, 0), (0, 1, 0), (0, 0, 1)] {
+        let fake = Fake::start().await;
+        fake.state().refused_trades = refused;
+        fake.state().unknown_trades = unknown;
+        fake.state().foreign_trades = foreign;
+        let report = workload(&fake, "--requests 1 --prob 1", 0).await;
+        let (replayed, retries) = (unknown + foreign, refused + unknown + foreign);
+        assert_eq!([&report["accepted"], &report["replayed"], &report["trade"]["retries"]], [1, replayed, retries]);
+        let state = fake.state();
+        assert_eq!((state.orders.len(), &state.keys), (1, &vec![state.keys[0].clone(); retries as usize + 1]));
+    }
 }
 
 #[tokio::test]
 async fn a_trade_fails_when_its_retries_are_used_up() {
     let fake = Fake::start().await;
     fake.state().refused_trades = u32::MAX;
-    let report = workload(&fake, &["--requests", "1", "--clients", "1", "--prob", "1", "--retry-s", "0"]).await;
-    assert_eq!((report.trade.failed, report.accepted), (1, 0));
-    assert!(report.complaint().is_some());
+    let report = workload(&fake, "--requests 1 --prob 1 --retry-s 0", 1).await;
+    assert_eq!([&report["trade"]["failed"], &report["accepted"]], [1, 0]);
 }
 
 #[tokio::test]
 async fn lookups_that_miss_an_earlier_trade_are_stale() {
     let fake = Fake::start().await;
     fake.state().shown_version = Some(1);
-    let report = workload(&fake, &["--requests", "30", "--clients", "1", "--prob", "1"]).await;
-    assert!(report.stale_reads > 0, "{report:?}");
-    assert!(report.complaint().is_some());
+    assert!(workload(&fake, "--requests 30 --clients 1 --prob 1", 1).await["stale_reads"].as_u64() > Some(0));
 }
 
 #[tokio::test]
 async fn two_runs_with_one_seed_use_different_keys() {
     let fake = Fake::start().await;
-    let flags = ["--requests", "20", "--clients", "1", "--prob", "1", "--seed", "5"];
-    let first = workload(&fake, &flags).await;
-    let second = workload(&fake, &flags).await;
-    assert_eq!((first.replayed, second.replayed), (0, 0));
-    assert_eq!(fake.state().orders.len() as u64, first.accepted + second.accepted);
+    for _ in 0..2 {
+        assert_eq!(workload(&fake, "--requests 20 --clients 1 --prob 1 --seed 5", 0).await["replayed"], 0);
+    }
+    assert_eq!(fake.state().orders.len(), 40);
+}
+
+#[tokio::test]
+async fn experiments_trade_only_their_own_stocks_and_remove_them() {
+    let (fake, folder) = (Fake::start().await, tempfile::tempdir().unwrap());
+    let config = cluster_of_one(&fake, folder.path()).await;
+    let before = fake.state().stocks.clone();
+    for line in ["workload --own-stocks", "bench --duration-s 1 --warm-up-s 0", "sweep --requests 5 --clients 1"] {
+        let orders = fake.state().orders.len();
+        let output = bazaar(&fake, &line.split(' ').chain(["--config", &config]).collect::<Vec<_>>()).await;
+        assert!(output.status.success() && fake.state().orders.len() > orders, "{line}: {output:?}");
+        assert_eq!(fake.state().stocks, before, "{line}");
+    }
+    // Now the configuration belongs to another cluster than the URL.
+    fake.state().cluster_id = Some("other".into());
+    let output = bazaar(&fake, &["bench", "--own-stocks", "--config", &config]).await;
+    assert!(!output.status.success() && text(&output.stderr).contains("no replica in --config"), "{output:?}");
+}
+
+/// `script` gives the commands a terminal. They have no configuration, so they cannot add stocks.
+#[tokio::test]
+async fn on_a_terminal_existing_stocks_are_traded_only_after_a_yes() {
+    let fake = Fake::start().await;
+    for (command, reply, code) in [("bench", "n", 2), ("sweep", "", 2), ("workload", "no", 2), ("workload", "y", 0)] {
+        let program = env!("CARGO_BIN_EXE_bazaar");
+        let line = format!("echo {reply} | script -qec \"'{program}' {command} --url {}\" /dev/null", fake.url());
+        let output = in_time(tokio::process::Command::new("sh").args(["-c", &line]).output()).await.unwrap();
+        assert_eq!((output.status.code(), fake.state().keys.is_empty()), (Some(code), code != 0), "{output:?}");
+    }
 }
 
 #[tokio::test]
@@ -126,9 +110,7 @@ async fn check_finds_recorded_orders_and_fails_if_one_is_missing() {
     let records = folder.path().join("records");
     let records_flag = records.to_str().unwrap();
     let config = cluster_of_one(&fake, folder.path()).await;
-    let report =
-        workload(&fake, &["--requests", "50", "--clients", "3", "--prob", "1", "--records", records_flag]).await;
-    assert_eq!(report.complaint(), None);
+    workload(&fake, &format!("--requests 50 --clients 3 --prob 1 --records {records_flag}"), 0).await;
 
     let check = ["check", "--config", &config, "--records", records_flag];
     let output = bazaar(&fake, &check).await;
@@ -160,7 +142,7 @@ async fn trade_query_order_status_and_log_show_the_data() {
         let (out, err) = (text(&output.stdout), text(&output.stderr));
         assert!(output.status.success() && out.contains(expected), "'{expected}' is missing: {out}{err}");
     };
-    assert_shows(&bazaar(&fake, &["query", "BoarCo"]).await, "997");
+    assert_shows(&bazaar(&fake, &["lookup", "BoarCo"]).await, "997");
     assert_shows(&bazaar(&fake, &["order", "1"]).await, "BoarCo");
     assert_shows(&bazaar(&fake, &["status", "--config", &config]).await, "Healthy: ");
     assert_shows(&bazaar(&fake, &["log", "--config", &config]).await, "buy 3 BoarCo");
@@ -173,8 +155,8 @@ async fn every_trade_is_one_line_with_its_price_and_key() {
     let printed = async |args: &[&str]| text(&bazaar(&fake, args).await.stdout);
     assert_eq!(printed(&buy).await, "order 1: bought 3 GameStart at 15.99, key k\n");
     let replayed = "order 1: bought 3 GameStart at 15.99, key k (used before; this is the order from then)\n";
-    assert_eq!(printed(&buy).await, replayed);
-    let several = printed(&["trade", "sell", "GameStart", "1", "-n", "3"]).await;
+    assert_eq!(printed(&buy[1..]).await, replayed);
+    let several = printed(&["sell", "GameStart", "1", "-n", "3"]).await;
     let lines: Vec<&str> = several.lines().take_while(|line| !line.is_empty()).collect();
     assert_eq!(lines.len(), 3, "{several}");
     for (line, number) in lines.iter().zip(2..) {
@@ -238,13 +220,11 @@ async fn bench_counts_every_accepted_trade() {
 }
 
 #[tokio::test]
-async fn an_open_loop_follows_its_rate_and_writes_a_report() {
+async fn an_open_loop_follows_its_rate() {
     let fake = Fake::start().await;
-    let folder = tempfile::tempdir().unwrap();
-    let page = folder.path().join("report.html");
     let flags =
         ["bench", "--kind", "lookup", "--rate", "100", "--threads", "2", "--duration-s", "2", "--warm-up-s", "0"];
-    let output = bazaar(&fake, &[&flags[..], &["--html", page.to_str().unwrap(), "--output", "json"]].concat()).await;
+    let output = bazaar(&fake, &[&flags[..], &["--output", "json"]].concat()).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((&report["loop"], &report["wanted_requests_per_s"]), (&"open".into(), &100.into()));
@@ -254,7 +234,6 @@ async fn an_open_loop_follows_its_rate_and_writes_a_report() {
     assert_eq!(unanswered, 200_u64.saturating_sub(requests));
     assert_eq!(report["series"].as_array().unwrap().len(), 2);
     assert!(report["client_cpu_us_per_request"].as_f64().unwrap() > 0.0);
-    assert!(fs::read_to_string(page).unwrap().contains("open, 100 requests/s"));
 }
 
 #[tokio::test]
@@ -275,7 +254,7 @@ async fn a_sweep_measures_every_probability_and_writes_json_and_charts() {
     let fake = Fake::start().await;
     let folder = tempfile::tempdir().unwrap();
     let flags =
-        ["sweep", "--clients", "2", "--requests", "100", "--repeats", "2", "--probs", "50,0", "--output", "json"];
+        ["sweep", "--clients", "2", "--requests", "100", "--repeats", "2", "--probs", "50,0,50", "--output", "json"];
     let output = bazaar(&fake, &[&flags[..], &["--out", folder.path().to_str().unwrap()]].concat()).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: SweepReport = serde_json::from_slice(&output.stdout).unwrap();
@@ -315,32 +294,19 @@ async fn a_sweep_fails_without_results_if_an_order_is_lost() {
 }
 
 #[tokio::test]
-async fn crash_and_failover_need_a_cluster_of_bazaar_cluster() {
+async fn failover_needs_a_cluster_of_bazaar_cluster() {
     let fake = Fake::start().await;
     let folder = tempfile::tempdir().unwrap();
     let (config, data) = (cluster_of_one(&fake, folder.path()).await, folder.path().join("elsewhere"));
-    for command in ["crash", "failover"] {
-        let output = bazaar(&fake, &[command, "--config", &config, "--data", data.to_str().unwrap()]).await;
-        assert_eq!(output.status.code(), Some(3));
-        assert!(text(&output.stderr).contains("no cluster in"), "{}", text(&output.stderr));
-    }
+    let output = bazaar(&fake, &["failover", "--config", &config, "--data", data.to_str().unwrap()]).await;
+    assert_eq!(output.status.code(), Some(3));
+    assert!(text(&output.stderr).contains("no cluster in"), "{}", text(&output.stderr));
     // A cluster is there, but it is not the running one.
     fs::create_dir_all(data.join("run")).unwrap();
-    for command in ["crash", "failover"] {
-        let output = bazaar(&fake, &[command, "--config", &config, "--data", data.to_str().unwrap()]).await;
-        assert_eq!(output.status.code(), Some(3));
-        assert!(text(&output.stderr).contains("is not running in"), "{}", text(&output.stderr));
-    }
+    let output = bazaar(&fake, &["failover", "--config", &config, "--data", data.to_str().unwrap()]).await;
+    assert_eq!(output.status.code(), Some(3));
+    assert!(text(&output.stderr).contains("is not running in"), "{}", text(&output.stderr));
     assert!(fake.state().orders.is_empty(), "clients traded although no replica could be killed");
-}
-
-#[tokio::test]
-async fn bench_checks_that_its_report_is_writable_before_it_starts() {
-    let fake = Fake::start().await;
-    let output = bazaar(&fake, &["bench", "--html", "/no/such/folder/report.html"]).await;
-    assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output.stderr).contains("--html"), "{}", text(&output.stderr));
-    assert!(fake.state().orders.is_empty());
 }
 
 #[tokio::test]

@@ -41,7 +41,7 @@ pub(crate) struct FakeState {
     pub(crate) foreign_trades: u32,
     /// Trades and changes of stocks happen, but are never answered.
     pub(crate) is_silent: bool,
-    /// The header `Authorization` of all requests for the list of stocks.
+    /// The header `Authorization` of all trades.
     pub(crate) authorizations: Vec<String>,
     /// Lookups return this version instead of the real one.
     pub(crate) shown_version: Option<u64>,
@@ -135,9 +135,8 @@ fn error(kind: ErrorKind) -> Response {
     (status, Json(body)).into_response()
 }
 
-async fn stocks(State(state): Shared, headers: HeaderMap) -> Json<Value> {
-    let mut state = state.lock();
-    state.authorizations.extend(headers.get("authorization").map(|value| value.to_str().unwrap().to_owned()));
+async fn stocks(State(state): Shared) -> Json<Value> {
+    let state = state.lock();
     Json(json!({"data": state.stocks.values().collect::<Vec<_>>()}))
 }
 
@@ -156,6 +155,7 @@ async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeB
     let mut state = state.lock();
     let key = headers["idempotency-key"].to_str().unwrap().to_owned();
     state.keys.push(key.clone());
+    state.authorizations.extend(headers.get("authorization").map(|value| value.to_str().unwrap().to_owned()));
     if state.refused_trades > 0 {
         state.refused_trades -= 1;
         return error(ErrorKind::NoLeader);
@@ -203,7 +203,7 @@ async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeB
     Json(json!({"data": receipt})).into_response()
 }
 
-/// Takes new stocks, with the same faults as trades.
+/// Adds and removes stocks, with the same faults as trades.
 async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json<Value>) -> Response {
     let mut state = state.lock();
     let key = headers["idempotency-key"].to_str().unwrap().to_owned();
@@ -213,8 +213,12 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
         state.refused_trades -= 1;
         return error(ErrorKind::NoLeader);
     }
-    assert_eq!(body["action"], "list");
     let name: StockName = serde_json::from_value(body["name"].clone()).unwrap();
+    if body["action"] == "remove" {
+        return Json(json!({"data": {"name": name, "stock_version": state.stocks.remove(&name).unwrap().version + 1}}))
+            .into_response();
+    }
+    assert_eq!(body["action"], "list");
     if !is_replay && state.stocks.contains_key(&name) {
         return error(ErrorKind::AlreadyListed);
     }

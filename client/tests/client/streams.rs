@@ -190,12 +190,15 @@ async fn an_interrupted_workload_still_verifies_its_orders() {
 }
 
 #[tokio::test]
-async fn an_interrupted_sweep_prints_no_results() {
-    let fake = Fake::start().await;
-    let running = Running::start(&fake, &["sweep", "--requests", "10000000"]);
-    until(|| fake.state().orders.len() > 5).await;
-    let output = running.interrupt().await;
-    assert_eq!((output.status.code(), text(&output.stdout)), (Some(130), String::new()));
+async fn an_interrupted_measurement_prints_no_results_and_removes_its_stocks() {
+    for [command, flag] in [["sweep", "--requests=10000000"], ["bench", "--warm-up-s=1000"]] {
+        let (fake, folder) = (Fake::start().await, tempfile::tempdir().unwrap());
+        let config = cluster_of_one(&fake, folder.path()).await;
+        let running = Running::start(&fake, &[command, flag, "--config", &config]);
+        until(|| fake.state().orders.len() > 5).await;
+        let output = running.interrupt().await;
+        assert_eq!((output.status.code(), output.stdout.len(), fake.state().stocks.len()), (Some(130), 0, 3));
+    }
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
-//! `bazaar failover`: stops the leader under load, and measures how long trades are interrupted.
+//! `bazaar failover`: takes replicas out of service under load, measures what clients notice, and verifies all data.
 
-use std::{collections::HashSet, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_domain::{
@@ -12,34 +12,52 @@ use bazaar_domain::{
     },
 };
 use clap::{Args, ValueEnum};
+use rand::{SeedableRng, rngs::StdRng, seq::IteratorRandom};
 use serde::Serialize;
+use tokio::time::sleep;
 
+use super::stocks::{Policy, StockArgs};
 use crate::{
-    api::{
-        admin::{Replica, wait_healthy},
-        frontend::explained,
-    },
+    api::admin::{Replica, wait_healthy},
+    commands::operations::check,
     context::Context,
-    load::load_clients::{LoadClients, WallClock, longest_pause},
+    load::{Load, Plan, record::RecordFile, report::LoadReport},
     local_cluster::{LocalArgs, Verb, fault_guard::FaultGuard},
-    output::{Report, counted, or_dash, table, table_text},
+    output::{
+        Report, counted,
+        exit::{CliError, Exit},
+        make_folder, or_dash, table, table_text,
+        terminal::live_line,
+        verdicts::CheckReport,
+        write_json,
+    },
 };
 
-/// How long clients trade before the leader is stopped.
-const LOAD_BEFORE: Duration = Duration::from_millis(500);
-/// How long they trade afterwards.
-const LOAD_AFTER: Duration = Duration::from_secs(4);
-/// Trades that were answered this shortly before the leader was stopped still count: the pause can begin with them.
-const MARGIN_MS: f64 = 100.0;
+/// How long clients run before the fault, and after the victim has caught up.
+const HEALTHY_TIME: Duration = Duration::from_millis(500);
+/// How long the victim stays out of service, at least.
+const DOWNTIME: Duration = Duration::from_secs(2);
+/// The acknowledged orders, in the data directory of the cluster. Kept if the experiment fails.
+const RECORDS_FILE: &str = "failover-acknowledged.jsonl";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Victim {
+    /// The leader at that time.
+    Leader,
+    /// A random follower.
+    Follower,
+    /// The leader in the first and the last round, and any replica in the others.
+    Random,
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum How {
-    /// Kill the leader (SIGKILL), then restart it.
+    /// Kill the replica (SIGKILL), then restart it.
     Kill,
-    /// Pause the leader (SIGSTOP), then resume it.
+    /// Pause the replica (SIGSTOP), then resume it.
     Pause,
-    /// Stop the leader in an orderly way (SIGTERM), then restart it.
+    /// Stop the replica in an orderly way (SIGTERM), then restart it.
     Stop,
     /// Transfer the leadership to another replica.
     Transfer,
@@ -49,163 +67,201 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar failover
   bazaar failover --how pause --rounds 5
-  bazaar failover --data /tmp/my-cluster
+  bazaar failover --victim random --rounds 20 --seed 7 --data /tmp/my-cluster
 
-The cluster must have been started with 'bazaar cluster start'. The old leader is restored after each round, and also
-after Ctrl-C.
+The cluster must have been started with 'bazaar cluster start'. Clients look up and trade a stock of their own, without
+retries. The victim is restored in each round, and also after Ctrl-C. The exit code is 0 only if no request failed, no
+order was lost, and all copies of the data agree.
 
 TOTAL MS is the longest time without an answered trade. The columns after it show its parts, in milliseconds:
   DETECT        until a replica notices that the leader is gone, and starts an election
   ELECT         until that replica is elected
   FIRST COMMIT  until the new leader has committed its first log entry, and accepts trades
   RE-ROUTE      until the frontend has found the new leader, and a trade is answered
-A '-' means that the events of the new leader do not show this part. This is normal for --how stop and --how transfer.";
+A '-' means that the events of the new leader do not show this part. This is normal for followers, --how stop and
+--how transfer.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct FailoverArgs {
-    /// How to take the leader out of service.
+    /// Which replica to take out of service.
+    #[arg(long, value_enum, default_value = "leader")]
+    pub victim: Victim,
+    /// How to take it out of service.
     #[arg(long, value_enum, default_value = "kill")]
     pub how: How,
-    /// Number of failovers, one after the other.
+    /// Number of faults, one after the other.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     pub rounds: u64,
     /// Number of clients that trade at the same time.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     pub clients: u64,
+    /// Seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+    /// Also write the results as JSON to this directory.
+    #[arg(long, value_name = "DIR")]
+    pub out: Option<PathBuf>,
+    #[command(flatten)]
+    pub stocks: StockArgs,
     #[command(flatten)]
     pub cluster: LocalArgs,
 }
 
 #[derive(Debug, Serialize)]
 struct Round {
-    /// The old leader.
+    victim: ReplicaId,
+    /// The leader before the fault.
     leader: ReplicaId,
-    /// The new leader.
+    /// The leader during the fault.
     successor: ReplicaId,
     #[serde(flatten)]
     gap: Gap,
-    answered: u64,
+    /// From the fault until the victim had caught up.
+    away_s: f64,
+    /// Failed lookups and trades.
     failed: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    first_failure: Option<String>,
+    clients: LoadReport,
 }
 
 #[derive(Debug, Serialize)]
 struct FailoverReport {
     how: How,
     rounds: Vec<Round>,
-    median_ms: Option<f64>,
-    worst_ms: Option<f64>,
+    median_ms: f64,
+    worst_ms: f64,
     failed: u64,
-    /// Order numbers that more than one trade got.
-    doubled: u64,
+    #[serde(flatten)]
+    comparison: CheckReport,
 }
 
 impl Report for FailoverReport {
     fn to_text(&self, colour: bool) -> String {
-        let header = ["FROM", "TO", "TOTAL MS", "DETECT", "ELECT", "FIRST COMMIT", "RE-ROUTE", "ANSWERED", "ERRORS"];
+        let header =
+            ["VICTIM", "FROM", "TO", "TOTAL MS", "DETECT", "ELECT", "FIRST COMMIT", "RE-ROUTE", "TRADES", "ERRORS"];
         let mut rounds = table(&header, colour);
+        let mut checks = self.comparison.to_text(colour);
         let millis = |value: Option<f64>| or_dash(value.map(|value| format!("{value:.1}")));
-        for Round { leader, successor, gap, answered, failed, .. } in &self.rounds {
+        for Round { victim, leader, successor, gap, failed, clients, .. } in &self.rounds {
             let Gap { total_ms, detect_ms, elect_ms, first_commit_ms, re_route_ms } = *gap;
             let times = [Some(total_ms), detect_ms, elect_ms, first_commit_ms, re_route_ms].map(millis);
-            let replicas = [leader.to_string(), successor.to_string()];
-            rounds.add_row(replicas.into_iter().chain(times).chain([answered.to_string(), failed.to_string()]));
+            let replicas = [victim, leader, successor].map(ToString::to_string);
+            rounds.add_row(replicas.into_iter().chain(times).chain([clients.accepted.to_string(), failed.to_string()]));
+            checks.extend(clients.complaints.iter().map(|complaint| format!("\n! {complaint}")));
         }
-        format!(
-            "{}\n\ntrades were interrupted for {} ms (median), at most {} ms; {}, {}",
-            table_text(&rounds),
-            millis(self.median_ms),
-            millis(self.worst_ms),
-            counted(self.failed, "error"),
-            counted(self.doubled, "duplicate order number"),
-        )
+        let pause =
+            format!("trades were interrupted for {:.1} ms (median), at most {:.1} ms", self.median_ms, self.worst_ms);
+        format!("{}\n\n{checks}\n\n{pause}; {}", table_text(&rounds), counted(self.failed, "error"))
     }
 }
 
 pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
+    if args.how == How::Transfer && args.victim != Victim::Leader {
+        bail!(CliError::new(Exit::Usage, "only a leader can transfer its leadership; use --victim leader"));
+    }
+    args.out.as_deref().map_or(Ok(()), make_folder)?;
     let guard = FaultGuard::new(args.cluster.open(context)?);
     let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
     guard.cluster().must_run_all(&replicas)?;
-    let stocks = context.frontend.stocks().await.map_err(|failure| explained(&context.frontend, &failure))?;
-    let stock = stocks.first().context("there are no stocks to trade")?.name;
-    let experiment = Experiment { context, args: &args, guard: &guard, replicas, stock };
-    let report = guard.protect(experiment.run()).await?;
+    ensure!(replicas.len() > 1, "the cluster has only one replica; add others with 'bazaar members add'");
+    context.printer.wait_for("a healthy cluster", wait_healthy(&replicas)).await?;
+    let records = guard.cluster().data().join(RECORDS_FILE);
+    let experiment = Experiment { context, args: &args, guard, replicas, records };
+    let rounds = async |stocks| experiment.guard.protect(experiment.run(stocks)).await;
+    let report = args.stocks.run(context, Policy::Own, None, Duration::ZERO, rounds).await?;
     context.printer.print(&report);
-    let why = report.rounds.iter().find_map(|round| round.first_failure.as_deref()).unwrap_or_default();
-    ensure!(report.failed == 0, "{} failed; the first error was: {why}", counted(report.failed, "trade"));
-    ensure!(report.doubled == 0, "found {}", counted(report.doubled, "duplicate order number"));
+    if let Some(folder) = &args.out {
+        write_json(folder, "failover.json", &report)?;
+    }
+    let kept = format!("the acknowledged orders are in {}", experiment.records.display());
+    if let Some(complaint) = report.rounds.iter().find_map(|round| round.clients.complaint()) {
+        bail!("{complaint}; {kept}");
+    }
+    ensure!(report.comparison.ok, "some checks failed; see the rows marked FAIL; {kept}");
+    let _ = std::fs::remove_file(&experiment.records);
     Ok(())
 }
 
 struct Experiment<'a> {
     context: &'a Context,
     args: &'a FailoverArgs,
-    guard: &'a FaultGuard,
+    guard: FaultGuard,
+    /// At least two.
     replicas: Vec<Replica>,
-    stock: StockName,
+    records: PathBuf,
 }
 
 impl Experiment<'_> {
-    async fn run(&self) -> Result<FailoverReport> {
-        let (mut rounds, mut numbers, mut doubled) = (Vec::new(), HashSet::new(), 0);
-        for _ in 0..self.args.rounds {
-            let (round, acknowledged) = self.round().await?;
-            doubled += acknowledged.into_iter().filter(|number| !numbers.insert(*number)).count() as u64;
-            rounds.push(round);
+    async fn run(&self, stocks: Vec<StockName>) -> Result<FailoverReport> {
+        let progress = live_line(self.context.printer.format);
+        // The orders of an earlier run may have been made with another token, whose keys this one cannot see.
+        let _ = std::fs::remove_file(&self.records);
+        let mut rounds = Vec::new();
+        for number in 1..=self.args.rounds {
+            progress.set_message(format!("round {number} of {}", self.args.rounds));
+            rounds.push(self.round(number, stocks.clone()).await?);
         }
+        // The clients have verified their orders after each round, but a later round could have lost them.
+        progress.set_message("comparing all copies of the data");
+        let comparison = CheckReport::new(check::rows(self.context, Some(&self.records), false).await?);
+        progress.finish_and_clear();
+        let gaps = Spread::of(rounds.iter().map(|round| round.gap.total_ms)).expect("there is at least one round");
+        let (how, failed) = (self.args.how, rounds.iter().map(|round| round.failed).sum());
+        Ok(FailoverReport { how, rounds, median_ms: gaps.median, worst_ms: gaps.max, failed, comparison })
+    }
+
+    async fn round(&self, number: u64, stocks: Vec<StockName>) -> Result<Round> {
+        let (clients, seed) = (self.args.clients, self.args.seed.wrapping_add(number));
+        let records = Some(RecordFile::open(&self.records)?);
+        let plan = Plan { stocks, clients, probability: 0.5, seed, records, ..Plan::default() };
+        let leader = wait_healthy(&self.replicas).await?;
+        let is_first_or_last = number == 1 || number == self.args.rounds;
+        let candidates = self.replicas.iter().filter(|replica| match self.args.victim {
+            Victim::Leader => replica.id == leader,
+            Victim::Follower => replica.id != leader,
+            Victim::Random => replica.id == leader || !is_first_or_last,
+        });
+        let victim = candidates.choose(&mut StdRng::seed_from_u64(seed)).expect("there are a leader and a follower");
+
+        let mut load = Load::start(&self.context.frontend, plan).await?;
+        load.wait_for_trades(1).await?;
+        sleep(HEALTHY_TIME).await;
+        let fault_at = load.now_ms();
+        self.inject(victim).await?;
+        sleep(DOWNTIME).await;
+        // Trades must resume without the victim. A pause that has not ended would not be measured.
+        load.wait_for_trades(1).await?;
+        let fault = fault_at..=load.now_ms();
+        let (successor, milestones) = self.milestones(victim.id, fault_at).await?;
+
+        // The clients keep running, because the victim must also catch up under load.
+        self.guard.restore(victim.id).await?;
         wait_healthy(&self.replicas).await?;
-        let totals = Spread::of(rounds.iter().map(|round| round.gap.total_ms));
-        Ok(FailoverReport {
-            how: self.args.how,
-            median_ms: totals.map(|totals| totals.median),
-            worst_ms: totals.map(|totals| totals.max),
-            failed: rounds.iter().map(|round| round.failed).sum(),
-            doubled,
-            rounds,
-        })
+        let away_s = (load.now_ms() - fault_at).round() / 1_000.0;
+        sleep(HEALTHY_TIME).await;
+        let clients = load.stop().await?;
+        let pause = clients.longest_pause(fault).expect("trades were acknowledged before and during the fault");
+        let failed = clients.lookup.failed + clients.trade.failed;
+        Ok(Round { victim: victim.id, leader, successor, gap: split(pause, milestones), away_s, failed, clients })
     }
 
-    /// Returns the acknowledged order numbers too.
-    async fn round(&self) -> Result<(Round, Vec<u64>)> {
-        let leader = self.context.printer.wait_for("a healthy cluster", wait_healthy(&self.replicas)).await?;
-        let clock = WallClock::start();
-        let clients = LoadClients::start(&self.context.frontend, self.stock, self.args.clients, Duration::ZERO, clock);
-        tokio::time::sleep(LOAD_BEFORE).await;
-        let stopped_at = clock.now_ms();
-        self.stop_leader(leader).await?;
-        tokio::time::sleep(LOAD_AFTER).await;
-        let load = clients.stop().await;
-        let milestones = self.milestones(leader, stopped_at).await;
-        self.guard.restore(leader).await?;
-        let (successor, milestones) = milestones?;
-        let answered = load.answered.len() as u64;
-        let mut relevant: Vec<UnixMs> = load.answered.into_iter().filter(|at| *at >= stopped_at - MARGIN_MS).collect();
-        let pause = longest_pause(&mut relevant).context("no trades were answered; see 'bazaar status'")?;
-        let gap = split(pause, milestones);
-        let round = Round { leader, successor, gap, answered, failed: load.failed, first_failure: load.first_failure };
-        Ok((round, load.orders.into_iter().map(|order| order.number).collect()))
-    }
-
-    async fn stop_leader(&self, leader: ReplicaId) -> Result<()> {
+    async fn inject(&self, victim: &Replica) -> Result<()> {
         let fault = match self.args.how {
             How::Kill => Verb::Kill,
             How::Pause => Verb::Pause,
             How::Stop => Verb::Stop,
             How::Transfer => {
-                let others = self.replicas.iter().map(|replica| replica.id).filter(|id| *id != leader);
-                let target = others.max().context("the cluster has only one replica")?;
-                let old = self.replicas.iter().find(|replica| replica.id == leader).expect("the leader is a replica");
-                return old.transfer(target).await.context("cannot transfer the leadership");
+                let others = self.replicas.iter().map(|replica| replica.id).filter(|id| *id != victim.id);
+                let target = others.max().expect("there is a follower");
+                return victim.transfer(target).await.context("cannot transfer the leadership");
             }
         };
-        self.guard.inject(leader, fault).await.map(drop)
+        self.guard.inject(victim.id, fault).await.map(drop)
     }
 
-    /// The new leader, and the milestones of the failover from its events.
-    async fn milestones(&self, old: ReplicaId, since: UnixMs) -> Result<(ReplicaId, Milestones)> {
-        for replica in self.replicas.iter().filter(|replica| replica.id != old) {
+    /// The leader without the victim, and the milestones of the failover from its events.
+    async fn milestones(&self, victim: ReplicaId, since: UnixMs) -> Result<(ReplicaId, Milestones)> {
+        for replica in self.replicas.iter().filter(|replica| replica.id != victim) {
             let Ok(health) = replica.health().await else { continue };
             if health.role != Role::Leader {
                 continue;
@@ -213,6 +269,6 @@ impl Experiment<'_> {
             let raft = replica.raft().await.context("cannot read the events of the new leader")?;
             return Ok((replica.id, Milestones::since(since, &raft.events)));
         }
-        bail!("there is no new leader after {} s; see 'bazaar status'", LOAD_AFTER.as_secs())
+        bail!("there is no new leader after {} s; see 'bazaar status'", DOWNTIME.as_secs())
     }
 }

@@ -1,10 +1,11 @@
-//! `bazaar query`.
+//! `bazaar query`, also called `bazaar lookup`.
 
 use anyhow::Result;
 use bazaar_domain::{StockName, api::StockView};
 use clap::Args;
 use serde::Serialize;
 
+use super::stocks::stocks_table;
 use crate::{
     api::frontend::{CacheCounts, Lookup, explained},
     context::Context,
@@ -12,13 +13,12 @@ use crate::{
     output::{
         Report,
         exit::{CliError, Failure},
-        table, table_text,
     },
 };
 
 const EXAMPLES: &str = "\
 Examples:
-  bazaar query GameStart
+  bazaar lookup GameStart
   bazaar query GameStart -n 1000        repeat the lookup and show latencies
   bazaar query GameStart --stale        accept an old value while the cluster has no leader
   bazaar query GameStart --output json";
@@ -48,17 +48,8 @@ struct QueryReport {
 
 impl Report for QueryReport {
     fn to_text(&self, colour: bool) -> String {
-        let mut main = table(&["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION"], colour);
-        let StockView { name, price, quantity, trade_volume, version } = &self.stock;
-        main.add_row([
-            name.to_string(),
-            price.to_string(),
-            quantity.to_string(),
-            trade_volume.to_string(),
-            version.to_string(),
-        ]);
         let note = if self.stale { "\nthese values may be outdated" } else { "" };
-        let text = with_repeats(table_text(&main) + note, self.repeated.as_ref(), colour);
+        let text = with_repeats(stocks_table([&self.stock], colour) + note, self.repeated.as_ref(), colour);
         match &self.repeated {
             Some(Repeated { count, .. }) => {
                 format!("{text}\n{} of {count} answers came from the cache", self.cache.hit)

@@ -1,4 +1,4 @@
-//! `bazaar trade`.
+//! `bazaar buy`, `bazaar sell` and `bazaar trade`.
 
 use anyhow::Result;
 use bazaar_domain::{
@@ -19,21 +19,23 @@ use crate::{
     },
 };
 
-const EXAMPLES: &str = "\
+/// The end of the help for `command`, which is the words between `bazaar` and the stock.
+pub fn examples(command: &str) -> String {
+    format!(
+        "\
 Examples:
-  bazaar trade buy GameStart 3
-  bazaar trade buy GameStart 3 --limit-price 16      rejected if the price is higher
-  bazaar trade sell GameStart 3 --key my-sale-7      safe to run again: it sells only once
-  bazaar trade buy GameStart 1 -n 100 --output json
+  bazaar {command} GameStart 3
+  bazaar {command} GameStart 3 --limit-price 16      rejected if the price is worse
+  bazaar {command} GameStart 3 --key my-trade-7      safe to run again: it trades only once
+  bazaar {command} GameStart 1 -n 100 --output json
 
 If the command ends without the result of a trade, also after Ctrl-C, its error names the key. Run it again with that
---key and without -n: the trade happens at most once.";
+--key and without -n: the trade happens at most once."
+    )
+}
 
 #[derive(Debug, Args)]
-#[command(after_help = EXAMPLES)]
 pub struct TradeArgs {
-    /// Type of trade: buy or sell.
-    pub side: Side,
     /// Name of the stock.
     pub name: StockName,
     /// Quantity, from 1 to 1000000000.
@@ -92,11 +94,11 @@ fn line(order: &OrderView, is_replay: bool) -> String {
 }
 
 /// Stops at the first trade that fails.
-pub async fn run(context: &Context, args: TradeArgs) -> Result<()> {
+pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     let mut latencies = Latencies::default();
     let (mut accepted, mut replayed) = (0, 0);
     let (mut first, mut last) = (None, None);
-    let TradeArgs { side, name, quantity, repeat, key, limit_price, reference } = args;
+    let TradeArgs { name, quantity, repeat, key, limit_price, reference } = args;
     let body = TradeBody { name, side, quantity, limit_price, reference };
     let mut signals = Signals::handle()?;
     for left in (0..repeat).rev() {

@@ -1,4 +1,4 @@
-//! `bazaar tour`, `bazaar crash` and `bazaar failover`.
+//! `bazaar tour` and `bazaar failover`.
 
 use std::{
     fs::{self, File},
@@ -23,6 +23,15 @@ fn bazaar(cluster: &Local, arguments: &[&str]) -> Command {
     command.args(arguments).arg("--data").arg(cluster.data());
     command.arg("--config").arg(cluster.prepared.config()).args(["--url", &cluster.prepared.url()]);
     command
+}
+
+/// No stock was traded, and the experiment's own one is gone.
+fn stocks_are_untouched(cluster: &Local) -> Result<()> {
+    let mut command = Command::new(binary("bazaar"));
+    command.args(["stocks", "--output", "json", "--url", &cluster.prepared.url()]);
+    let list: Value = serde_json::from_str(&run(command)?.out)?;
+    ensure!(list["stocks"].as_array().context("no stocks")?.iter().all(|stock| stock["version"] == 1), "{list}");
+    Ok(())
 }
 
 fn interrupt(command: &Running) -> Result<()> {
@@ -52,7 +61,7 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
         ensure!(progress.contains(expected), "'{expected}' is missing in:\n{progress}");
     }
     ensure!(cluster.is_healthy()?, "the cluster is not healthy after the tour");
-    Ok(())
+    stocks_are_untouched(&cluster)
 }
 
 /// `script` gives the tour a terminal, so that it asks its user.
@@ -114,7 +123,7 @@ async fn an_interrupted_tour_restarts_the_replica_it_killed() -> Result<()> {
         ensure!(Instant::now() < deadline, "the cluster did not become healthy");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    Ok(())
+    stocks_are_untouched(&cluster)
 }
 
 #[test]
@@ -127,17 +136,19 @@ fn without_a_cluster_the_tour_explains_how_to_start_one() -> Result<()> {
 }
 
 #[test]
-fn crash_and_failover_cause_no_errors() -> Result<()> {
+fn the_crash_of_a_leader_or_follower_causes_no_errors() -> Result<()> {
     let cluster = Local::start()?;
-    for command in ["crash", "failover"] {
-        let arguments = [command, "--rounds", "1", "--clients", "2", "--output", "json"];
+    for victim in ["leader", "follower", "random"] {
+        let arguments = ["failover", "--victim", victim, "--clients", "2", "--output", "json"];
         let Finished { status, out, err } = run(bazaar(&cluster, &arguments))?;
-        ensure!(status.success(), "{command}: {status}\n{err}\n{out}");
+        ensure!(status.success(), "{victim}: {status}\n{err}\n{out}");
         let report: Value = serde_json::from_str(&out)?;
         ensure!(report["rounds"].as_array().is_some_and(|rounds| rounds.len() == 1), "{report}");
+        let round = &report["rounds"][0];
+        ensure!(report["ok"] == true && (round["victim"] == round["leader"]) == (victim != "follower"), "{report}");
     }
     ensure!(cluster.is_healthy()?, "the cluster is not healthy afterwards");
-    Ok(())
+    stocks_are_untouched(&cluster)
 }
 
 #[tokio::test]

@@ -126,7 +126,8 @@ impl Generator {
         }
         let accepted = std::str::from_utf8(body).map_or(0, |text| text.matches(RECEIPT_MARK).count()) as u64;
         let rejected = (self.spec.batch_size as u64).saturating_sub(accepted);
-        Outcome { operations: accepted, error: (rejected > 0).then(|| ("rejected in a batch".to_owned(), rejected)) }
+        let error = if rejected > 0 { Some(("rejected in a batch".to_owned(), rejected)) } else { None };
+        Outcome { operations: accepted, error }
     }
 }
 

@@ -4,7 +4,6 @@
 //! reads answers without copying them, and its threads exchange data only once per second.
 
 pub mod generator;
-pub mod html;
 pub mod pace;
 pub mod report;
 pub mod series;
@@ -14,8 +13,6 @@ pub mod worker;
 
 use std::{
     collections::BTreeMap,
-    fs::OpenOptions,
-    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -23,15 +20,16 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_domain::{StockName, limits::BATCH_TRADES_MAX};
 use bazaar_service::process::open_files;
-use clap::{Args, ValueEnum};
+use clap::{Args, ValueEnum, builder::RangedU64ValueParser};
 use rustix::time::{ClockId, clock_gettime};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep_until};
 
+use super::stocks::{Policy, StockArgs};
 use crate::{
     api::frontend::{Frontend, explained},
     context::Context,
-    output::{counted, exit::Failure, terminal},
+    output::{counted, terminal},
 };
 use generator::LoadSpec;
 use pace::Schedule;
@@ -47,7 +45,7 @@ const RATE_PER_S_MAX: u64 = 10_000_000;
 /// Capacity of the channel from the threads, which send one message per second each.
 const MESSAGES_MAX: usize = 256;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
     /// Trades (POST /orders).
@@ -76,7 +74,7 @@ Examples:
   bazaar bench
   bazaar bench --kind lookup --connections 256
   bazaar bench --kind batch --batch-size 1000 --connections 4
-  bazaar bench --rate 20000 --html report.html
+  bazaar bench --rate 20000 --output json
 
 By default, each connection sends a request when it has the answer to the previous one (closed loop). This measures the
 highest throughput. But if the server stalls, the connections wait, and each of them records only one slow request.
@@ -85,7 +83,9 @@ With --rate, requests have a fixed schedule (open loop), and latencies count fro
 delays the requests after it, which is what independent clients see.
 
 The exit code is 0 only if no request failed. The report warns if the server could not keep up with --rate, but this is
-not a failure.";
+not a failure.
+
+It trades stocks of its own. If it cannot add them, it uses the existing ones, and on a terminal asks first.";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
@@ -106,54 +106,30 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 2, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(0..=86_400))]
     pub warm_up_s: u64,
     /// Trades per batch, with --kind batch.
-    #[arg(long, default_value_t = 64, value_parser = parse_batch_size)]
+    #[arg(long, default_value_t = 64, value_parser = RangedU64ValueParser::<usize>::from(1..=BATCH_TRADES_MAX as u64))]
     pub batch_size: usize,
     /// Number of client threads. Use more than one only if the servers run on other processors.
-    #[arg(long, default_value_t = 1, value_parser = parse_threads)]
+    #[arg(long, default_value_t = 1, value_parser = RangedU64ValueParser::<usize>::from(1..=THREADS_MAX))]
     pub threads: usize,
-    /// Also write an HTML report with charts to this file.
-    #[arg(long, value_name = "FILE")]
-    pub html: Option<PathBuf>,
-}
-
-fn parse_batch_size(text: &str) -> Result<usize, String> {
-    bounded(text, BATCH_TRADES_MAX)
-}
-
-fn parse_threads(text: &str) -> Result<usize, String> {
-    bounded(text, THREADS_MAX as usize)
-}
-
-fn bounded(text: &str, max: usize) -> Result<usize, String> {
-    match text.parse() {
-        Ok(number) if (1..=max).contains(&number) => Ok(number),
-        _ => Err(format!("expected a whole number from 1 to {max}")),
-    }
+    #[command(flatten)]
+    pub stocks: StockArgs,
 }
 
 pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
-    if let Some(path) = &args.html {
-        // Fail before the measurement, not after it. Keep an older report until the new one is ready.
-        OpenOptions::new().create(true).append(true).open(path).with_context(|| cannot_write(path))?;
-    }
     open_files::raise_limit(args.connections)?;
-    let report = measure(&context.frontend, &args, &terminal::live_line(context.printer.format)).await?;
+    let policy = if matches!(args.kind, Kind::Lookup | Kind::Order) { Policy::ReadOnly } else { Policy::OwnOrAsk };
+    let bench = async |stocks| terminal::interruptible(measure(context, &args, stocks)).await;
+    let report = args.stocks.run(context, policy, None, Duration::ZERO, bench).await?;
     context.printer.print(&report);
-    if let Some(path) = &args.html {
-        std::fs::write(path, html::page(&report)).with_context(|| cannot_write(path))?;
-    }
     ensure!(report.operations > 0, "no request succeeded; see 'bazaar status'");
     ensure!(report.errors_total() == 0, "found {}", counted(report.errors_total(), "error"));
     Ok(())
 }
 
-fn cannot_write(path: &Path) -> String {
-    format!("cannot write the --html report {}", path.display())
-}
-
-async fn measure(frontend: &Frontend, args: &BenchArgs, progress: &indicatif::ProgressBar) -> Result<BenchReport> {
+async fn measure(context: &Context, args: &BenchArgs, stocks: Vec<StockName>) -> Result<BenchReport> {
+    let (frontend, progress) = (&context.frontend, terminal::live_line(context.printer.format));
     let target = Arc::new(Target::resolve(frontend).await?);
-    let spec = Arc::new(load_spec(frontend, &target, args).await?);
+    let spec = Arc::new(load_spec(frontend, &target, args, stocks).await?);
     let threads = (args.threads as u64).min(args.connections);
     let begin = Instant::now();
     let start = begin + Duration::from_secs(args.warm_up_s);
@@ -187,12 +163,9 @@ async fn measure(frontend: &Frontend, args: &BenchArgs, progress: &indicatif::Pr
     Ok(BenchReport::new(frontend.url(), args, series, cpu))
 }
 
-async fn load_spec(frontend: &Frontend, target: &Target, args: &BenchArgs) -> Result<LoadSpec> {
-    let explain = |failure: Failure| explained(frontend, &failure);
-    let stocks: Vec<StockName> = frontend.stocks().await.map_err(explain)?.iter().map(|stock| stock.name).collect();
-    ensure!(!stocks.is_empty(), "there are no stocks to trade");
+async fn load_spec(frontend: &Frontend, target: &Target, args: &BenchArgs, stocks: Vec<StockName>) -> Result<LoadSpec> {
     let orders = match args.kind {
-        Kind::Order => frontend.newest_order().await.map_err(explain)?,
+        Kind::Order => frontend.newest_order().await.map_err(|failure| explained(frontend, &failure))?,
         _ => 0,
     };
     if args.kind == Kind::Order && orders == 0 {

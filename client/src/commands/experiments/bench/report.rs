@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::{
-    load::latency::{LatencySummary, Percentile, ms},
+    load::latency::{LatencySummary, ms},
     output::{Report, table, table_text},
 };
 
@@ -17,7 +17,7 @@ use super::{
 /// The server kept up with a rate if at most 1 % of the requests, and one more, are unanswered.
 const UNANSWERED_FRACTION: u64 = 100;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Loop {
     /// Each connection sent a request after the answer to the previous one.
@@ -26,7 +26,7 @@ pub enum Loop {
     Open,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct BenchReport {
     pub url: String,
     pub kind: Kind,
@@ -59,7 +59,6 @@ pub struct BenchReport {
     /// CPU time of this client, in user mode and in the kernel.
     pub client_cpu_us_per_request: f64,
     pub errors: Errors,
-    pub percentiles: Vec<Percentile>,
     /// One point per second.
     pub series: Vec<Point>,
 }
@@ -78,7 +77,7 @@ impl BenchReport {
             load: if args.rate.is_some() { Loop::Open } else { Loop::Closed },
             connections: args.connections,
             threads: args.threads,
-            batch_size: (args.kind == Kind::Batch).then_some(args.batch_size),
+            batch_size: if args.kind == Kind::Batch { Some(args.batch_size) } else { None },
             duration_s: args.duration_s,
             warm_up_s: args.warm_up_s,
             measured_s,
@@ -97,7 +96,6 @@ impl BenchReport {
             } else {
                 cpu.as_secs_f64() * 1e6 / total.requests as f64
             },
-            percentiles: total.latencies.curve(),
             series: points,
             errors: total.errors,
         }
@@ -108,13 +106,13 @@ impl BenchReport {
     }
 
     /// Such as `trade` or `batch of 64`.
-    pub fn kind_text(&self) -> String {
+    fn kind_text(&self) -> String {
         let kind = self.kind.name();
         self.batch_size.map_or(kind.clone(), |size| format!("{kind} of {size}"))
     }
 
     /// Describes the load. A second line warns if the server did not keep up.
-    pub fn load_text(&self) -> Vec<String> {
+    fn load_text(&self) -> Vec<String> {
         let achieved = self.requests_per_s;
         let (Some(wanted), Some(unanswered)) = (self.wanted_requests_per_s, self.unanswered) else {
             return vec![format!("closed loop: {achieved:.0} requests/s")];
@@ -164,7 +162,7 @@ impl Report for BenchReport {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use clap::Parser;
 
     use super::*;
@@ -177,7 +175,7 @@ pub(super) mod tests {
     }
 
     /// A report of two seconds, each with this many answers. The n-th answer took n milliseconds.
-    pub(in crate::commands::experiments::bench) fn report(flags: &[&str], answers: u64) -> BenchReport {
+    fn report(flags: &[&str], answers: u64) -> BenchReport {
         let args = Line::parse_from([&["bench", "--duration-s", "2"], flags].concat()).args;
         let mut series = Series::new(1);
         for second in 1..=2 {
@@ -216,10 +214,8 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_report_can_be_read_back() {
+    fn the_kind_includes_the_batch_size() {
         let report = report(&["--kind", "batch", "--batch-size", "7", "--rate", "9"], 3);
-        let text = serde_json::to_string(&report).unwrap();
-        assert_eq!(serde_json::from_str::<BenchReport>(&text).unwrap(), report);
         assert_eq!(report.kind_text(), "batch of 7");
     }
 }

@@ -63,7 +63,11 @@ impl Worker {
             };
             spawn_local(client.run());
         }
-        self.report(&tally).await;
+        tokio::select! {
+            () = self.report(&tally) => {}
+            // The command was interrupted, and the process cannot exit before this thread ends.
+            () = self.sender.closed() => {}
+        }
         Ok(())
     }
 
@@ -125,7 +129,9 @@ impl Client {
                 let outcome = self.generator.outcome(answer.status, answer.body);
                 let (succeeded, keep_alive) = (outcome.error.is_none(), answer.keep_alive);
                 self.tally.borrow_mut().count(outcome, latency);
-                self.connection = keep_alive.then_some(connection);
+                if keep_alive {
+                    self.connection = Some(connection);
+                }
                 succeeded
             }
             Err(error) => {

@@ -1,19 +1,21 @@
 //! The results of `bazaar sweep`.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use bazaar_domain::status::summary::Spread;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    commands::experiments::workload::report::{RequestStats, WorkloadReport},
-    output::{Report, counted, table, table_text},
+    load::{latency::LatencySummary, report::LoadReport},
+    output::{
+        Report,
+        chart::{Chart, Line, svg_file},
+        counted, table, table_text,
+    },
 };
 
-use super::SweepArgs;
-
 /// Whether the frontend has a cache.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Cache {
     /// The frontend of `--url`.
@@ -31,12 +33,6 @@ impl Cache {
     }
 }
 
-impl fmt::Display for Cache {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(self.name())
-    }
-}
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
@@ -45,25 +41,17 @@ pub enum Request {
     /// `POST /orders`.
     Trade,
     /// `GET /orders/{number}`.
-    Query,
+    OrderRead,
 }
 
 impl Request {
-    pub const ALL: [Self; 3] = [Self::Lookup, Self::Trade, Self::Query];
+    pub const ALL: [Self; 3] = [Self::Lookup, Self::Trade, Self::OrderRead];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Lookup => "lookup",
             Self::Trade => "trade",
-            Self::Query => "order read",
-        }
-    }
-
-    fn stats(self, report: &WorkloadReport) -> &RequestStats {
-        match self {
-            Self::Lookup => &report.lookup,
-            Self::Trade => &report.trade,
-            Self::Query => &report.order_read,
+            Self::OrderRead => "order read",
         }
     }
 }
@@ -76,20 +64,6 @@ pub struct RequestLatencies {
     pub mean_ms: Spread,
     pub p50_ms: Spread,
     pub p99_ms: Spread,
-}
-
-impl RequestLatencies {
-    /// `None` if there were no such requests.
-    fn of(repeats: &[&RequestStats]) -> Option<Self> {
-        let repeats: Vec<&RequestStats> = repeats.iter().copied().filter(|stats| stats.count > 0).collect();
-        let spread = |value: fn(&RequestStats) -> f64| Spread::of(repeats.iter().map(|stats| value(stats)));
-        Some(Self {
-            count: repeats.iter().map(|stats| stats.count).sum(),
-            mean_ms: spread(|stats| stats.latency.mean_ms)?,
-            p50_ms: spread(|stats| stats.latency.p50_ms)?,
-            p99_ms: spread(|stats| stats.latency.p99_ms)?,
-        })
-    }
 }
 
 /// The results for one probability, with or without a cache.
@@ -106,24 +80,41 @@ pub struct Point {
     pub latencies: BTreeMap<Request, RequestLatencies>,
 }
 
-impl Point {
-    pub(super) fn new(probability_percent: u8, cache: Cache, repeats: &[&WorkloadReport]) -> Self {
-        let stats = |request: Request| repeats.iter().map(|report| request.stats(report)).collect::<Vec<_>>();
-        let latencies = Request::ALL.map(|request| Some((request, RequestLatencies::of(&stats(request))?)));
-        let hits = repeats.iter().map(|report| percent(report.cache.hit, report.lookup.count));
-        Self {
-            probability_percent,
-            cache,
-            hits_percent: Spread::of(hits).expect("a point has at least one repeat"),
-            retries: Request::ALL.iter().flat_map(|request| stats(*request)).map(|stats| stats.retries).sum(),
-            latencies: latencies.into_iter().flatten().collect(),
-        }
-    }
+/// The repeats of one point so far.
+#[derive(Debug, Default)]
+pub(super) struct Measurements {
+    hits_percent: Vec<f64>,
+    retries: u64,
+    /// The number of requests and their latencies in each repeat.
+    latencies: BTreeMap<Request, Vec<(u64, LatencySummary)>>,
 }
 
-/// Rounded to one decimal.
-fn percent(part: u64, whole: u64) -> f64 {
-    (part as f64 / whole.max(1) as f64 * 1_000.0).round() / 10.0
+impl Measurements {
+    pub(super) fn add(&mut self, report: &LoadReport) {
+        let hits = report.cache.hit as f64 / report.lookup.count.max(1) as f64;
+        self.hits_percent.push((hits * 1_000.0).round() / 10.0);
+        for (request, stats) in Request::ALL.into_iter().zip([&report.lookup, &report.trade, &report.order_read]) {
+            self.retries += stats.retries;
+            // A repeat without such requests would count as a latency of 0.
+            if stats.count > 0 {
+                self.latencies.entry(request).or_default().push((stats.count, stats.latencies.summary()));
+            }
+        }
+    }
+
+    /// Panics if nothing was added.
+    pub(super) fn point(&self, probability_percent: u8, cache: Cache) -> Point {
+        let spread = |values: Vec<f64>| Spread::of(values).expect("there is at least one repeat");
+        let combine = |repeats: &[(u64, LatencySummary)]| RequestLatencies {
+            count: repeats.iter().map(|(count, _)| count).sum(),
+            mean_ms: spread(repeats.iter().map(|(_, latency)| latency.mean_ms).collect()),
+            p50_ms: spread(repeats.iter().map(|(_, latency)| latency.p50_ms).collect()),
+            p99_ms: spread(repeats.iter().map(|(_, latency)| latency.p99_ms).collect()),
+        };
+        let latencies = self.latencies.iter().map(|(request, repeats)| (*request, combine(repeats))).collect();
+        let hits_percent = spread(self.hits_percent.clone());
+        Point { probability_percent, cache, hits_percent, retries: self.retries, latencies }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -141,14 +132,20 @@ pub struct SweepReport {
 }
 
 impl SweepReport {
-    pub(super) fn new(args: &SweepArgs, points: Vec<Point>) -> Self {
-        let SweepArgs { clients, requests, repeats, seed, .. } = *args;
-        let processors = std::thread::available_parallelism().map_or(1, Into::into);
-        Self { clients, requests, repeats, seed, processors, points }
-    }
-
-    pub fn with(&self, cache: Cache) -> impl Iterator<Item = &Point> {
-        self.points.iter().filter(move |point| point.cache == cache)
+    /// An SVG file with charts of the mean and the 99th percentile.
+    pub(super) fn charts(&self, request: Request) -> String {
+        let chart = |title: &str, value: fn(&RequestLatencies) -> Spread| {
+            let mut lines = BTreeMap::new();
+            for Point { probability_percent, cache, latencies, .. } in &self.points {
+                let line = lines.entry(cache).or_insert(Line { name: cache.name(), points: Vec::new() });
+                let x = f64::from(*probability_percent);
+                line.points.extend(latencies.get(&request).map(|latencies| (x, value(latencies).median)));
+            }
+            let (x, y) = ("probability of a trade after a lookup (%)", "latency (ms)");
+            Chart::new(format!("{title} per {}", request.name()), x, y, lines.into_values().collect())
+        };
+        let charts = [chart("Mean", |of| of.mean_ms), chart("99th percentile", |of| of.p99_ms)];
+        svg_file(&format!("Latency by probability of a trade: {}", request.name()), &charts)
     }
 
     /// Describes how the results were measured.
@@ -182,7 +179,7 @@ impl Report for SweepReport {
                 let percent = point.probability_percent.to_string();
                 let hits =
                     if request == Request::Lookup { format!("{:.1}", point.hits_percent.median) } else { "-".into() };
-                let head = [request.name().into(), percent, point.cache.to_string(), hits, count.to_string()];
+                let head = [request.name().into(), percent, point.cache.name().into(), hits, count.to_string()];
                 rows.add_row(head.into_iter().chain([mean_ms, p50_ms, p99_ms].map(|spread| self.format(spread))));
             }
         }
@@ -194,53 +191,38 @@ impl Report for SweepReport {
 mod tests {
     use std::time::Duration;
 
-    use clap::Parser;
-
     use super::*;
-    use crate::load::tally::Tally;
+    use crate::api::retry::Attempted;
 
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        args: SweepArgs,
-    }
-
-    /// A run with two lookups, one of them a cache hit, and perhaps a trade.
-    fn run(lookup_ms: u64, trade_ms: Option<u64>) -> WorkloadReport {
-        let mut tally = Tally::default();
-        tally.lookups.count(0, Duration::from_millis(lookup_ms), true);
-        tally.lookups.count(1, Duration::from_millis(lookup_ms), true);
-        tally.cache.hit = 1;
-        trade_ms.into_iter().for_each(|millis| tally.trades.count(0, Duration::from_millis(millis), true));
-        WorkloadReport::new(&tally, 2, false, Duration::from_secs(1))
-    }
-
-    fn point(percent: u8, cache: Cache, runs: &[WorkloadReport]) -> Point {
-        Point::new(percent, cache, &runs.iter().collect::<Vec<_>>())
-    }
-
-    /// Points at 0 and 20 %. Lookups take twice as long without the cache.
-    fn report() -> SweepReport {
-        let points = [(Cache::On, 4), (Cache::Off, 8)].into_iter().flat_map(|(cache, millis)| {
-            [point(0, cache, &[run(millis, None)]), point(20, cache, &[run(millis, Some(16))])]
-        });
-        SweepReport::new(&Line::parse_from(["sweep", "--repeats", "1"]).args, points.collect())
+    /// Each repeat has two lookups, one of them a cache hit, and perhaps a trade.
+    fn point(cache: Cache, repeats: &[(u64, Option<u64>)]) -> Point {
+        let request = |retries, millis| Attempted { result: Ok(()), retries, elapsed: Duration::from_millis(millis) };
+        let mut measurements = Measurements::default();
+        for (lookup_ms, trade_ms) in repeats {
+            let mut report = LoadReport::default();
+            (0..2).for_each(|retries| report.lookup.add(&request(retries, *lookup_ms)));
+            trade_ms.iter().for_each(|millis| report.trade.add(&request(0, *millis)));
+            report.cache.hit = 1;
+            measurements.add(&report);
+        }
+        measurements.point(20, cache)
     }
 
     #[test]
     fn a_point_has_the_medians_and_total_counts_of_its_repeats() {
-        let point = point(20, Cache::On, &[run(4, Some(16)), run(8, Some(16)), run(6, None)]);
+        let point = point(Cache::On, &[(4, Some(16)), (8, Some(16)), (6, None)]);
         let lookups = point.latencies[&Request::Lookup];
         assert_eq!((lookups.count, lookups.mean_ms.min.round(), lookups.mean_ms.max.round()), (6, 4.0, 8.0));
         assert_eq!((lookups.mean_ms.median.round(), lookups.p99_ms.median.round()), (6.0, 6.0));
         assert_eq!((point.hits_percent.median, point.retries), (50.0, 3));
         assert_eq!(point.latencies[&Request::Trade].count, 2, "a repeat without trades says nothing about trades");
-        assert!(!point.latencies.contains_key(&Request::Query));
+        assert!(!point.latencies.contains_key(&Request::OrderRead));
     }
 
     #[test]
     fn a_report_can_be_read_back_and_a_single_measurement_has_no_range() {
-        let report = report();
+        let points = [Cache::On, Cache::Off].map(|cache| point(cache, &[(4, Some(16))])).into();
+        let report = SweepReport { clients: 5, requests: 2, repeats: 1, seed: 1, processors: 2, points };
         let text = serde_json::to_string(&report).unwrap();
         assert_eq!(serde_json::from_str::<SweepReport>(&text).unwrap(), report);
         let text = report.to_text(false);

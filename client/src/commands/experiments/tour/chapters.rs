@@ -17,16 +17,13 @@ use crate::{
         admin::{Replica, wait_healthy},
         frontend::explained,
     },
-    load::{
-        load_clients::{LoadClients, WallClock, longest_pause},
-        record::{Record, RecordFile},
-    },
+    load::{Load, Plan, record::RecordFile},
 };
 
 const QUANTITY: u64 = 3;
 const CLIENTS: u64 = 4;
 /// Clients make at least this many trades before the crash of the leader, and again after it.
-const TRADES_MIN: usize = 200;
+const TRADES_MIN: u64 = 200;
 /// Pause between the trades of a client while the user kills the leader.
 const PAUSE_FOR_USER: Duration = Duration::from_millis(100);
 /// Log entries per request.
@@ -66,7 +63,7 @@ impl Tour<'_> {
             shown >= traded,
             format!("the trade created version {traded}, a lookup returned version {shown}"),
         );
-        self.acknowledge(order);
+        self.acknowledged.push(order.into());
         self.console.text(&format!("Both requests returned order {number}. The second one made no new trade."));
         Ok(number)
     }
@@ -97,24 +94,25 @@ impl Tour<'_> {
     /// Returns the killed replica.
     pub(super) async fn kill_the_leader(&mut self) -> Result<ReplicaId> {
         let introduction = "One of the replicas is the leader. All trades go through it.\n\
-                            Now it is killed while four clients are trading. The other replicas then elect a new\n\
+                            Now it gets kill -9 while four clients are trading. The other replicas then elect a new\n\
                             leader, and the frontend sends the open trades there.";
         self.console.chapter("3 of 6: Kill the leader", introduction).await?;
         let leader = wait_healthy(&self.replicas).await?;
         // Orders are never deleted, and it can take a user minutes to kill the leader.
         let pause = if self.guard.is_some() { Duration::ZERO } else { PAUSE_FOR_USER };
-        let clients = LoadClients::start(&self.context.frontend, self.stock, CLIENTS, pause, WallClock::start());
+        let plan = Plan { stocks: vec![self.stock], clients: CLIENTS, probability: 1.0, pause, ..Plan::default() };
+        let mut clients = Load::start(&self.context.frontend, plan).await?;
         clients.wait_for_trades(TRADES_MIN).await?;
         self.kill(leader).await?;
         clients.wait_for_trades(TRADES_MIN).await?;
-        let mut load = clients.stop().await;
+        let mut load = clients.stop().await?;
         self.bazaar(&["status"]).await?;
-        let (succeeded, failed) = (load.orders.len(), load.failed);
-        let pause_ms = longest_pause(&mut load.answered).map_or(0.0, |(begin, end)| end - begin);
-        let reason = load.first_failure.map(|failure| format!(" ({failure})")).unwrap_or_default();
+        let (succeeded, failed) = (load.accepted, load.trade.failed);
+        let pause_ms = load.longest_pause(..).map_or(0.0, |(begin, end)| end - begin);
+        let reason = load.complaints.first().map(|failure| format!(" ({failure})")).unwrap_or_default();
         self.promise(
             "trades do not fail when the leader crashes",
-            failed == 0,
+            load.complaint().is_none(),
             format!("{succeeded} trades succeeded, {failed} failed{reason}"),
         );
         self.acknowledged.append(&mut load.orders);
@@ -180,12 +178,6 @@ impl Tour<'_> {
             KeyAnswer::Order(order) => Ok(order),
             other => bail!("the trade with key {key} was rejected: {other:?}"),
         }
-    }
-
-    /// Remembers an order for the final check.
-    pub(super) fn acknowledge(&mut self, order: OrderView) {
-        let OrderView { number, name, side, quantity, stock_version, key, .. } = order;
-        self.acknowledged.push(Record { number, name, side, quantity, stock_version, key });
     }
 
     /// The index of the leader's last log entry.

@@ -1,36 +1,28 @@
 //! Prints the text of the tour, and waits for Enter before each chapter.
 
 use anyhow::Result;
-use tokio::sync::mpsc;
 
 use crate::output::{
     Printer,
     exit::{CliError, Exit},
-    terminal::{Format, print_line, print_note},
+    terminal::{Format, print_line, print_note, read_line},
 };
 
 pub(super) struct Console {
-    printer: Printer,
-    /// Receives a message for each line that the user enters. `None` if the tour does not pause.
-    lines: Option<mpsc::Receiver<()>>,
+    pub(super) printer: Printer,
+    /// Whether the user reads along.
+    pub(super) pauses: bool,
 }
 
 impl Console {
-    pub(super) fn new(printer: Printer, pauses: bool) -> Self {
-        Self { printer, lines: pauses.then(read_lines) }
-    }
-
-    /// Whether the user reads along.
-    pub(super) fn pauses(&self) -> bool {
-        self.lines.is_some()
-    }
-
     /// Prints the heading and introduction of a chapter, and waits for Enter.
-    pub(super) async fn chapter(&mut self, title: &str, introduction: &str) -> Result<()> {
+    pub(super) async fn chapter(&self, title: &str, introduction: &str) -> Result<()> {
         self.text(&format!("== {title}\n{introduction}"));
-        let Some(lines) = &mut self.lines else { return Ok(()) };
-        print_note("\nPress Enter to continue, or Ctrl-C to stop.");
-        lines.recv().await.ok_or_else(|| CliError::new(Exit::Interrupted, "interrupted").into())
+        if self.pauses {
+            print_note("\nPress Enter to continue, or Ctrl-C to stop.");
+            read_line().await.ok_or_else(|| CliError::new(Exit::Interrupted, "interrupted"))?;
+        }
+        Ok(())
     }
 
     pub(super) fn command(&self, command: &str) {
@@ -59,19 +51,4 @@ impl Console {
             Format::Json => print_note(text),
         }
     }
-}
-
-/// Reads standard input on its own thread: a blocking read cannot be cancelled, and must not keep the process alive.
-fn read_lines() -> mpsc::Receiver<()> {
-    let (sender, receiver) = mpsc::channel(1);
-    std::thread::spawn(move || {
-        let mut line = String::new();
-        while std::io::stdin().read_line(&mut line).is_ok_and(|bytes| bytes > 0) {
-            if sender.blocking_send(()).is_err() {
-                return;
-            }
-            line.clear();
-        }
-    });
-    receiver
 }

@@ -5,12 +5,10 @@
 mod chapters;
 mod console;
 mod quorum;
-mod report;
 
 use std::{
     io::{IsTerminal, stdin},
     path::Path,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -18,28 +16,26 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_domain::{ReplicaId, StockName};
 use clap::Args;
 use futures::future::join_all;
+use serde::Serialize;
 use tokio::{process::Command, time::sleep};
 
+use super::stocks::{Policy, StockArgs};
 use crate::{
-    api::{
-        admin::{Replica, wait_healthy},
-        frontend::explained,
-    },
+    api::admin::{Replica, wait_healthy},
     context::{CONFIG_DEFAULT, Context},
     load::record::Record,
     local_cluster::{LocalArgs, LocalCluster, Name, Verb, fault_guard::FaultGuard, quoted},
     output::{
+        Report,
         exit::{CliError, Exit},
-        verdicts::Row,
+        terminal::interruptible,
+        verdicts::{Row, rows_text},
     },
 };
 use console::Console;
-use report::TourReport;
 
 /// The smallest cluster that survives the loss of a replica.
 const REPLICAS_MIN: usize = 3;
-/// More than the tour buys.
-const QUANTITY_MIN: u64 = 100;
 /// How long to wait until the user has killed or started a replica.
 const USER_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -50,7 +46,9 @@ Examples:
   bazaar tour --yes
   bazaar tour --yes --data /tmp/my-cluster --config my-cluster.toml
 
-The tour makes trades, and kills replicas. It restarts them, also after Ctrl-C. If the cluster was not started with
+The tour adds a stock of its own, trades it, and removes it at the end. Its orders stay, like all orders.
+
+It also kills replicas. It restarts them, also after Ctrl-C. If the cluster was not started with
 'bazaar cluster start', it tells you which replicas to kill and to start, and waits until you have done so; with --yes, it
 skips these chapters. With --output json, the text of the tour goes to standard error.";
 
@@ -61,13 +59,15 @@ pub struct TourArgs {
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
+    stocks: StockArgs,
+    #[command(flatten)]
     cluster: LocalArgs,
 }
 
 struct Tour<'a> {
     context: &'a Context,
     /// Kills and restarts replicas. `None` if the user has to do that.
-    guard: Option<Arc<FaultGuard>>,
+    guard: Option<&'a FaultGuard>,
     replicas: Vec<Replica>,
     console: Console,
     /// The stock to trade.
@@ -83,40 +83,51 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
     if !args.yes && !stdin().is_terminal() {
         bail!(CliError::new(Exit::Usage, "standard input is not a terminal; add --yes to run the tour without pauses"));
     }
-    let mut tour = Tour::prepare(context, args).await?;
-    match tour.guard.clone() {
-        Some(guard) => guard.protect(tour.chapters()).await?,
-        None => tour.chapters().await?,
-    }
-    tour.console.text("== Results");
-    let report = TourReport::new(tour.promises, start.elapsed());
-    context.printer.print(&report);
-    ensure!(report.ok, "some promises were broken; see the rows marked FAIL");
-    Ok(())
-}
-
-impl<'a> Tour<'a> {
-    async fn prepare(context: &'a Context, args: TourArgs) -> Result<Self> {
-        let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
-        let count = replicas.len();
-        ensure!(count >= REPLICAS_MIN, "the tour needs {REPLICAS_MIN} replicas, but the configuration has {count}");
-        let cluster = local_cluster(context, &args.cluster, &replicas).await?;
-        context.printer.wait_for("a healthy cluster", wait_healthy(&replicas)).await?;
-        let stocks = context.frontend.stocks().await.map_err(|failure| explained(&context.frontend, &failure))?;
-        let stock = stocks.iter().max_by_key(|stock| stock.quantity).context("there are no stocks to trade")?;
-        ensure!(stock.quantity >= QUANTITY_MIN, "the tour needs a stock with a quantity of at least {QUANTITY_MIN}");
-        Ok(Self {
+    let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
+    let count = replicas.len();
+    ensure!(count >= REPLICAS_MIN, "the tour needs {REPLICAS_MIN} replicas, but the configuration has {count}");
+    let guard = local_cluster(context, &args.cluster, &replicas).await?.map(FaultGuard::new);
+    context.printer.wait_for("a healthy cluster", wait_healthy(&replicas)).await?;
+    let tour = async |stocks: Vec<StockName>| {
+        let mut tour = Tour {
             context,
-            guard: cluster.map(|cluster| Arc::new(FaultGuard::new(cluster))),
+            guard: guard.as_ref(),
             replicas,
-            console: Console::new(context.printer, !args.yes),
-            stock: stock.name,
+            console: Console { printer: context.printer, pauses: !args.yes },
+            stock: stocks[0],
             token: format!("{:08x}", rand::random::<u32>()),
             acknowledged: Vec::new(),
             promises: Vec::new(),
-        })
-    }
+        };
+        match &guard {
+            Some(guard) => guard.protect(tour.chapters()).await?,
+            None => interruptible(tour.chapters()).await?,
+        }
+        tour.console.text("== Results");
+        Ok(tour.promises)
+    };
+    let promises = args.stocks.run(context, Policy::Own, None, Duration::ZERO, tour).await?;
+    let ok = promises.iter().all(|row| row.passed);
+    context.printer.print(&TourReport { promises, ok, elapsed_s: start.elapsed().as_secs_f64() });
+    ensure!(ok, "some promises were broken; see the rows marked FAIL");
+    Ok(())
+}
 
+#[derive(Debug, Serialize)]
+struct TourReport {
+    promises: Vec<Row>,
+    /// Whether all promises were kept.
+    ok: bool,
+    elapsed_s: f64,
+}
+
+impl Report for TourReport {
+    fn to_text(&self, colour: bool) -> String {
+        format!("{}\n\nThe tour took {:.0} s.", rows_text("PROMISE", &self.promises, colour), self.elapsed_s)
+    }
+}
+
+impl Tour<'_> {
     async fn chapters(&mut self) -> Result<()> {
         self.console.text(
             "This tour shows how your cluster makes trades and survives crashes.\n\
@@ -125,7 +136,7 @@ impl<'a> Tour<'a> {
         let log_end = self.log_end().await?;
         let number = self.make_a_trade().await?;
         self.find_it_in_the_log(number, log_end).await?;
-        if self.guard.is_some() || self.console.pauses() {
+        if self.guard.is_some() || self.console.pauses {
             let killed = self.kill_the_leader().await?;
             self.restart_the_replica(killed).await?;
             self.lose_the_majority().await?;

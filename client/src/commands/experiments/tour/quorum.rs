@@ -52,7 +52,7 @@ impl Tour<'_> {
             retried == number,
             format!("the trade is order {number}, after another retry it is order {retried}"),
         );
-        self.acknowledge(order);
+        self.acknowledged.push(order.into());
         for id in rest {
             self.restart(*id).await?;
         }

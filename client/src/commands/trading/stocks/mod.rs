@@ -121,13 +121,17 @@ struct StocksReport {
 
 impl Report for StocksReport {
     fn to_text(&self, colour: bool) -> String {
-        let mut rows = table(&["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION"], colour);
-        for StockView { name, price, quantity, trade_volume, version } in &self.stocks {
-            let numbers = [*quantity, *trade_volume, *version].map(|number| number.to_string());
-            rows.add_row([name.to_string(), price.to_string()].into_iter().chain(numbers));
-        }
-        table_text(&rows)
+        stocks_table(&self.stocks, colour)
     }
+}
+
+pub(super) fn stocks_table<'a>(stocks: impl IntoIterator<Item = &'a StockView>, colour: bool) -> String {
+    let mut rows = table(&["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION"], colour);
+    for StockView { name, price, quantity, trade_volume, version } in stocks {
+        let numbers = [*quantity, *trade_volume, *version].map(|number| number.to_string());
+        rows.add_row([name.to_string(), price.to_string()].into_iter().chain(numbers));
+    }
+    table_text(&rows)
 }
 
 #[derive(Debug, Serialize)]

@@ -1,8 +1,6 @@
-//! Line charts as SVG, for HTML pages and for SVG files.
+//! Line charts as SVG files.
 
-pub mod svg_file;
-
-use maud::{Markup, html};
+use maud::{Markup, PreEscaped, html};
 
 const WIDTH: f64 = 720.0;
 const HEIGHT: f64 = 260.0;
@@ -14,32 +12,92 @@ const BOTTOM: f64 = 46.0;
 const TICKS: f64 = 5.0;
 /// Lines with more points have no markers, and no values that appear under the pointer.
 const MARKED_POINTS_MAX: usize = 120;
+/// Height of the title and legend above each chart.
+const HEAD: f64 = 34.0;
+/// Baseline of their text.
+const HEAD_LINE: f64 = 22.0;
+/// Width of one entry of the legend.
+const ENTRY_WIDTH: f64 = 96.0;
+/// Length of the line in an entry of the legend.
+const SAMPLE: f64 = 24.0;
+
+/// Some renderers support neither `@media` nor `var()`, so the light colours come first and there are no variables. The
+/// second line is dashed for readers who cannot distinguish the colours.
+const STYLE: &str = "
+.page { fill: #ffffff }
+text { fill: #4a545e; font-size: 12px }
+.title { fill: #1d2329; font-size: 14px; font-weight: bold }
+.left { text-anchor: end }
+.below, .none { text-anchor: middle }
+.grid line { stroke: #d9dee3 }
+polyline { fill: none; stroke-width: 2; stroke-linejoin: round }
+.line-0 polyline { stroke: #1f6fb2 }
+.line-0 circle { fill: #1f6fb2 }
+.line-1 polyline { stroke: #c2571a; stroke-dasharray: 7 4 }
+.line-1 circle { fill: #c2571a }
+@media (prefers-color-scheme: dark) {
+  .page { fill: #14181c }
+  text { fill: #a9b3bd }
+  .title { fill: #e4e8ec }
+  .grid line { stroke: #343b42 }
+  .line-0 polyline { stroke: #6cb2ec }
+  .line-0 circle { fill: #6cb2ec }
+  .line-1 polyline { stroke: #f09a5e }
+  .line-1 circle { fill: #f09a5e }
+}
+";
+
+/// An SVG document with these charts below each other.
+pub fn svg_file(title: &str, charts: &[Chart]) -> String {
+    let each = HEAD + HEIGHT;
+    let height = each * charts.len() as f64 + BOTTOM / 4.0;
+    let svg = html! {
+        svg xmlns="http://www.w3.org/2000/svg" viewBox=(format!("0 0 {WIDTH} {height}")) width=(WIDTH) height=(height)
+            role="img" aria-label=(title) font-family="system-ui, DejaVu Sans, sans-serif" {
+            title { (title) }
+            style { (PreEscaped(STYLE)) }
+            rect class="page" width=(WIDTH) height=(height) {}
+            @for (index, chart) in charts.iter().enumerate() {
+                g transform=(format!("translate(0 {})", each * index as f64)) {
+                    (head(chart))
+                    g transform=(format!("translate(0 {HEAD})")) { (chart.plot()) }
+                }
+            }
+        }
+    };
+    svg.into_string()
+}
+
+fn head(chart: &Chart) -> Markup {
+    let legend = WIDTH - RIGHT - ENTRY_WIDTH * chart.lines.len() as f64;
+    let (line_y, after_sample) = (HEAD_LINE - 4.0, SAMPLE + 6.0);
+    html! {
+        text class="title" x=(LEFT) y=(HEAD_LINE) { (chart.title) }
+        @for (index, line) in chart.lines.iter().enumerate() {
+            @let x = legend + ENTRY_WIDTH * index as f64;
+            g class=(format!("line-{index}")) {
+                polyline points=(format!("{x},{line_y} {},{line_y}", x + SAMPLE)) {}
+                text x=(x + after_sample) y=(HEAD_LINE) { (line.name) }
+            }
+        }
+    }
+}
 
 /// An axis from its first to its last tick. Each tick is a position with a label.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Axis {
+struct Axis {
     label: &'static str,
     ticks: Vec<(f64, String)>,
 }
 
 impl Axis {
     /// An axis from 0 to a round number that is at least `max`.
-    pub fn linear(label: &'static str, max: f64) -> Self {
+    fn linear(label: &'static str, max: f64) -> Self {
         let max = if max.is_finite() && max > 0.0 { max } else { 1.0 };
         let step = round_step(max / TICKS);
         let decimals = (-step.log10().floor()).max(0.0) as usize;
         let ticks = (0..=(max / step - 1e-9).ceil() as u32).map(|index| f64::from(index) * step);
-        Self { label, ticks: ticks.map(|at| (at, number(at, decimals))).collect() }
-    }
-
-    /// A logarithmic axis of percentiles (0 %, 90 %, 99 % and so on) up to at least `max`, which is below 100.
-    pub fn nines(label: &'static str, max: f64) -> Self {
-        let count = nines(max).ceil().max(1.0) as u32;
-        let text = |nine: u32| match nine {
-            0 => "0 %".to_owned(),
-            nine => format!("{:.*} %", nine.saturating_sub(2) as usize, 100.0 - 10_f64.powi(2 - nine as i32)),
-        };
-        Self { label, ticks: (0..=count).map(|nine| (f64::from(nine), text(nine))).collect() }
+        Self { label, ticks: ticks.map(|at| (at, format!("{at:.decimals$}"))).collect() }
     }
 
     /// The position of a value on the axis, from 0 to 1.
@@ -47,11 +105,6 @@ impl Axis {
         let (first, last) = (self.ticks[0].0, self.ticks[self.ticks.len() - 1].0);
         ((value - first) / (last - first)).clamp(0.0, 1.0)
     }
-}
-
-/// The position of a percentile on an axis of [`Axis::nines`]: 90 is at 1, 99 is at 2.
-pub fn nines(percentile: f64) -> f64 {
-    2.0 - (100.0 - percentile).max(1e-9).log10()
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -63,27 +116,18 @@ pub struct Line {
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Chart {
-    pub title: &'static str,
-    pub x: Axis,
-    pub y: Axis,
-    /// At most two, because there are only two colours.
-    pub lines: Vec<Line>,
+    title: String,
+    x: Axis,
+    y: Axis,
+    lines: Vec<Line>,
 }
 
 impl Chart {
-    /// An HTML figure with a title and a legend. The page must define the styles.
-    pub fn render(&self) -> Markup {
-        html! {
-            figure {
-                figcaption {
-                    (self.title)
-                    @for (index, line) in self.lines.iter().enumerate() {
-                        span class=(format!("key line-{index}")) { (line.name) }
-                    }
-                }
-                svg viewBox=(format!("0 0 {WIDTH} {HEIGHT}")) role="img" aria-label=(self.title) { (self.plot()) }
-            }
-        }
+    /// A chart whose axes run from 0 to the largest values. It has colours for at most two lines.
+    pub fn new(title: String, x_label: &'static str, y_label: &'static str, lines: Vec<Line>) -> Self {
+        let points = lines.iter().flat_map(|line| &line.points);
+        let (right, top) = points.fold((0.0, 0.0), |(right, top), (x, y)| (x.max(right), y.max(top)));
+        Self { title, x: Axis::linear(x_label, right), y: Axis::linear(y_label, top), lines }
     }
 
     /// The axes and lines.
@@ -97,11 +141,6 @@ impl Chart {
                 text class="none" x=(WIDTH / 2.0) y=(HEIGHT / 2.0) { "no data" }
             }
         }
-    }
-
-    /// The largest value of these lines, or 0.
-    pub fn highest(lines: &[Line]) -> f64 {
-        lines.iter().flat_map(|line| &line.points).map(|(_, y)| *y).fold(0.0, f64::max)
     }
 
     fn grid(&self) -> Markup {
@@ -133,7 +172,7 @@ impl Chart {
             @if line.points.len() <= MARKED_POINTS_MAX {
                 @for (x, y) in &line.points {
                     circle cx=(self.x_of(*x)) cy=(self.y_of(*y)) r="2.5" {
-                        title { (format!("{}: {}", line.name, number(*y, 2))) }
+                        title { (format!("{}: {y:.2}", line.name)) }
                     }
                 }
             }
@@ -160,14 +199,6 @@ fn tenths(value: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
-/// Formats a number like `12,345.60`.
-pub fn number(value: f64, decimals: usize) -> String {
-    let text = format!("{value:.decimals$}");
-    let integer_digits = text.split('.').next().map_or(0, str::len);
-    let comma = |at: usize| at > 0 && at < integer_digits && (integer_digits - at).is_multiple_of(3);
-    text.chars().enumerate().flat_map(|(at, digit)| comma(at).then_some(',').into_iter().chain([digit])).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use roxmltree::{Document, Node};
@@ -178,9 +209,8 @@ mod tests {
         axis.ticks.iter().map(|(_, text)| text.as_str()).collect()
     }
 
-    fn chart(points: Vec<(f64, f64)>) -> Chart {
-        let (x, y) = (Axis::linear("seconds", 10.0), Axis::linear("<ms> & more", 50.0));
-        Chart { title: "a < b", x, y, lines: vec![Line { name: "p50", points }] }
+    fn chart(points: Vec<(f64, f64)>) -> String {
+        svg_file("a < b", &[Chart::new("Mean".into(), "seconds", "<ms> & more", vec![Line { name: "p50", points }])])
     }
 
     fn named<'a>(document: &'a Document, name: &'static str) -> Vec<Node<'a, 'a>> {
@@ -190,39 +220,40 @@ mod tests {
     #[test]
     fn axes_have_round_labels_and_include_the_largest_value() {
         assert_eq!(labels(&Axis::linear("", 10.0)), ["0", "2", "4", "6", "8", "10"]);
-        assert_eq!(labels(&Axis::linear("", 83_864.4)), ["0", "20,000", "40,000", "60,000", "80,000", "100,000"]);
+        assert_eq!(labels(&Axis::linear("", 83_864.4)), ["0", "20000", "40000", "60000", "80000", "100000"]);
         assert_eq!(labels(&Axis::linear("", 0.7)), ["0.0", "0.2", "0.4", "0.6", "0.8"]);
         assert_eq!(labels(&Axis::linear("", 0.0)), labels(&Axis::linear("", 1.0)));
         assert_eq!(labels(&Axis::linear("", f64::NAN)), labels(&Axis::linear("", 1.0)));
-        assert_eq!(labels(&Axis::nines("", 99.95)), ["0 %", "90 %", "99 %", "99.9 %", "99.99 %"]);
-        assert_eq!(labels(&Axis::nines("", 0.0)), ["0 %", "90 %"]);
-        assert!((nines(99.0) - 2.0).abs() < 1e-9);
-    }
-
-    #[test]
-    fn numbers_have_commas_between_thousands() {
-        assert_eq!([number(0.5, 2), number(999.0, 0), number(1_234.5, 1)], ["0.50", "999", "1,234.5"]);
-        assert_eq!([number(1e6, 0), number(123_456.0, 0)], ["1,000,000", "123,456"]);
     }
 
     #[test]
     fn a_chart_is_well_formed_and_its_points_are_in_place() {
-        let text = chart(vec![(0.0, 0.0), (5.0, 25.0), (10.0, 50.0)]).render().into_string();
+        let text = chart(vec![(0.0, 0.0), (5.0, 25.0), (10.0, 50.0)]);
         let document = Document::parse(&text).unwrap();
-        assert_eq!(named(&document, "polyline")[0].attribute("points"), Some("72,214 380,113 688,12"));
+        assert_eq!(named(&document, "polyline")[1].attribute("points"), Some("72,214 380,113 688,12"));
         assert_eq!(named(&document, "circle").len(), 3);
         assert_eq!(named(&document, "svg")[0].attribute("aria-label"), Some("a < b"));
-        assert!(named(&document, "text").iter().any(|node| node.text() == Some("<ms> & more")));
+        for label in ["Mean", "p50", "seconds", "<ms> & more"] {
+            assert!(named(&document, "text").iter().any(|node| node.text() == Some(label)), "{label}");
+        }
     }
 
     #[test]
     fn empty_charts_have_a_note_and_long_lines_have_no_markers() {
-        let text = chart(Vec::new()).render().into_string();
+        let text = chart(Vec::new());
         let document = Document::parse(&text).unwrap();
         assert!(named(&document, "text").iter().any(|node| node.text() == Some("no data")));
-        let text = chart((0..5_000).map(|index| (f64::from(index) / 500.0, 1.0)).collect()).render().into_string();
+        let text = chart((0..5_000).map(|index| (f64::from(index) / 500.0, 1.0)).collect());
         let document = Document::parse(&text).unwrap();
         assert_eq!(named(&document, "circle").len(), 0);
-        assert_eq!(named(&document, "polyline")[0].attribute("points").unwrap().split(' ').count(), 5_000);
+        assert_eq!(named(&document, "polyline")[1].attribute("points").unwrap().split(' ').count(), 5_000);
+    }
+
+    #[test]
+    fn dark_colours_come_after_light_ones() {
+        let (light, dark) = STYLE.split_once("@media (prefers-color-scheme: dark)").unwrap();
+        for selector in [".page", ".title", ".line-0 polyline", ".line-1 circle"] {
+            assert!(light.contains(selector) && dark.contains(selector), "{selector}");
+        }
     }
 }

@@ -1,20 +1,23 @@
-//! The results of `bazaar workload`.
+//! What the clients of a load have seen.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, ops::RangeBounds};
 
-use bazaar_domain::IdempotencyKey;
+use bazaar_domain::{IdempotencyKey, status::failover::UnixMs};
 use serde::Serialize;
 
+use super::{
+    latency::{Latencies, LatencySummary, ms},
+    record::Record,
+};
 use crate::{
-    api::frontend::CacheCounts,
-    load::latency::{LatencySummary, ms},
+    api::{frontend::CacheCounts, retry::Attempted},
     output::{Report, counted, table, table_text},
 };
 
-use crate::load::tally::{RequestTally, Tally};
+const COMPLAINTS_MAX: usize = 10;
 
 /// Counts and latencies of one type of request.
-#[derive(Debug, Clone, PartialEq, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct RequestStats {
     /// Requests without their retries.
     pub count: u64,
@@ -23,23 +26,26 @@ pub struct RequestStats {
     pub retries: u64,
     /// Latencies including retries.
     #[serde(flatten)]
-    pub latency: LatencySummary,
+    pub latencies: Latencies,
 }
 
-impl From<&RequestTally> for RequestStats {
-    fn from(tally: &RequestTally) -> Self {
-        let RequestTally { failed, retries, latencies } = tally;
-        Self { count: latencies.count(), failed: *failed, retries: *retries, latency: latencies.summary() }
+impl RequestStats {
+    /// Counts a request. The caller decides whether it has failed.
+    pub fn add<T>(&mut self, request: &Attempted<T>) {
+        self.count += 1;
+        self.retries += request.retries;
+        self.latencies.record(request.elapsed);
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct WorkloadReport {
-    /// Planned number of lookups.
-    pub requests: u64,
+/// The results of all clients together.
+#[derive(Debug, Default, Serialize)]
+pub struct LoadReport {
+    /// Planned number of lookups, if there is one.
+    pub requests: Option<u64>,
     /// Started lookups.
     pub iterations: u64,
-    /// Whether a signal ended the run early.
+    /// Whether the clients were told to stop.
     pub interrupted: bool,
     pub elapsed_s: f64,
     pub lookup: RequestStats,
@@ -61,32 +67,30 @@ pub struct WorkloadReport {
     pub complaints: Vec<String>,
     /// The keys of the failed trades that may have happened.
     pub undecided: BTreeSet<IdempotencyKey>,
+    /// The acknowledged orders.
+    #[serde(skip)]
+    pub orders: Vec<Record>,
+    /// When trades were acknowledged, in ascending order.
+    #[serde(skip)]
+    pub accepted_at: Vec<UnixMs>,
 }
 
 pub(super) fn undecided_line(key: &IdempotencyKey) -> String {
     format!("outcome of a trade unknown; look it up with: bazaar order --key {key}")
 }
 
-impl WorkloadReport {
-    pub fn new(tally: &Tally, requests: u64, interrupted: bool, elapsed: Duration) -> Self {
-        Self {
-            requests,
-            iterations: tally.iterations,
-            interrupted,
-            elapsed_s: elapsed.as_secs_f64(),
-            lookup: (&tally.lookups).into(),
-            trade: (&tally.trades).into(),
-            order_read: (&tally.order_reads).into(),
-            cache: tally.cache,
-            accepted: tally.accepted,
-            rejected: tally.rejected,
-            replayed: tally.replayed,
-            stale_reads: tally.stale_reads,
-            mismatches: tally.mismatches,
-            unread: tally.unread,
-            complaints: tally.complaints.clone(),
-            undecided: BTreeSet::new(),
+impl LoadReport {
+    /// Keeps the first [`COMPLAINTS_MAX`] problems.
+    pub(super) fn complain(&mut self, complaint: String) {
+        if self.complaints.len() < COMPLAINTS_MAX {
+            self.complaints.push(complaint);
         }
+    }
+
+    /// The start and end of the longest time between two acknowledged trades, among those that end in this period.
+    pub fn longest_pause(&self, period: impl RangeBounds<UnixMs>) -> Option<(UnixMs, UnixMs)> {
+        let pauses = self.accepted_at.windows(2).map(|pair| (pair[0], pair[1])).filter(|(_, end)| period.contains(end));
+        pauses.max_by(|one, other| (one.1 - one.0).total_cmp(&(other.1 - other.0)))
     }
 
     /// All problems in one sentence, or `None` if there are none.
@@ -102,19 +106,25 @@ impl WorkloadReport {
         add(self.unread, "unreadable order");
         add(self.stale_reads, "stale read");
         add(failed, "failed request");
-        if self.iterations < self.requests && !self.interrupted {
-            parts.push(format!("only {} of {} lookups before the deadline", self.iterations, self.requests));
+        if let Some(planned) = self.requests
+            && self.iterations < planned
+            && !self.interrupted
+        {
+            parts.push(format!("only {} of {planned} lookups before the deadline", self.iterations));
         }
-        (!parts.is_empty()).then(|| format!("the workload found {}; run 'bazaar check' next", parts.join(", ")))
+        if parts.is_empty() {
+            return None;
+        }
+        Some(format!("the workload found {}; run 'bazaar check' next", parts.join(", ")))
     }
 }
 
-impl Report for WorkloadReport {
+impl Report for LoadReport {
     fn to_text(&self, colour: bool) -> String {
         let header = ["REQUEST", "COUNT", "FAILED", "RETRIES", "P50 MS", "P90 MS", "P99 MS", "MAX MS"];
         let mut rows = table(&header, colour);
         for (name, stats) in [("lookup", &self.lookup), ("trade", &self.trade), ("order read", &self.order_read)] {
-            let LatencySummary { p50_ms, p90_ms, p99_ms, max_ms, .. } = stats.latency;
+            let LatencySummary { p50_ms, p90_ms, p99_ms, max_ms, .. } = stats.latencies.summary();
             let counts = [stats.count, stats.failed, stats.retries].map(|count| count.to_string());
             let latencies = [p50_ms, p90_ms, p99_ms, max_ms].map(ms);
             rows.add_row([name.to_owned()].into_iter().chain(counts).chain(latencies));
@@ -124,7 +134,9 @@ impl Report for WorkloadReport {
         let rate = (self.lookup.count + self.trade.count) as f64 / self.elapsed_s.max(0.001);
         text += &format!(
             "\n\n{} of {} lookups in {:.1} s; {rate:.0} lookups and trades per second",
-            self.iterations, self.requests, self.elapsed_s
+            self.iterations,
+            self.requests.unwrap_or(self.iterations),
+            self.elapsed_s
         );
         if self.interrupted {
             text += ", interrupted";
@@ -149,15 +161,15 @@ impl Report for WorkloadReport {
 mod tests {
     use super::*;
 
-    fn report(change: impl FnOnce(&mut Tally)) -> WorkloadReport {
-        let mut tally = Tally { iterations: 10, ..Tally::default() };
-        change(&mut tally);
-        WorkloadReport::new(&tally, 10, false, Duration::from_secs(1))
+    fn report(change: impl FnOnce(&mut LoadReport)) -> LoadReport {
+        let mut report = LoadReport { requests: Some(10), iterations: 10, ..LoadReport::default() };
+        change(&mut report);
+        report
     }
 
     #[test]
     fn a_good_run_prints_the_two_lines_that_scripts_search_for() {
-        let good = report(|tally| tally.rejected = 3);
+        let good = report(|report| report.rejected = 3);
         assert_eq!(good.complaint(), None);
         let text = good.to_text(false);
         assert!(text.lines().any(|line| line == "stale reads: 0"), "{text}");
@@ -166,13 +178,13 @@ mod tests {
 
     #[test]
     fn every_kind_of_problem_is_a_complaint() {
-        let changes: [fn(&mut Tally); 6] = [
-            |tally| tally.mismatches = 1,
-            |tally| tally.unread = 1,
-            |tally| tally.stale_reads = 1,
-            |tally| tally.lookups.failed = 1,
-            |tally| tally.trades.failed = 1,
-            |tally| tally.iterations = 9,
+        let changes: [fn(&mut LoadReport); 6] = [
+            |report| report.mismatches = 1,
+            |report| report.unread = 1,
+            |report| report.stale_reads = 1,
+            |report| report.lookup.failed = 1,
+            |report| report.trade.failed = 1,
+            |report| report.iterations = 9,
         ];
         for change in changes {
             assert!(report(change).complaint().is_some());
@@ -181,7 +193,13 @@ mod tests {
 
     #[test]
     fn an_interrupted_run_can_be_good() {
-        let tally = Tally { iterations: 4, ..Tally::default() };
-        assert_eq!(WorkloadReport::new(&tally, 10, true, Duration::from_secs(1)).complaint(), None);
+        assert_eq!(report(|report| (report.iterations, report.interrupted) = (4, true)).complaint(), None);
+    }
+
+    #[test]
+    fn the_longest_pause_may_begin_before_the_period() {
+        let report = report(|report| report.accepted_at = vec![1.0, 200.0, 206.0, 290.0, 291.0, 900.0]);
+        assert_eq!(report.longest_pause(210.0..300.0), Some((206.0, 290.0)));
+        assert_eq!(report.longest_pause(..2.0), None);
     }
 }

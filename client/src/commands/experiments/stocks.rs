@@ -1,0 +1,184 @@
+//! Which stocks an experiment trades.
+//!
+//! Orders are permanent, and a trade takes units that a customer may want. So an experiment adds stocks of its own and
+//! removes them afterwards, or it asks before it trades the user's.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bazaar_domain::{Address, Cents, ErrorKind, Listing, ListingChange, StockName};
+use clap::Args;
+use futures::{FutureExt, future::join_all};
+
+use crate::{
+    api::{
+        admin::{Replica, StockChanged, change_stock},
+        frontend::{Frontend, explained, fresh_key},
+        retry::{Attempted, retrying},
+    },
+    context::Context,
+    output::{
+        counted,
+        exit::{CliError, Exit},
+        terminal::{self, Format, Signals, print_note},
+    },
+};
+
+/// The start of the names of own stocks. A random part follows, so that concurrent experiments do not share any.
+const PREFIX: &str = "experiment-";
+/// Experiments buy about as much as they sell, so this never runs out.
+const QUANTITY: u64 = 1_000_000_000;
+/// How long to retry adding or removing a stock. Longer than a failover.
+const RETRY_BUDGET: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Args)]
+pub struct StockArgs {
+    /// Use these existing stocks, without asking. Orders are permanent.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', conflicts_with = "own_stocks")]
+    stock: Vec<StockName>,
+    /// Use all existing stocks, without asking.
+    #[arg(long)]
+    all_stocks: bool,
+    /// Add stocks for this run and remove them afterwards, or else fail. Needs the same access as 'bazaar stocks add'.
+    #[arg(long)]
+    own_stocks: bool,
+}
+
+/// What an experiment uses without any of the [`StockArgs`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Policy {
+    /// One stock of its own.
+    Own,
+    /// Ten stocks of its own. If it cannot add them, for example with only a frontend's URL, it asks.
+    OwnOrAsk,
+    /// The existing stocks, after asking.
+    Ask,
+    /// The existing stocks, because it does not trade.
+    ReadOnly,
+}
+
+impl StockArgs {
+    /// Runs `experiment` with at least one stock. It must return when a signal arrives, so that its own stocks are
+    /// removed. `also` is a second frontend that it uses. `wait` is how long to retry the first request.
+    pub(super) async fn run<T>(
+        &self,
+        context: &Context,
+        policy: Policy,
+        also: Option<&Frontend>,
+        wait: Duration,
+        experiment: impl AsyncFnOnce(Vec<StockName>) -> Result<T>,
+    ) -> Result<T> {
+        let frontend = &context.frontend;
+        let listed =
+            retrying(wait, || frontend.stocks()).await.result.map_err(|failure| explained(frontend, &failure))?;
+        let mut existing: Vec<StockName> = listed.iter().map(|stock| stock.name).collect();
+        if let Some(name) = self.stock.iter().find(|name| !existing.contains(name)) {
+            bail!(CliError::new(Exit::Refused, format!("stock {name} not found; list all with 'bazaar stocks'")));
+        }
+        if !self.stock.is_empty() {
+            return experiment(self.stock.clone()).await;
+        }
+        if self.own_stocks || (!self.all_stocks && matches!(policy, Policy::Own | Policy::OwnOrAsk)) {
+            match OwnStocks::add(context, also, if policy == Policy::Own { 1 } else { 10 }).await {
+                Ok(own) => {
+                    let result = experiment(own.names.clone()).await;
+                    own.remove().await;
+                    return result;
+                }
+                Err(error) if Exit::of(&error) == Exit::Interrupted => return Err(error),
+                Err(error) if self.own_stocks || policy == Policy::Own => {
+                    let next =
+                        "use the operator's certificate and an admin token, or trade an existing one with --stock";
+                    let message = format!("cannot add a stock for this experiment: {error:#}; {next}");
+                    bail!(CliError::new(Exit::of(&error), message));
+                }
+                Err(error) => print_note(&format!("using the existing stocks, because none can be added: {error:#}")),
+            }
+        }
+        // The stocks of a concurrent experiment would disappear during this one.
+        existing.retain(|name| !name.as_str().starts_with(PREFIX));
+        ensure!(!existing.is_empty(), "there are no stocks; add one with 'bazaar stocks add'");
+        if !self.all_stocks && policy != Policy::ReadOnly {
+            ask(context, existing.len()).await?;
+        }
+        experiment(existing).await
+    }
+}
+
+/// Fails if the user does not agree to trades of the existing stocks.
+async fn ask(context: &Context, count: usize) -> Result<()> {
+    let stocks = counted(count as u64, "stock");
+    let what = format!("buys and sells the {stocks} at {}, and orders are permanent", context.frontend.url());
+    let choices = "choose with --own-stocks, --stock or --all-stocks";
+    if terminal::is_interactive() {
+        let agrees = terminal::confirm(&format!("This command {what}. Continue?")).await?;
+        ensure!(agrees, CliError::new(Exit::Usage, format!("nothing was traded; {choices}")));
+    } else if context.printer.format == Format::Table {
+        // Scripts cannot reply, and rely on these commands to run without further flags.
+        print_note(&format!("warning: this command {what}; {choices}"));
+    }
+    Ok(())
+}
+
+struct OwnStocks<'a> {
+    context: &'a Context,
+    catalog: Address,
+    names: Vec<StockName>,
+}
+
+impl<'a> OwnStocks<'a> {
+    /// Adds all stocks or none.
+    async fn add(context: &'a Context, also: Option<&Frontend>, count: usize) -> Result<Self> {
+        let config = context.cluster()?;
+        // The catalog's address comes from the configuration. If a URL belongs to another cluster, the stocks would be
+        // added to a cluster that the user did not mean.
+        let replicas = Replica::all(&config, context.frontend.caller());
+        let healths = join_all(replicas.iter().map(Replica::health)).await;
+        for frontend in [&context.frontend].into_iter().chain(also) {
+            let id = frontend.cluster_id().await;
+            let is_same = healths.iter().flatten().any(|health| health.cluster_id == id);
+            ensure!(is_same, "no replica in --config confirms that {} belongs to its cluster", frontend.url());
+        }
+
+        let mut own = Self { context, catalog: config.catalog.service, names: Vec::new() };
+        if let Err(error) = own.list(count).await {
+            own.remove().await;
+            return Err(error);
+        }
+        Ok(own)
+    }
+
+    async fn list(&mut self, count: usize) -> Result<()> {
+        let (run, mut signals) = (rand::random::<u32>(), Signals::handle()?);
+        for number in 0..count {
+            let name = StockName::new(&format!("{PREFIX}{run:08x}-{number}"))?;
+            let change = ListingChange::List { price: Cents::new(100)?, quantity: QUANTITY, max_quantity: None };
+            let result = self.change(name, change).await.result;
+            // A request with an unknown outcome may have added the stock, so it must be removed too.
+            if result.as_ref().err().is_none_or(|failure| failure.leaves_trade_unknown(false)) {
+                self.names.push(name);
+            }
+            result.with_context(|| format!("catalog at {}", self.catalog))?;
+            // A signal does not cancel the request above, because the removal could then overtake it.
+            ensure!(signals.next().now_or_never().is_none(), CliError::new(Exit::Interrupted, "interrupted"));
+        }
+        Ok(())
+    }
+
+    /// A failure is only a note, so that it does not hide the result of the experiment.
+    async fn remove(self) {
+        let removals = join_all(self.names.iter().map(|name| self.change(*name, ListingChange::Remove))).await;
+        for (name, removal) in self.names.iter().zip(removals) {
+            if let Err(failure) = removal.result
+                && failure.kind() != Some(ErrorKind::StockNotFound)
+            {
+                print_note(&format!("cannot remove a stock ({failure}); try again with: bazaar stocks remove {name}"));
+            }
+        }
+    }
+
+    async fn change(&self, name: StockName, change: ListingChange) -> Attempted<StockChanged> {
+        let listing = Listing { key: fresh_key(), name, change };
+        retrying(RETRY_BUDGET, || change_stock(self.context.frontend.caller(), &self.catalog, &listing)).await
+    }
+}

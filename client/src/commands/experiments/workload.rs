@@ -1,0 +1,101 @@
+//! `bazaar workload`: clients that look up and trade random stocks, and finally verify every acknowledged order.
+
+use std::{path::PathBuf, time::Duration};
+
+use anyhow::{Result, bail};
+use clap::Args;
+use tokio::signal::unix::SignalKind;
+
+use super::stocks::{Policy, StockArgs};
+use crate::{
+    commands::WAIT_S_MAX,
+    context::Context,
+    load::{Load, Plan, record::RecordFile},
+    output::{
+        exit::{CliError, Exit},
+        terminal::{Signals, progress_bar},
+    },
+};
+
+/// Each client has its own connection.
+const CLIENTS_MAX: u64 = 10_000;
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar workload
+  bazaar workload --requests 2000 --clients 8 --prob 0.5 --seed 1
+  bazaar workload --own-stocks --records acknowledged
+
+Each client looks up a random stock, and then buys or sells some of it with the given probability. At the end, the
+clients read all acknowledged orders again. 'mismatches: 0' means that every order exists and is unchanged.
+
+By default it trades the existing stocks. On a terminal it asks first; elsewhere it cannot ask, and starts at once.
+
+Ctrl-C, SIGHUP or SIGTERM ends the workload early, but still verifies its orders. The exit code is then 130, or 0 after
+SIGTERM, if no problem was found. The keys of all trades with an unknown outcome are printed.";
+
+#[derive(Debug, Clone, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct WorkloadArgs {
+    /// Total number of lookups. Each can be followed by a trade.
+    #[arg(long, default_value_t = 1_000)]
+    pub requests: u64,
+    /// Number of clients that run at the same time.
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=CLIENTS_MAX))]
+    pub clients: u64,
+    /// Probability of a trade after a lookup, from 0 to 1.
+    #[arg(long, default_value_t = 0.5, value_parser = parse_probability)]
+    pub prob: f64,
+    /// Seed of the random choices.
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+    /// Time limit for lookups and trades, in seconds.
+    #[arg(long, default_value_t = 120, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
+    pub deadline_s: u64,
+    /// How long to retry a failed request, in seconds.
+    #[arg(long, default_value_t = 60, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
+    pub retry_s: u64,
+    /// Append each acknowledged order to this file, for 'bazaar check --records'.
+    #[arg(long, value_name = "FILE")]
+    pub records: Option<PathBuf>,
+    #[command(flatten)]
+    pub stocks: StockArgs,
+}
+
+fn parse_probability(text: &str) -> Result<f64, String> {
+    match text.parse() {
+        Ok(probability) if (0.0..=1.0).contains(&probability) => Ok(probability),
+        _ => Err("expected a number from 0 to 1".into()),
+    }
+}
+
+pub async fn run(context: &Context, args: WorkloadArgs) -> Result<()> {
+    let retry_budget = Duration::from_secs(args.retry_s);
+    let workload = async |stocks| {
+        let mut signals = Signals::handle()?;
+        let plan = Plan {
+            stocks,
+            clients: args.clients,
+            lookups: Some(args.requests),
+            probability: args.prob,
+            seed: args.seed,
+            pause: Duration::ZERO,
+            time_limit: Some(Duration::from_secs(args.deadline_s)),
+            retry_budget,
+            records: args.records.as_deref().map(RecordFile::open).transpose()?,
+            progress: Some(progress_bar(context.printer.format, args.requests)),
+        };
+        Load::start(&context.frontend, plan).await?.finish(&mut signals).await
+    };
+    let policy = if args.prob > 0.0 { Policy::Ask } else { Policy::ReadOnly };
+    let (report, signal) = args.stocks.run(context, policy, None, retry_budget, workload).await?;
+    context.printer.print(&report);
+    match report.complaint() {
+        Some(complaint) => bail!(complaint),
+        // Ctrl-C is a failure, so that it also ends a script that runs this command.
+        None if signal.is_some_and(|signal| signal != SignalKind::terminate()) => {
+            bail!(CliError::new(Exit::Interrupted, "interrupted; all orders so far are correct"))
+        }
+        None => Ok(()),
+    }
+}
