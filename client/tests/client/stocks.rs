@@ -22,11 +22,12 @@ async fn an_import_changes_nothing_if_the_file_has_a_fault_and_retries_every_cha
     assert!(stderr.contains("line 3: price must be") && stderr.contains("line 4: expected 3 values"), "{stderr}");
     assert!(fake.state().keys.is_empty(), "a change was sent");
 
-    fs::write(&path, "name,price,quantity\nNewCo,9.99,500\nBoarCo,15.99,1\n").unwrap();
+    fs::write(&path, "name,price,quantity,colour\nNewCo,9.99,500,red\nBoarCo,15.99,1,\n").unwrap();
     fake.state().refused_trades = 1;
     fake.state().unknown_trades = 1;
     let output = bazaar(&fake, &import).await;
-    let expected = "added 1 stock (NewCo)\nalready listed and not changed: 1 stock (BoarCo)\n";
+    let expected = "added 1 stock (NewCo)\nalready listed and not changed: 1 stock (BoarCo)\n\
+                    another quantity in the file, not applied: 1 stock (BoarCo)\nignored columns: \"colour\"\n";
     assert_eq!((output.status.code(), text(&output.stdout).as_str()), (Some(0), expected), "{}", text(&output.stderr));
     let keys = fake.state().keys.clone();
     assert!(keys.len() == 3 && keys.iter().all(|key| *key == keys[0]), "{keys:?}");

@@ -1,9 +1,18 @@
 //! `bazaar stocks import`.
 
-use std::{collections::HashMap, fs, io, path::Path, time::Duration};
+use std::{
+    collections::HashMap,
+    fs,
+    io::{self, Read},
+    path::Path,
+    time::Duration,
+};
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{Address, Cents, ErrorKind, Listing, ListingChange, StockName, config::stocks_file::parse_stocks};
+use bazaar_domain::{
+    Address, Cents, ErrorKind, Listing, ListingChange, StockName,
+    config::stocks_file::{FIELDS, Import, import_stocks},
+};
 use bazaar_service::Caller;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
@@ -25,11 +34,13 @@ use crate::{
 pub(super) const EXAMPLES: &str = "\
 Examples:
   bazaar stocks import stocks.csv
+  bazaar stocks import export.csv --column name=SKU --column quantity=Stock
   bazaar stocks import config/stocks.toml
   bazaar stocks import - --output json
 
-The header of a CSV file is: name,price,quantity,max_quantity. The last column is optional. The whole file is checked
-before anything changes. After an interruption, run the command again: it continues.";
+A CSV file needs a header with the columns name, price and quantity; max_quantity is optional. Other columns are ignored,
+and named. Numbers can be formatted like 1,234.50 or 1.234,50, but are never rounded. The whole file is checked before
+anything changes. After an interruption, run the command again: it continues.";
 
 /// The leader combines changes that arrive together.
 const CHANGES_AT_ONCE: usize = 64;
@@ -45,6 +56,12 @@ struct ImportReport {
     unchanged: Vec<StockName>,
     /// Those of them that have another price in the file.
     other_prices: Vec<OtherPrice>,
+    /// Those that have another quantity in the file.
+    other_quantities: Vec<StockName>,
+    /// Those that have a maximum in the file. It cannot be compared, because lookups do not show it.
+    unapplied_max_quantities: Vec<StockName>,
+    /// What was ignored or interpreted in the file.
+    notes: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -57,11 +74,15 @@ struct OtherPrice {
 impl Report for ImportReport {
     fn to_text(&self, _colour: bool) -> String {
         let mut lines = Vec::new();
-        if !self.added.is_empty() {
-            lines.push(format!("added {}", named(&self.added)));
-        }
-        if !self.unchanged.is_empty() {
-            lines.push(format!("already listed and not changed: {}", named(&self.unchanged)));
+        for (what, stocks) in [
+            ("added", &self.added),
+            ("already listed and not changed:", &self.unchanged),
+            ("another quantity in the file, not applied:", &self.other_quantities),
+            ("max_quantity in the file, not applied:", &self.unapplied_max_quantities),
+        ] {
+            if !stocks.is_empty() {
+                lines.push(format!("{what} {}", named(stocks)));
+            }
         }
         lines.extend(self.other_prices.iter().map(|OtherPrice { name, price, price_in_file }| {
             format!(
@@ -69,6 +90,7 @@ impl Report for ImportReport {
                  {price_in_file}"
             )
         }));
+        lines.extend(self.notes.iter().cloned());
         lines.join("\n")
     }
 }
@@ -81,36 +103,50 @@ fn named(stocks: &[StockName]) -> String {
     format!("{} ({})", counted(stocks.len() as u64, "stock"), names.join(", "))
 }
 
-pub(super) async fn run(context: &Context, file: &Path) -> Result<()> {
+/// Parses a value of `--column`.
+pub(super) fn parse_column(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((field, column)) if FIELDS.contains(&field) => Ok((field.into(), column.into())),
+        _ => Err(format!("expected FIELD=COLUMN, where FIELD is one of {}", FIELDS.join(", "))),
+    }
+}
+
+pub(super) async fn run(context: &Context, file: &Path, columns: &[(String, String)]) -> Result<()> {
     let shown = file.display();
-    let text = if file == Path::new("-") { io::read_to_string(io::stdin()) } else { fs::read_to_string(file) };
-    let stocks = parse_stocks(&text.with_context(|| format!("cannot read {shown}"))?).map_err(|faults| {
+    let bytes = if file == Path::new("-") { io::stdin().lock().bytes().collect() } else { fs::read(file) };
+    let bytes = bytes.with_context(|| format!("cannot read {shown}"))?;
+    let Import { stocks, notes } = import_stocks(&bytes, columns).map_err(|faults| {
         CliError::new(Exit::Usage, format!("cannot import {shown}, so nothing was changed: {faults}"))
     })?;
     let (caller, catalog) = (context.frontend.caller(), context.cluster()?.catalog.service);
     let work = import(caller, &catalog, stocks);
     let report = context.printer.wait_for("all stocks to be added", work).await?;
-    context.printer.print(&report);
+    context.printer.print(&ImportReport { notes, ..report });
     Ok(())
 }
 
 async fn import(caller: &Caller, catalog: &Address, stocks: Vec<Listing>) -> Result<ImportReport> {
     let url = caller.url(catalog, "");
     let existing = catalog_stocks(caller, catalog).await.map_err(|failure| catalog_error(&url, &failure))?;
-    let prices: HashMap<StockName, Cents> = existing.into_iter().map(|stock| (stock.name, stock.price)).collect();
+    let existing: HashMap<_, _> = existing.into_iter().map(|stock| (stock.name, stock)).collect();
     let mut report = ImportReport::default();
     let mut new = Vec::new();
     for listing in stocks {
-        let Some(price) = prices.get(&listing.name).copied() else {
+        let Some(stock) = existing.get(&listing.name) else {
             // The key in the file belongs to the first start.
             new.push(Listing { key: fresh_key(), ..listing });
             continue;
         };
         report.unchanged.push(listing.name);
-        if let ListingChange::List { price: price_in_file, .. } = listing.change
-            && price != price_in_file
-        {
-            report.other_prices.push(OtherPrice { name: listing.name, price, price_in_file });
+        let ListingChange::List { price, quantity, max_quantity } = listing.change else { continue };
+        if price != stock.price {
+            report.other_prices.push(OtherPrice { name: stock.name, price: stock.price, price_in_file: price });
+        }
+        if quantity != stock.quantity {
+            report.other_quantities.push(stock.name);
+        }
+        if max_quantity.is_some() {
+            report.unapplied_max_quantities.push(stock.name);
         }
     }
     let count = new.len();

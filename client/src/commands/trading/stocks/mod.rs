@@ -104,6 +104,9 @@ enum StocksCommand {
     Import {
         /// TOML file like config/stocks.toml, or CSV with a header; '-' for standard input.
         file: PathBuf,
+        /// Read a field from a CSV column with another name. Can be repeated.
+        #[arg(long, value_name = "FIELD=COLUMN", value_parser = import::parse_column)]
+        column: Vec<(String, String)>,
     },
 }
 
@@ -153,7 +156,7 @@ impl Report for ChangeReport {
 pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
     let (name, change, KeyArgs { key }) = match args.command {
         None | Some(StocksCommand::List) => return list(context).await,
-        Some(StocksCommand::Import { file }) => return import::run(context, &file).await,
+        Some(StocksCommand::Import { file, column }) => return import::run(context, &file, &column).await,
         Some(StocksCommand::Add { name, price, quantity, max_quantity, key }) => {
             (name, ListingChange::List { price, quantity, max_quantity }, key)
         }

@@ -1,4 +1,9 @@
 //! Files with stocks: TOML like `config/stocks.toml`, or CSV with a header.
+//!
+//! Nothing is dropped or changed silently: a value is read exactly, named in a note, or the whole file is rejected.
+
+mod csv;
+mod numbers;
 
 use std::collections::HashMap;
 
@@ -11,23 +16,78 @@ use crate::{
     values::{Cents, IdempotencyKey, InvalidValue, StockName},
 };
 
-const FIELDS: [&str; 4] = ["name", "price", "quantity", "max_quantity"];
+/// What a file says about a stock. Only the last one is optional.
+pub const FIELDS: [&str; 4] = ["name", "price", "quantity", "max_quantity"];
 /// Most faults in one error.
-const FAULTS_SHOWN_MAX: usize = 50;
+const FAULTS_SHOWN_MAX: usize = 6;
+/// Most characters of a value in a message.
+const QUOTED_CHARS_MAX: usize = 40;
 
 /// Parses and validates a file with stocks. The keys of the listings depend only on the names, so a catalog that starts
 /// again with an empty data directory does not list the stocks twice.
 ///
 /// # Errors
-/// One line with every fault, each with its line in the file.
+/// One line with the first faults, each with its line in the file. An unknown field or column is a fault.
 pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
+    let (import, ignored) = parse(text, &[])?;
+    if !ignored.is_empty() {
+        return Err(ConfigError(format!("unknown columns {}, expected {}", ignored.join(", "), FIELDS.join(", "))));
+    }
+    Ok(import.stocks)
+}
+
+#[derive(Debug)]
+pub struct Import {
+    /// At least one, each with its own name.
+    pub stocks: Vec<Listing>,
+    /// What was ignored or interpreted. The caller must show these to the user.
+    pub notes: Vec<String>,
+}
+
+/// Like [`parse_stocks`], for a file that another program has exported: it may have other columns and another encoding.
+/// `renamed` pairs some of the [`FIELDS`] with the names of their columns.
+pub fn import_stocks(file: &[u8], renamed: &[(String, String)]) -> Result<Import, ConfigError> {
+    let text = decode(file);
+    if text.contains('\0') {
+        return Err(ConfigError("this is not a text file; save it as CSV in UTF-8".into()));
+    }
+    let (mut import, ignored) = parse(&text, renamed)?;
+    if !ignored.is_empty() {
+        import.notes.push(format!("ignored columns: {}", ignored.join(", ")));
+    }
+    Ok(import)
+}
+
+/// A wrong guess of the encoding cannot change a stock, because names and digits are ASCII.
+fn decode(file: &[u8]) -> String {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        // Half a character at the end becomes NUL, so that the truncated file is rejected.
+        let units: Vec<u16> = file.chunks(2).map(|pair| unit(pair.try_into().unwrap_or_default())).collect();
+        String::from_utf16_lossy(&units)
+    };
+    match (file, str::from_utf8(file)) {
+        (_, Ok(text)) => text.to_owned(),
+        ([0xff, 0xfe, ..], _) => utf16(u16::from_le_bytes),
+        ([0xfe, 0xff, ..], _) => utf16(u16::from_be_bytes),
+        ([0xef, 0xbb, 0xbf, ..], _) => String::from_utf8_lossy(file).into_owned(),
+        // Excel writes Windows-1252 by default. Of its differences from Latin-1, only the euro sign matters here.
+        _ => file.iter().map(|byte| if *byte == 0x80 { '€' } else { char::from(*byte) }).collect(),
+    }
+}
+
+/// Also returns the names of the ignored columns.
+fn parse(text: &str, renamed: &[(String, String)]) -> Result<(Import, Vec<String>), ConfigError> {
     // Editors on some systems add a byte order mark.
     let text = text.trim_start_matches('\u{feff}');
-    let first = text.lines().find(|line| !is_empty(line));
-    let Some(first) = first else { return Err(ConfigError("no stocks; add at least one".into())) };
+    let first = text.lines().find(|line| !is_comment(line)).unwrap_or_default().trim();
+    let has_key = first.split_once('=').is_some_and(|(key, _)| key.trim() == "stock" || FIELDS.contains(&key.trim()));
     let mut faults = Faults::default();
-    let entries =
-        if first.contains(['[', '=']) { toml_entries(text, &mut faults)? } else { csv_entries(text, &mut faults) };
+    let (notes, entries, ignored) = if first.starts_with('[') || has_key {
+        (Vec::new(), toml_entries(text, &mut faults)?, Vec::new())
+    } else {
+        let (mut entries, ignored) = csv::entries(text, renamed, &mut faults)?;
+        (numbers::normalize(&mut entries, &mut faults), entries, ignored)
+    };
     let (mut stocks, mut lines) = (Vec::with_capacity(entries.len()), HashMap::new());
     for entry in &entries {
         let Some(listing) = entry.listing(&mut faults) else { continue };
@@ -37,10 +97,22 @@ pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
         stocks.push(listing);
     }
     faults.into_result()?;
-    if stocks.is_empty() { Err(ConfigError("no stocks; add at least one".into())) } else { Ok(stocks) }
+    if stocks.is_empty() {
+        Err(ConfigError("no stocks; add at least one".into()))
+    } else {
+        Ok((Import { stocks, notes }, ignored))
+    }
 }
 
-fn is_empty(line: &str) -> bool {
+fn quoted(value: &str) -> String {
+    match value.char_indices().nth(QUOTED_CHARS_MAX) {
+        Some((end, _)) => format!("{:?}...", &value[..end]),
+        None => format!("{value:?}"),
+    }
+}
+
+/// Whether a line is a comment or empty.
+fn is_comment(line: &str) -> bool {
     let line = line.trim();
     line.is_empty() || line.starts_with('#')
 }
@@ -86,7 +158,7 @@ impl Entry {
             faults.add(*line, format!("unknown field {name:?}, expected one of {}", FIELDS.join(", ")));
         }
         let name: Option<StockName> = self.required("name", faults).and_then(|field| field.read(faults, str::parse));
-        let price: Option<Cents> = self.required("price", faults).and_then(|field| field.read(faults, str::parse));
+        let price: Option<Cents> = self.required("price", faults).and_then(|field| field.read(faults, price));
         let quantity = self.required("quantity", faults).and_then(|field| field.read(faults, |text| amount(text, 0)));
         let max_quantity = match self.field("max_quantity") {
             Some(field) => Some(field.read(faults, |text| amount(text, 1))?),
@@ -116,8 +188,17 @@ impl Entry {
 impl Field {
     fn read<T>(&self, faults: &mut Faults, parse: impl Fn(&str) -> Result<T, InvalidValue>) -> Option<T> {
         let parsed = parse(&self.value);
-        parsed.map_err(|invalid| faults.add(self.line, format!("{invalid}, got {:?}", self.value))).ok()
+        parsed.map_err(|invalid| faults.add(self.line, format!("{invalid}, got {}", quoted(&self.value)))).ok()
     }
+}
+
+fn price(text: &str) -> Result<Cents, InvalidValue> {
+    // Parsing alone would round 1.00000001, and accept 1.23E+05, from which a spreadsheet has cut digits.
+    let decimals = text.split_once('.').map_or(0, |(_, decimals)| decimals.trim_end_matches('0').len());
+    if text.parse::<Cents>().is_ok() && (decimals > 2 || text.contains(['e', 'E'])) {
+        return Err(InvalidValue("price must have at most two decimals and no exponent".into()));
+    }
+    text.parse()
 }
 
 fn amount(text: &str, min: u64) -> Result<u64, InvalidValue> {
@@ -131,8 +212,7 @@ fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<Entry>, ConfigErr
     let line = |position: usize| ends.partition_point(|end| *end < position) + 1;
     let mut entries = Vec::new();
     for (key, value) in document.get_ref() {
-        let stocks = value.get_ref().as_array().filter(|_| key.get_ref() == "stock");
-        let Some(stocks) = stocks else {
+        let ("stock", Some(stocks)) = (&**key.get_ref(), value.get_ref().as_array()) else {
             faults.add(line(key.span().start), format!("expected [[stock]], got {:?}", key.get_ref()));
             continue;
         };
@@ -151,23 +231,4 @@ fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<Entry>, ConfigErr
         }
     }
     Ok(entries)
-}
-
-/// No valid value contains a comma, a quote or a line break, so there is nothing to unescape.
-fn csv_entries(text: &str, faults: &mut Faults) -> Vec<Entry> {
-    let values = |line: &str| line.split(',').map(|value| value.trim().trim_matches('"').to_owned()).collect();
-    let mut lines = text.lines().zip(1..).filter(|(line, _)| !is_empty(line));
-    let header: Vec<String> = lines.next().map_or_else(Vec::new, |(line, _)| values(&line.to_lowercase()));
-    let entry = |(text, line): (&str, usize)| {
-        let values: Vec<String> = values(text);
-        if values.len() != header.len() {
-            faults.add(line, format!("expected {} values like in the header, got {}", header.len(), values.len()));
-            return None;
-        }
-        // An empty value is a missing one.
-        let fields = header.iter().zip(values).filter(|(_, value)| !value.is_empty());
-        let fields = fields.map(|(name, value)| Field { line, name: name.clone(), value }).collect();
-        Some(Entry { line, fields })
-    };
-    lines.filter_map(entry).collect()
 }

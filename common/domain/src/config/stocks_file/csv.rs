@@ -1,0 +1,137 @@
+//! CSV as spreadsheets and shops write it.
+
+use csv::{ReaderBuilder, StringRecord};
+
+use super::{Entry, FIELDS, Faults, Field, is_comment, quoted};
+use crate::config::ConfigError;
+
+const DELIMITERS: [u8; 4] = *b"|\t;,";
+/// Most names of columns in an error.
+const COLUMNS_SHOWN_MAX: usize = 8;
+
+/// Returns the stocks, and the names of the ignored columns. `renamed` is as in [`super::import_stocks`].
+pub(super) fn entries(
+    text: &str,
+    renamed: &[(String, String)],
+    faults: &mut Faults,
+) -> Result<(Vec<Entry>, Vec<String>), ConfigError> {
+    let names = FIELDS.map(|field| renamed.iter().find(|(of, _)| of == field).map_or(field, |(_, name)| name));
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let (mut rest, mut line) = (text.as_str(), 1);
+    // Excel's `sep=;` can be skipped, because the header shows the delimiter. A header can also begin with '#', as the
+    // name of a column with row numbers.
+    while let Some((first, others)) = rest.split_once('\n') {
+        let is_blank = first.bytes().all(|byte| DELIMITERS.contains(&byte));
+        let is_header = matches!(first.as_bytes(), [b'#', next, ..] if DELIMITERS.contains(next));
+        if is_header || !(is_blank || is_comment(first) || first.trim_start_matches('"').starts_with("sep=")) {
+            break;
+        }
+        (rest, line) = (others, line + 1);
+    }
+    let reader = |delimiter| {
+        ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(rest.as_bytes())
+    };
+    // The right delimiter yields the most known columns. If there are none, the error should list the most columns.
+    let delimiter = DELIMITERS.into_iter().max_by_key(|delimiter| {
+        let header = reader(*delimiter).headers().cloned().unwrap_or_default();
+        (header.iter().filter(|cell| names.map(simplified).contains(&simplified(cell))).count(), header.len())
+    });
+    let mut reader = reader(delimiter.expect("there are delimiters"));
+
+    let (mut entries, mut header, mut row, mut start) = (Vec::new(), None, StringRecord::new(), 0);
+    while reader.read_record(&mut row).map_err(|error| ConfigError(error.to_string()))? {
+        // The reader skips empty lines, so they are counted here.
+        let consumed = &rest[start..reader.position().byte() as usize];
+        let source = consumed.trim_start_matches('\n');
+        let at = line + consumed.len() - source.len();
+        (start, line) = (start + consumed.len(), line + consumed.matches('\n').count());
+        if !is_quoted_correctly(source, &row) {
+            let reason = "a value begins with a quote, but does not end with one; write a quote in a value as \"\"";
+            return Err(ConfigError(format!("line {at}: {reason}")));
+        }
+        // A row of several values is never a comment: "#1001" is a common number of an article or an order.
+        if row.iter().all(|cell| cell.trim().is_empty()) || (row.len() == 1 && is_comment(source)) {
+            continue;
+        }
+        match &header {
+            None => header = Some(Header::parse(&row, names).map_err(|why| ConfigError(format!("line {at}: {why}")))?),
+            // Even a surplus empty value is a fault: a decimal comma without quotes may have shifted the others.
+            Some(Header { width, .. }) if row.len() != *width => {
+                faults.add(at, format!("expected {width} values like in the header, got {}", row.len()));
+            }
+            Some(Header { fields, .. }) => {
+                let field = |&(name, column): &(&str, usize)| Field {
+                    line: at,
+                    name: name.into(),
+                    value: trimmed(&row[column]).into(),
+                };
+                // An empty value is a missing one.
+                let fields = fields.iter().map(field).filter(|field| !field.value.is_empty()).collect();
+                entries.push(Entry { line: at, fields });
+            }
+        }
+    }
+    Ok((entries, header.map(|header| header.ignored).unwrap_or_default()))
+}
+
+/// Whether each quoted value in `source` follows RFC 4180. The csv crate accepts any input: it would read `"1"5` as 15,
+/// and take all rows after an unclosed quote as part of one value.
+fn is_quoted_correctly(mut source: &str, row: &StringRecord) -> bool {
+    for cell in row {
+        let written = if source.starts_with('"') { format!("\"{}\"", cell.replace('"', "\"\"")) } else { cell.into() };
+        let Some(rest) = source.strip_prefix(&written) else { return false };
+        source = rest.get(1..).unwrap_or_default();
+    }
+    true
+}
+
+/// A value without spaces around it. After a space, the reader has left the quotes in place.
+fn trimmed(cell: &str) -> &str {
+    cell.trim().strip_prefix('"').and_then(|inner| inner.strip_suffix('"')).unwrap_or(cell.trim())
+}
+
+/// Makes `Max Quantity` equal to `max_quantity`.
+fn simplified(column: &str) -> String {
+    trimmed(column).to_lowercase().replace([' ', '_', '-', '.'], "")
+}
+
+struct Header {
+    width: usize,
+    /// Each field that the file has, with its column.
+    fields: Vec<(&'static str, usize)>,
+    ignored: Vec<String>,
+}
+
+impl Header {
+    /// `names` are the names of the columns for [`FIELDS`].
+    fn parse(row: &StringRecord, names: [&str; FIELDS.len()]) -> Result<Self, String> {
+        let cells: Vec<String> = row.iter().map(simplified).collect();
+        // To ignore a misspelt maximum would list the stocks without their limits.
+        let resembles_maximum =
+            |cell: &String| matches!(cell.as_str(), "max" | "maximum") || (cell.contains("max") && cell.contains('q'));
+        let (mut fields, mut missing) = (Vec::new(), Vec::new());
+        for (field, name) in FIELDS.into_iter().zip(names) {
+            let columns: Vec<usize> = (0..cells.len()).filter(|column| cells[*column] == simplified(name)).collect();
+            match columns[..] {
+                [column] => fields.push((field, column)),
+                [] if name == "max_quantity" && !cells.iter().any(resembles_maximum) => {}
+                [] => missing.push(name),
+                _ => return Err(format!("the header has {} columns for {field}; keep one", columns.len())),
+            }
+        }
+        let others = row.iter().enumerate().filter(|(column, _)| fields.iter().all(|(_, used)| used != column));
+        let name = |(column, cell): (usize, &str)| {
+            if cell.is_empty() { format!("number {}", column + 1) } else { quoted(cell) }
+        };
+        let mut ignored: Vec<String> = others.map(name).collect();
+        if missing.is_empty() {
+            return Ok(Self { width: row.len(), fields, ignored });
+        }
+        if ignored.len() > COLUMNS_SHOWN_MAX {
+            ignored.splice(COLUMNS_SHOWN_MAX.., ["...".into()]);
+        }
+        let others = if ignored.is_empty() { "none".into() } else { ignored.join(", ") };
+        let next = "add or rename columns, or import with --column FIELD=COLUMN";
+        Err(format!("the header lacks {} (other columns: {others}); {next}", missing.join(" and ")))
+    }
+}

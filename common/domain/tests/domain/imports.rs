@@ -1,0 +1,75 @@
+//! CSV files of spreadsheets and shops.
+
+use bazaar_domain::config::stocks_file::{import_stocks, parse_stocks};
+use proptest::prelude::*;
+
+/// The notes about a file, which must have the one stock below.
+fn notes(file: impl AsRef<[u8]>) -> String {
+    let shown = String::from_utf8_lossy(file.as_ref());
+    let import = import_stocks(file.as_ref(), &[]).unwrap_or_else(|error| panic!("{shown:?}: {error}"));
+    assert_eq!(import.stocks, parse_stocks("name,price,quantity\n007,1234.5,2000").unwrap(), "{shown:?}");
+    import.notes.join("; ")
+}
+
+#[test]
+fn encodings_delimiters_and_number_formats_do_not_change_a_stock() {
+    for file in [
+        "\u{feff}Quantity, \"NAME\",Price,Max Quantity\r\n\r\n2000.0,\"007\",\"1,234.50\",\r\n,,,\r\n",
+        "sep=;\rname;price;quantity\r007;1.234,5;2 000\r",
+        "\t\t\nname\tprice\tquantity\n# a comment\n007\t1'234.5000\t2000.0000",
+        "name|price|quantity\n007|1\u{202f}234,50|2000,00",
+    ] {
+        assert_eq!(notes(file), "");
+        for order in [u16::to_le_bytes, u16::to_be_bytes] {
+            notes([0xfeff].into_iter().chain(file.encode_utf16()).flat_map(order).collect::<Vec<u8>>());
+        }
+    }
+}
+
+#[test]
+fn whatever_is_left_out_or_interpreted_is_named() {
+    let shop = "#,name,a=[b;c],price,quantity,\n#1,007,\"5\"\", x\n\ny\",1234.5,2000,3\" wide";
+    assert_eq!(notes(shop), r##"ignored columns: "#", "a=[b;c]", number 6"##);
+    assert!(parse_stocks(shop).is_err(), "nobody reads notes when the catalog starts");
+    let windows = notes(b"name;price;quantity;Gr\xf6\xdfe\n007;1234,50\xa0\x80;2.000;\xe4");
+    assert!(["Größe", "sign €", "\"2.000\" in line 2 as 2000"].iter().all(|note| windows.contains(note)), "{windows}");
+    let renamed = import_stocks(b"SKU,Name,Price,Quantity\nA,a mug,1,1", &[("name".into(), "sku".into())]).unwrap();
+    assert_eq!((renamed.stocks[0].name.as_str(), &*renamed.notes[0]), ("A", "ignored columns: \"Name\""));
+}
+
+#[test]
+fn a_value_that_could_be_changed_or_lost_is_an_error() {
+    let fails = |file: &str, expected: &str| {
+        let error = import_stocks(file.as_bytes(), &[]).expect_err(file).to_string();
+        assert!(error.contains(expected), "{file:?}: {error}");
+    };
+    fails("PK\x03\x04\0\0", "save it as CSV");
+    fails("name,prise,quantity\nA,1,1", "line 1: the header lacks price (other columns: \"prise\")");
+    fails("name,price,quantity,max_qty\nA,1,1,5", "lacks max_quantity");
+    fails("name,price,Price,quantity\nA,1,2,1", "2 columns for price");
+    for price in ["0.125", "1.00000001", "1E+03", "1e3", "-1", "(1)", "5%", "1,23,4", "$", "NaN", ""] {
+        fails(&format!("name;price;quantity\nA;{price};1"), "line 2: price");
+    }
+    for (rows, expected) in [
+        ("A,1,1,\"open\nB,1,1,", "line 2: a value begins with a quote"),
+        ("A,1,1,\"open\nB,1,1,\"x\"", "line 2: a value begins with a quote"),
+        ("A,\"1\"5,1,", "line 2: a value begins with a quote"),
+        ("A,1,1,\"x\r\ny\"\r\n\r\nB,1,50,3,", "line 5: expected 4 values"),
+        ("A,1,1,\n#B,1,1,", "line 3: stock name"),
+        ("4.00638E+12,1,1,", "line 2: stock name"),
+        ("A,1,2.5,", "line 2: expected a whole number"),
+        ("A,1,1.000,", "can mean 1 or 1000"),
+        ("A,1.5,1.000,\nB,\"1,5\",1,", "can mean 1 or 1000"),
+        ("A,1.005,1,\nB,1.5,1,", "at most two decimals"),
+        ("A,$1,1,\nB,£1,1,", "line 3: all prices must have the same currency"),
+    ] {
+        fails(&format!("name,price,quantity,text\n{rows}"), expected);
+    }
+}
+
+proptest! {
+    #[test]
+    fn no_text_causes_a_panic(file in "(name,price,quantity\n)?[A10.,;\"#€ \r\n\u{feff}]{0,30}") {
+        let _ = import_stocks(file.as_bytes(), &[]);
+    }
+}
