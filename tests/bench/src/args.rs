@@ -26,7 +26,7 @@ pub struct Args {
     /// Add N orders to the store before measuring.
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=ORDERS_MAX))]
     pub orders: u64,
-    /// Trade through 64 connections for this long, and print a line per minute instead of the table.
+    /// Trade through 64 connections for this long, with a row for each minute.
     #[arg(long, value_name = "MINUTES", conflicts_with_all = ["peers", "only", "quick"],
           value_parser = clap::value_parser!(u64).range(1..=SOAK_MINUTES_MAX))]
     pub soak: Option<u64>,

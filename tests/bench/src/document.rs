@@ -5,16 +5,7 @@ use std::{fs, path::Path};
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use crate::{
-    bazaar::bytes::OrderBytes,
-    goals::{Verdict, verdicts},
-    machine::Machine,
-    point::Point,
-    progress::report_point,
-    ratios::{Ratio, ratios},
-    repeat::Timing,
-    soak::Soak,
-};
+use crate::{machine::Machine, point::Point, progress::report_point, repeat::Timing};
 
 #[derive(Debug, Clone, Serialize)]
 pub struct Document {
@@ -24,10 +15,6 @@ pub struct Document {
     /// Orders in the store before the first row.
     pub orders_at_start: u64,
     pub points: Vec<Point>,
-    pub order_bytes: Option<OrderBytes>,
-    pub goals: Vec<Verdict>,
-    pub ratios: Vec<Ratio>,
-    pub soak: Option<Soak>,
     /// Errors that ended the measurement of a system; its later rows are missing.
     pub failures: Vec<String>,
 }
@@ -40,10 +27,6 @@ impl Document {
             notes: Vec::new(),
             orders_at_start: 0,
             points: Vec::new(),
-            order_bytes: None,
-            goals: Vec::new(),
-            ratios: Vec::new(),
-            soak: None,
             failures: Vec::new(),
         })
     }
@@ -51,12 +34,6 @@ impl Document {
     pub fn add(&mut self, point: Point) {
         report_point(&point);
         self.points.push(point);
-    }
-
-    /// Compares the rows with the goals and the peers.
-    pub fn conclude(&mut self) {
-        self.goals = verdicts(&self.points, self.order_bytes);
-        self.ratios = ratios(&self.points);
     }
 
     /// Replaces the file atomically, so that a failure keeps the old one.

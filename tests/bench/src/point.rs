@@ -41,6 +41,8 @@ pub struct Point {
     /// Mean time of each stage of a trade.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub stages_us: BTreeMap<String, f64>,
+    /// The size of a trade as the client sends it, in rows with single trades.
+    pub sent_bytes: Option<usize>,
     pub repeats: Vec<Repeat>,
 }
 
@@ -67,6 +69,7 @@ impl Point {
             ),
             resident_mib: BTreeMap::new(),
             stages_us: BTreeMap::new(),
+            sent_bytes: None,
             repeats,
         }
     }

@@ -18,6 +18,8 @@ pub struct Timing {
 
 impl Timing {
     pub const FULL: Self = Self { warm_up_s: 2, duration_s: 8, repeats: 3 };
+    /// One row per minute.
+    pub const SOAK: Self = Self { warm_up_s: 0, duration_s: 60, repeats: 1 };
     /// Only to check that everything works.
     pub const QUICK: Self = Self { warm_up_s: 1, duration_s: 1, repeats: 1 };
 }
@@ -42,7 +44,9 @@ pub async fn repeats(
     timing: Timing,
     mut load: impl AsyncFnMut(u64) -> Result<LoadResult>,
 ) -> Result<Vec<Repeat>> {
-    load(timing.warm_up_s).await?;
+    if timing.warm_up_s > 0 {
+        load(timing.warm_up_s).await?;
+    }
     let mut repeats = Vec::new();
     for _ in 0..timing.repeats {
         repeats.push(repeat(groups, load(timing.duration_s)).await?);

@@ -28,11 +28,14 @@ pub async fn run(args: Args) -> Result<()> {
         machine::require_disk()?;
         Some(lock()?)
     };
-    let timing = if args.quick { Timing::QUICK } else { Timing::FULL };
+    let timing = match (args.soak, args.quick) {
+        (Some(_), _) => Timing::SOAK,
+        (None, true) => Timing::QUICK,
+        (None, false) => Timing::FULL,
+    };
     let mut document = Document::new(timing)?;
     document.notes = notes(&args);
     measure(&args, &rows, &mut document).await;
-    document.conclude();
     print_line(table::show(&document));
     let failures = document.failures.join("; ");
     if let Some(file) = args.out {

@@ -1,22 +1,23 @@
 //! Measures the service.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 use crate::{
     args::Args,
     bazaar::{Bazaar, Load, bare::Bare},
     document::Document,
-    goals::COSTS,
+    machine,
     plan::{BARE, LOOKUPS, Row, Work},
     point::Point,
     progress::report,
     repeat::{Timing, repeat, repeats},
-    soak::Soak,
 };
 
 /// Orders that the store must have before reads are measured.
 const READABLE_ORDERS_MIN: u64 = 100_000;
 const READABLE_ORDERS_QUICK_MIN: u64 = 1_000;
+/// With less free space, a soak ends early.
+const FREE_BYTES_MIN: u64 = 2 << 30;
 
 pub async fn measure_service(args: &Args, wanted: &[&Row], document: &mut Document) -> Result<()> {
     report("starting a new cluster");
@@ -26,13 +27,28 @@ pub async fn measure_service(args: &Args, wanted: &[&Row], document: &mut Docume
         document.orders_at_start = bazaar.fill(args.orders).await?;
     }
     if let Some(minutes) = args.soak {
-        document.soak.insert(Soak::default()).run(&bazaar, minutes).await?;
+        soak(&bazaar, minutes, document).await?;
     } else {
         for row in wanted {
             measure_row(&bazaar, row, document).await?;
         }
     }
     bazaar.check_consistency().await
+}
+
+/// Trades for a long time. A row for each minute shows whether the service becomes slower or larger.
+async fn soak(bazaar: &Bazaar, minutes: u64, document: &mut Document) -> Result<()> {
+    let load = Load { kind: "trade", connections: 64, batch_size: None };
+    let first = bazaar.status().await?;
+    for minute in 1..=minutes {
+        let row = Row { name: format!("minute-{minute}"), clients: load.connections, work: Work::Bazaar(load) };
+        measure_row(bazaar, &row, document).await?;
+        let free = machine::free_bytes()?;
+        ensure!(free > FREE_BYTES_MIN, "stopped after {minute} minutes: the disk has only {} MiB left", free >> 20);
+    }
+    let last = bazaar.status().await?;
+    document.notes.push(format!("{} orders, {} elections", last.orders - first.orders, last.term - first.term));
+    Ok(())
 }
 
 async fn measure_row(bazaar: &Bazaar, row: &Row, document: &mut Document) -> Result<()> {
@@ -53,10 +69,10 @@ async fn measure_row(bazaar: &Bazaar, row: &Row, document: &mut Document) -> Res
         if load.kind == "trade" && bazaar.status().await?.term == term {
             point.stages_us = bazaar.stages().await?.means_us_since(&stages);
         }
+        if load.kind == "trade" {
+            point.sent_bytes = Some(bazaar.trade_bytes().await?);
+        }
         document.add(point);
-    }
-    if row.name == COSTS {
-        document.order_bytes = Some(bazaar.order_bytes().await?);
     }
     if bazaar.status().await?.term != term {
         document

@@ -1,15 +1,16 @@
 //! Formats the results as text.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::collections::BTreeMap;
 
 use comfy_table::{Table, presets};
 
 use crate::{
     bazaar::stages::STAGES,
     document::Document,
-    goals::{COSTS, Verdict, best_batch, replica_bytes},
+    goals::verdicts,
+    machine::Machine,
     point::{NOISE_PERCENT_MAX, Point},
-    soak::Soak,
+    repeat::Timing,
 };
 
 /// Groups of processes, in the order of their columns.
@@ -17,51 +18,35 @@ const GROUPS: [&str; 10] =
     ["frontend", "catalog", "leader", "follower_a", "follower_b", "followers", "primary", "standbys", "bare", "client"];
 
 pub fn show(document: &Document) -> String {
-    let mut parts = vec![head(document)];
-    if !document.points.is_empty() {
-        parts.push(rows(document));
-        parts.extend(costs("CPU time per operation, microseconds", &document.points, |point| {
-            &point.cpu_us_per_operation
-        }));
-        parts
-            .extend(costs("resident memory at the end of the row, MiB", &document.points, |point| &point.resident_mib));
-        parts.extend(stages(&document.points));
+    let Document { machine, timing, points, notes, failures, .. } = document;
+    let Machine { time, revision, cores, processor, memory_mib, kernel, file_system } = machine;
+    let revision = revision.as_deref().unwrap_or("unknown");
+    let stages = STAGES.map(|(name, ..)| name);
+    let mut parts = vec![
+        format!(
+            "{time}, revision {revision}: {cores} cores ({processor}), {memory_mib} MiB, Linux {kernel}, {file_system}\n"
+        ),
+        rates(points, *timing),
+        details("CPU time per operation, microseconds", &GROUPS, points, |point| &point.cpu_us_per_operation),
+        details("bytes written to disk per operation", &GROUPS, points, |point| &point.written_bytes_per_operation),
+        details("resident memory at the end of the row, MiB", &GROUPS, points, |point| &point.resident_mib),
+        details("mean time of each stage of a trade, microseconds", &stages, points, |point| &point.stages_us),
+        ratios(points),
+    ];
+    if points.iter().any(Point::is_noisy) {
+        parts.push(format!(
+            "NOISY: others used more than {NOISE_PERCENT_MAX} % of the CPU; measure again when it is idle"
+        ));
     }
-    parts.extend(bytes(document));
-    parts.extend(
-        best_batch(&document.points).map(|point| format!("best batch: {}, {:.0}/s", point.name, point.rate_per_s)),
-    );
-    parts.extend(ratios(document));
-    parts.extend(document.soak.as_ref().map(Soak::conclusion));
-    parts.push(prefixed("note", &document.notes));
-    parts.push(prefixed("FAILED", &document.failures));
+    parts.extend(notes.iter().map(|note| format!("note: {note}")));
+    parts.extend(failures.iter().map(|failure| format!("FAILED: {failure}")));
     parts.retain(|part| !part.is_empty());
-    parts.join("\n\n")
+    parts.join("\n")
 }
 
-fn prefixed(word: &str, lines: &[String]) -> String {
-    lines.iter().map(|line| format!("{word}: {line}")).collect::<Vec<_>>().join("\n")
-}
-
-fn head(document: &Document) -> String {
-    let machine = &document.machine;
-    format!(
-        "{}, revision {}: {} cores ({}), {} MiB, Linux {}, {}",
-        machine.time,
-        machine.revision.as_deref().unwrap_or("unknown"),
-        machine.cores,
-        machine.processor,
-        machine.memory_mib,
-        machine.kernel,
-        machine.file_system,
-    )
-}
-
-fn rows(document: &Document) -> String {
-    let mut rows = table(&["ROW", "CLIENTS", "RATE/S", "P50 MS", "P99 MS", "ERRORS", "CPU %", "OTHER LOAD %", "GOALS"]);
-    for point in &document.points {
-        let noise = if point.is_noisy() { " NOISY" } else { "" };
-        rows.add_row([
+fn rates(points: &[Point], Timing { warm_up_s, duration_s, repeats }: Timing) -> String {
+    let rows = points.iter().map(|point| {
+        vec![
             point.name.clone(),
             point.clients.to_string(),
             format!("{:.0}", point.rate_per_s),
@@ -69,151 +54,74 @@ fn rows(document: &Document) -> String {
             format!("{:.2}", point.p99_ms),
             point.errors.to_string(),
             format!("{:.0}", point.busy_percent.median),
-            format!("{:.1}{noise}", point.others_percent),
-            goals_of(point, &document.goals),
-        ]);
-    }
-    let timing = document.timing;
-    let mut text = format!(
-        "median (min-max) of {} runs of {} s, after {} s of warm-up\n{}",
-        timing.repeats,
-        timing.duration_s,
-        timing.warm_up_s,
-        lines(&rows)
-    );
-    if document.points.iter().any(Point::is_noisy) {
-        write!(
-            text,
-            "\nNOISY: other programs or guests used more than {NOISE_PERCENT_MAX} % of the CPU; measure again when the machine is idle"
-        )
-        .expect("writing to a string cannot fail");
-    }
-    text
-}
-
-fn goals_of(point: &Point, goals: &[Verdict]) -> String {
-    let own = goals.iter().filter(|verdict| verdict.row == point.name);
-    let texts = own.map(|verdict| {
-        let word = if verdict.met { "met" } else { "MISSED" };
-        format!("{}: {word} ({})", verdict.goal, short(verdict.found))
+            format!("{:.1}{}", point.others_percent, if point.is_noisy() { " NOISY" } else { "" }),
+            verdicts(point, points).join("; "),
+        ]
     });
-    texts.collect::<Vec<_>>().join("; ")
+    let title = format!("median (min-max) of {repeats} runs of {duration_s} s, after {warm_up_s} s of warm-up");
+    table(&title, &["clients", "rate/s", "p50 ms", "p99 ms", "errors", "cpu %", "other load %", "goals"], rows)
 }
 
-/// Two decimals for small numbers, none for others.
-fn short(value: f64) -> String {
-    if value < 10.0 { format!("{value:.2}") } else { format!("{value:.0}") }
+/// A table of the rows and columns that have figures.
+fn details(title: &str, columns: &[&str], points: &[Point], figures: fn(&Point) -> &BTreeMap<String, f64>) -> String {
+    let mut columns = columns.to_vec();
+    columns.retain(|name| points.iter().any(|point| figures(point).contains_key(*name)));
+    let rows = points.iter().filter(|point| !figures(point).is_empty()).map(|point| {
+        let cell = |name: &&str| figures(point).get(*name).map_or(String::new(), |value| format!("{value:.1}"));
+        [point.name.clone()].into_iter().chain(columns.iter().map(cell)).collect()
+    });
+    table(title, &columns, rows)
 }
 
-/// A table with a column for each group of processes that has figures; none if there are no figures.
-fn costs(title: &str, points: &[Point], figures: fn(&Point) -> &BTreeMap<String, f64>) -> Option<String> {
-    let has = |name: &&str| points.iter().any(|point| figures(point).contains_key(*name));
-    let names: Vec<&str> = GROUPS.into_iter().filter(has).collect();
-    if names.is_empty() {
-        return None;
-    }
-    let header: Vec<String> = ["row"].iter().chain(&names).chain(&["total"]).map(|name| name.to_uppercase()).collect();
-    let mut rows = table(&header);
-    for point in points.iter().filter(|point| !figures(point).is_empty()) {
-        let of = figures(point);
-        let each = names.iter().map(|name| of.get(*name).map_or(String::new(), |value| format!("{value:.1}")));
-        let total = format!("{:.1}", of.values().sum::<f64>());
-        rows.add_row([point.name.clone()].into_iter().chain(each).chain([total]));
-    }
-    Some(format!("{title}\n{}", lines(&rows)))
+/// Compares each row of PostgreSQL and etcd with the service's row that has as many clients.
+fn ratios(points: &[Point]) -> String {
+    let peers = points.iter().filter(|point| point.name.starts_with("postgres-") || point.name.starts_with("etcd-"));
+    let rows = peers.filter_map(|theirs| {
+        let kind = if theirs.name.starts_with("postgres-read-") { "reads" } else { "trades" };
+        let ours = points.iter().find(|point| point.name == format!("{kind}-{}", theirs.clients))?;
+        let pairs = [(ours.rate_per_s, theirs.rate_per_s), (theirs.p50_ms, ours.p50_ms), (theirs.p99_ms, ours.p99_ms)];
+        let ratios = pairs.map(|(one, other)| format!("{:.2}", one.median / other.median));
+        Some([ours.name.clone(), theirs.name.clone()].into_iter().chain(ratios).collect())
+    });
+    table("how many times faster the bazaar is", &["compared with", "rate", "p50", "p99"], rows)
 }
 
-/// A table with a line for each stage and a column for each row.
-fn stages(points: &[Point]) -> Option<String> {
-    let points: Vec<&Point> = points.iter().filter(|point| !point.stages_us.is_empty()).collect();
-    if points.is_empty() {
-        return None;
-    }
-    let header: Vec<String> =
-        ["STAGE".to_owned()].into_iter().chain(points.iter().map(|point| point.name.to_uppercase())).collect();
-    let mut rows = table(&header);
-    for (stage, _, _) in STAGES {
-        let mean = |point: &&Point| point.stages_us.get(stage).map_or(String::new(), |mean| format!("{mean:.0}"));
-        rows.add_row([stage.to_owned()].into_iter().chain(points.iter().map(mean)));
-    }
-    Some(format!("mean time of each stage of a trade, microseconds, with warm-up\n{}", lines(&rows)))
-}
-
-fn bytes(document: &Document) -> Option<String> {
-    let point = document.points.iter().find(|point| point.name == COSTS)?;
-    let order = document.order_bytes?;
-    let written = replica_bytes(point);
-    Some(format!(
-        "bytes per trade that all replicas together write to disk ({COSTS}): {written:.0}\n  \
-         {:.0} bytes as the client sends it (JSON with the key): {:.1} times as many are written\n  \
-         {:.0} bytes as it is stored: {:.1} times as many are written",
-        order.sent,
-        written / order.sent,
-        order.stored,
-        written / order.stored,
-    ))
-}
-
-fn ratios(document: &Document) -> Option<String> {
-    if document.ratios.is_empty() {
-        return None;
-    }
-    let mut rows = table(&["BAZAAR", "COMPARED WITH", "RATE", "P50", "P99"]);
-    for ratio in &document.ratios {
-        let figures = [ratio.rate, ratio.p50, ratio.p99].map(|times| format!("{times:.2}"));
-        rows.add_row([ratio.ours.clone(), ratio.theirs.clone()].into_iter().chain(figures));
-    }
-    Some(format!("how many times faster the bazaar is\n{}", lines(&rows)))
-}
-
-fn table<S: AsRef<str>>(header: &[S]) -> Table {
+/// Each row starts with its name. Without rows, the text is empty.
+fn table(title: &str, columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(header.iter().map(AsRef::as_ref)).force_no_tty();
-    table
-}
-
-fn lines(table: &Table) -> String {
-    table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+    let header = ["row"].iter().chain(columns).map(|name| name.to_uppercase());
+    table.load_style(presets::NOTHING).force_no_tty().set_header(header).add_rows(rows);
+    if table.is_empty() { String::new() } else { format!("{title}\n{}\n", table.trim_fmt()) }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{bazaar::bytes::OrderBytes, point::tests::one, repeat::Timing};
+    use crate::point::tests::one;
 
-    fn document(points: Vec<Point>) -> Document {
+    #[test]
+    fn the_text_has_figures_goals_ratios_and_failures_but_no_empty_tables() {
         let mut document = Document::new(Timing::QUICK).unwrap();
-        document.order_bytes = Some(OrderBytes { sent: 50.0, stored: 40.0 });
-        document.points = points;
-        document.conclude();
-        document
-    }
-
-    #[test]
-    fn the_table_has_figures_goals_and_noise() {
-        let text =
-            show(&document(vec![Point::new("trades-64", 64, vec![one(1_000.0, 0.03, 50.0), one(3_000.0, 0.03, 0.0)])]));
-        let row = text.lines().find(|line| line.contains("trades-64 ")).unwrap();
-        assert!(row.contains("2000 (1000-3000)"), "{row}");
-        assert!(row.contains("51.0 NOISY"), "{row}");
-        assert!(row.contains("at least 30000/s: MISSED (2000); at most 8 ms p99: met (7.00)"), "{row}");
-        assert!(text.contains("write to disk (trades-64): 500") && text.contains("10.0 times as many"), "{text}");
-    }
-
-    #[test]
-    fn every_group_with_cpu_time_has_a_column() {
-        let text = show(&document(vec![Point::new("mixed-64", 64, vec![one(1_000.0, 0.03, 0.0)])]));
-        let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
-        assert!(lines.contains(&vec!["ROW", "LEADER", "CLIENT", "TOTAL"]), "{text}");
-        assert!(lines.contains(&vec!["mixed-64", "30.0", "10.0", "40.0"]), "{text}");
-        assert!(!text.contains("resident memory"), "no memory was measured: {text}");
-    }
-
-    #[test]
-    fn a_run_without_rows_shows_its_failures() {
-        let mut document = document(Vec::new());
+        let ours =
+            [("trades-64", 2e3), ("reads-64", 50.0), ("batch-1000", 17e4), ("batch-8192", 9e4), ("lookups-64", 79.0)];
+        for (name, rate) in
+            ours.into_iter().chain(["bare-64", "postgres-read-64", "etcd-put-64"].map(|name| (name, 100.0)))
+        {
+            document.points.push(Point { sent_bytes: Some(40), ..Point::new(name, 64, vec![one(rate, 0.03, 50.0)]) });
+        }
         document.failures.push("etcd: not found".into());
-        let text = show(&document);
-        assert!(text.ends_with("FAILED: etcd: not found") && !text.contains("CLIENTS"), "{text}");
+        let text = show(&document).split_whitespace().collect::<Vec<_>>().join(" ");
+        for expected in [
+            "51.0 NOISY at least 30000 per second: MISSED (2000); at most 8 ms p99: met (7.00)",
+            "CPU per trade: met (40.00); at most 12 x the trade's size written: MISSED (12.50)",
+            "at least 160000 per second: met (170000)",
+            "at least 80 % of a bare web server: MISSED (79)",
+            "ROW LEADER CLIENT trades-64 30.0 10.0",
+            "reads-64 postgres-read-64 0.50 1.00 1.00 trades-64 etcd-put-64 20.00",
+            "FAILED: etcd: not found",
+        ] {
+            assert!(text.contains(expected), "'{expected}' is missing: {text}");
+        }
+        assert!(!text.contains("resident memory") && !text.contains("MISSED (90000)"), "{text}");
     }
 }

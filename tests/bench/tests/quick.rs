@@ -39,7 +39,7 @@ fn run_with_a_replica() -> (Child, String) {
             let is_replica =
                 parent == run.id() && words.first().is_some_and(|word| word.ends_with("bazaar-order-raft"));
             let config = words.into_iter().skip_while(|word| *word != "--config").nth(1);
-            if let Some(config) = config.filter(|_| is_replica) {
+            if is_replica && let Some(config) = config {
                 return (run, Path::new(&config).parent().unwrap().to_str().unwrap().to_owned());
             }
         }

@@ -1,8 +1,6 @@
 //! Runs a new cluster of the service, and puts load on it with `bazaar bench`.
 
 pub mod bare;
-pub mod bytes;
-pub mod consistency;
 pub mod load;
 pub mod recorded;
 pub mod stages;
@@ -10,7 +8,11 @@ pub mod stages;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
-use bazaar_tests::{Cluster, Name, cluster::REPLICAS};
+use bazaar_domain::api::{Data, OrderView, StockView};
+use bazaar_tests::{Cluster, Name, cluster::REPLICAS, wait_until};
+use futures::future::try_join_all;
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
 use crate::{
     child,
@@ -108,6 +110,30 @@ impl Bazaar {
             }
         }
         bail!("the cluster is still busy {SETTLE_S_MAX} s after the last order was added")
+    }
+
+    /// The size of the newest trade as JSON with its key, without HTTP headers.
+    pub async fn trade_bytes(&self) -> Result<usize> {
+        let order: OrderView = self.get(&format!("/orders/{}", self.status().await?.orders)).await?;
+        Ok(json!({"key": order.key, "name": order.name, "type": order.side, "quantity": 1}).to_string().len())
+    }
+
+    /// Checks that all replicas have the same orders and that trade volumes match them. Each order is for one piece.
+    pub async fn check_consistency(&self) -> Result<()> {
+        wait_until("all replicas have the same orders", || async {
+            let views = try_join_all(REPLICAS.map(|id| self.cluster.raft(id))).await;
+            views.ok().filter(|views| views.iter().all(|view| view.digest == views[0].digest))
+        })
+        .await?;
+        let orders = self.status().await?.orders;
+        let volume: u64 = self.get::<Vec<StockView>>("/stocks").await?.iter().map(|stock| stock.trade_volume).sum();
+        ensure!(volume == orders, "there are {orders} orders, but the stocks have a trade volume of {volume}");
+        Ok(())
+    }
+
+    async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
+        let (_, body) = self.cluster.get(&format!("{}{path}", self.cluster.url())).await?;
+        Ok(serde_json::from_value::<Data<T>>(body)?.data)
     }
 
     pub fn cluster(&self) -> &Cluster {

@@ -41,7 +41,7 @@ impl Stages {
         let mean = |(stage, (sum, count)): (&&'static str, &(f64, f64))| {
             let (sum_before, count_before) = before.0.get(stage).copied().unwrap_or_default();
             let new = count - count_before;
-            (new > 0.0).then(|| ((*stage).to_owned(), (sum - sum_before) / new * 1e6))
+            if new > 0.0 { Some(((*stage).to_owned(), (sum - sum_before) / new * 1e6)) } else { None }
         };
         self.0.iter().filter_map(mean).collect()
     }

@@ -90,7 +90,10 @@ fn load_result(kind: Kind, tally: &Tally, duration: Duration) -> LoadResult {
         p50_ms: ms(0.5),
         p99_ms: ms(0.99),
         errors: 0,
-        conflicts_per_operation: (kind == Kind::Trade).then(|| tally.conflicts as f64 / tally.traded.max(1) as f64),
+        conflicts_per_operation: match kind {
+            Kind::Trade => Some(tally.conflicts as f64 / tally.traded.max(1) as f64),
+            Kind::Put => None,
+        },
     }
 }
 

@@ -59,7 +59,7 @@ impl Postgres {
     pub async fn start() -> Result<Self> {
         let programs = programs()?;
         let folder = TempDir::new()?;
-        let owner = machine::is_root().then(|| machine::user_ids(USER)).transpose()?;
+        let owner = if machine::is_root() { Some(machine::user_ids(USER)?) } else { None };
         if let Some((user, group)) = owner {
             chown(folder.path(), Some(user), Some(group))?;
         }
