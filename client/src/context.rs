@@ -84,9 +84,9 @@ impl Context {
         Ok(Self { frontend, ..self.clone() })
     }
 
-    /// Waits for the frontend's answer to a request.
-    pub async fn answer<T>(&self, request: impl Future<Output = T>) -> T {
-        self.printer.wait_for(&format!("an answer from {}", self.frontend.url()), request).await
+    /// Waits for the frontend's response to a request.
+    pub async fn wait_for<T>(&self, request: impl Future<Output = T>) -> T {
+        self.printer.wait_for(&format!("a response from {}", self.frontend.url()), request).await
     }
 
     /// Reads the cluster's configuration.

@@ -96,8 +96,8 @@ impl Replica {
     /// `GET /admin/backup`. The body of the response is the backup.
     pub async fn backup(&self) -> Result<Response, Failure> {
         let request = self.caller.http().get(self.caller.url(&self.admin, "/admin/backup"));
-        let answer = timeout(BACKUP_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
-        successful(answer).await
+        let response = timeout(BACKUP_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
+        successful(response).await
     }
 
     /// `GET /admin/bootstrap`.
@@ -157,16 +157,16 @@ pub async fn catalog_stocks(caller: &Caller, catalog: &Address) -> Result<Vec<St
     Ok(body.data)
 }
 
-/// The answer to a change of a stock.
+/// The response to a change of a stock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StockChanged {
+pub struct ChangeReceipt {
     pub stock_version: u64,
     /// Whether an earlier request with the same key made this change.
     pub replayed: bool,
 }
 
 /// `POST /admin/stocks` of the catalog.
-pub async fn change_stock(caller: &Caller, catalog: &Address, listing: &Listing) -> Result<StockChanged, Failure> {
+pub async fn change_stock(caller: &Caller, catalog: &Address, listing: &Listing) -> Result<ChangeReceipt, Failure> {
     let (key, name) = (Some(listing.key.clone()), listing.name);
     let body = match listing.change {
         ListingChange::List { price, quantity, max_quantity } => {
@@ -178,10 +178,10 @@ pub async fn change_stock(caller: &Caller, catalog: &Address, listing: &Listing)
     };
     let request = caller.http().post(caller.url(catalog, "/admin/stocks")).timeout(CHANGE_TIMEOUT);
     let request = request.header(headers::IDEMPOTENCY_KEY, listing.key.as_str()).json(&body);
-    let answer = successful(dns::send(request).await?).await?;
-    let replayed = answer.headers().contains_key(headers::IDEMPOTENCY_REPLAYED);
-    let Data { data: ListingReceipt { stock_version, .. } } = answer.json().await?;
-    Ok(StockChanged { stock_version, replayed })
+    let response = successful(dns::send(request).await?).await?;
+    let replayed = response.headers().contains_key(headers::IDEMPOTENCY_REPLAYED);
+    let Data { data: ListingReceipt { stock_version, .. } } = response.json().await?;
+    Ok(ChangeReceipt { stock_version, replayed })
 }
 
 /// `GET /readyz` of the process at a base URL; an error says why the process is not ready.
@@ -217,7 +217,7 @@ async fn healthy_leader(replicas: &[Replica]) -> Result<ReplicaId, String> {
     let mut healths = Vec::with_capacity(replicas.len());
     for replica in replicas {
         let health = replica.health().await;
-        healths.push(health.map_err(|failure| format!("no answer from replica {} ({failure})", replica.id))?);
+        healths.push(health.map_err(|failure| format!("no response from replica {} ({failure})", replica.id))?);
     }
     let leader =
         healths.iter().find(|health| health.role == Role::Leader && health.ready).ok_or("there is no leader")?;

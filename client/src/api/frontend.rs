@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Result, bail};
 use bazaar_domain::{
     ApiError, ErrorKind, IdempotencyKey, StockName,
-    api::{Data, ErrorBody, KeyAnswer, LeaderView, OrderPage, OrderView, StockView, TradeBody, TradeReceipt},
+    api::{Data, ErrorBody, KeyAnswer, LeaderView, OrderPage, OrderView, StockView, TradeBody},
     internal::headers,
 };
 use bazaar_service::{Caller, dns};
@@ -55,7 +55,7 @@ impl CacheCounts {
     }
 }
 
-/// The answer to a lookup.
+/// The response to a lookup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lookup {
     pub stock: StockView,
@@ -64,13 +64,13 @@ pub struct Lookup {
     pub stale: bool,
 }
 
-/// The answer to an accepted trade.
+/// The response to an accepted trade.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Accepted {
     pub order: OrderView,
     /// Whether an earlier request with the same key made this trade.
     pub replayed: bool,
-    /// The cluster of the order. Frontends of earlier versions do not name it.
+    /// The cluster of the order. `None` if the response does not name it.
     pub cluster_id: Option<String>,
 }
 
@@ -133,15 +133,15 @@ impl Frontend {
     }
 
     async fn lookup_at(&self, url: String) -> Result<Lookup, Failure> {
-        let reply = send(self.caller().http().get(url).timeout(READ_TIMEOUT)).await?;
-        let cache = match reply.header(headers::CACHE) {
+        let response = send(self.caller().http().get(url).timeout(READ_TIMEOUT)).await?;
+        let cache = match response.header(headers::CACHE) {
             Some("hit") => Some(CacheUse::Hit),
             Some("miss") => Some(CacheUse::Miss),
             Some("bypass") => Some(CacheUse::Bypass),
             _ => None,
         };
-        let stale = reply.header(headers::CONSISTENCY) == Some("stale");
-        Ok(Lookup { stock: reply.json::<Data<StockView>>()?.data, cache, stale })
+        let stale = response.header(headers::CONSISTENCY) == Some("stale");
+        Ok(Lookup { stock: response.json::<Data<StockView>>()?.data, cache, stale })
     }
 
     /// `POST /orders`.
@@ -153,20 +153,10 @@ impl Frontend {
             .timeout(TRADE_TIMEOUT)
             .header(headers::IDEMPOTENCY_KEY, key.as_str())
             .json(trade);
-        let reply = send(request).await?;
-        let replayed = reply.header(headers::IDEMPOTENCY_REPLAYED) == Some("true");
-        let order = match reply.json::<Data<OrderView>>() {
-            Ok(body) => body.data,
-            // A frontend of an earlier version answers only with the number.
-            Err(_) => {
-                let number = reply.json::<Data<TradeReceipt>>()?.data.transaction_number;
-                // A refusal of this read must not pass for a refusal of the trade.
-                self.order(number)
-                    .await
-                    .map_err(|failure| Failure::Broken(format!("cannot read order {number}: {failure}")))?
-            }
-        };
-        Ok(Accepted { order, replayed, cluster_id: reply.header(headers::CLUSTER_ID).map(str::to_owned) })
+        let response = send(request).await?;
+        let replayed = response.header(headers::IDEMPOTENCY_REPLAYED) == Some("true");
+        let order = response.json::<Data<OrderView>>()?.data;
+        Ok(Accepted { order, replayed, cluster_id: response.header(headers::CLUSTER_ID).map(str::to_owned) })
     }
 
     /// `GET /orders/{number}`.
@@ -223,8 +213,8 @@ impl Frontend {
     pub async fn order_stream(&self, position: &str) -> Result<Response, Failure> {
         let request = self.caller().http().get(format!("{}/orders/stream", self.base));
         let request = request.header("Last-Event-ID", position).header(header::ACCEPT, "text/event-stream");
-        let answer = timeout(READ_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
-        successful(answer).await
+        let response = timeout(READ_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
+        successful(response).await
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
@@ -251,7 +241,7 @@ pub async fn get_json<T: DeserializeOwned>(caller: &Caller, url: &str, timeout: 
     send(caller.http().get(url).timeout(timeout)).await?.json()
 }
 
-/// Posts JSON to any bazaar process, and returns its JSON answer.
+/// Posts JSON to any bazaar process, and returns its JSON response.
 pub async fn post_json<Q: Serialize, T: DeserializeOwned>(
     caller: &Caller,
     url: &str,
@@ -261,29 +251,29 @@ pub async fn post_json<Q: Serialize, T: DeserializeOwned>(
     send(caller.http().post(url).json(body).timeout(timeout)).await?.json()
 }
 
-/// A successful answer with its whole body.
-struct Reply {
+/// A successful response with its whole body.
+struct BufferedResponse {
     headers: header::HeaderMap,
     body: Vec<u8>,
 }
 
-impl Reply {
+impl BufferedResponse {
     fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 
     fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        serde_json::from_slice(&self.body).map_err(|error| Failure::Broken(format!("invalid answer: {error}")))
+        serde_json::from_slice(&self.body).map_err(|error| Failure::Broken(format!("invalid response: {error}")))
     }
 }
 
-async fn send(request: RequestBuilder) -> Result<Reply, Failure> {
+async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> {
     let response = successful(dns::send(request).await?).await?;
     let headers = response.headers().clone();
-    Ok(Reply { headers, body: response.bytes().await?.to_vec() })
+    Ok(BufferedResponse { headers, body: response.bytes().await?.to_vec() })
 }
 
-/// Returns a successful answer as it is, and any other one as an error.
+/// Returns a successful response as it is, and any other one as an error.
 pub async fn successful(response: Response) -> Result<Response, Failure> {
     let status = response.status();
     if status.is_success() {
@@ -291,7 +281,7 @@ pub async fn successful(response: Response) -> Result<Response, Failure> {
     }
     let body = response.bytes().await?;
     match serde_json::from_slice::<ErrorBody>(&body) {
-        Ok(body) => Err(Failure::Answered(body.error)),
+        Ok(body) => Err(Failure::Api(body.error)),
         Err(_) => Err(Failure::Foreign { status: status.as_u16(), text: quoted(&body) }),
     }
 }
@@ -311,17 +301,15 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
         Failure::Refused => {
             format!("cannot connect to {url}; start a cluster with 'bazaar cluster start', or check --url")
         }
-        Failure::Timeout => format!("no answer from {url} in time; see 'bazaar status'"),
+        Failure::Timeout => format!("no response from {url} in time; see 'bazaar status'"),
         Failure::Untrusted(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
             format!("{url} does not use TLS; use {}", url.replacen("https://", "http://", 1))
         }
         Failure::Untrusted(why) => untrusted(url, why),
         Failure::Broken(why) => format!("the request to {url} failed: {why}; try again"),
         // The message of this error is for HTTP clients.
-        Failure::Answered(error) if error.stale_available => {
-            "the catalog has no current values; see 'bazaar status'".into()
-        }
-        Failure::Answered(error) => match next_step(error) {
+        Failure::Api(error) if error.stale_available => "the catalog has no current values; see 'bazaar status'".into(),
+        Failure::Api(error) => match next_step(error) {
             Some(step) => format!("{error}; {step}"),
             None => error.to_string(),
         },
@@ -350,7 +338,7 @@ mod tests {
     use super::*;
 
     fn shown(error: ApiError) -> String {
-        sentence("http://127.0.0.1:8080", &Failure::Answered(error))
+        sentence("http://127.0.0.1:8080", &Failure::Api(error))
     }
 
     #[test]

@@ -21,10 +21,10 @@ fn wait_after(failure: &Failure, attempt: u32, elapsed: Duration, budget: Durati
         return None;
     }
     // The value of `Retry-After`.
-    let asked = if let Failure::Answered(error) = failure { error.kind.retry_after_secs() } else { None };
+    let asked = if let Failure::Api(error) = failure { error.kind.retry_after_secs() } else { None };
     let grown = WAIT_FIRST * 2u32.pow((attempt - 1).min(DOUBLINGS_MAX));
     let wait = asked.map_or(grown, |seconds| Duration::from_secs(seconds.into())).min(WAIT_MAX);
-    (elapsed + wait < budget).then_some(wait)
+    if elapsed + wait < budget { Some(wait) } else { None }
 }
 
 /// Whether the same request may succeed later. Retrying a trade is safe because it has an idempotency key.
@@ -72,7 +72,7 @@ mod tests {
     const BUDGET: Duration = Duration::from_secs(60);
 
     fn answered(kind: ErrorKind) -> Failure {
-        Failure::Answered(ApiError::new(kind, "for a test"))
+        Failure::Api(ApiError::new(kind, "for a test"))
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl Parser {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
         if line.is_empty() {
             let event = std::mem::take(&mut self.event);
-            return (event.id.is_some() || !event.data.is_empty()).then_some(event);
+            return if event.id.is_none() && event.data.is_empty() { None } else { Some(event) };
         }
         let (field, value) = line.split_once(':').unwrap_or((&line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);

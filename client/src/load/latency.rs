@@ -110,9 +110,9 @@ pub fn with_repeats(main: String, repeated: Option<&Repeated>, colour: bool) -> 
 /// Runs a request and records its latency.
 pub async fn timed<T>(latencies: &mut Latencies, request: impl Future<Output = T>) -> T {
     let start = Instant::now();
-    let answer = request.await;
+    let response = request.await;
     latencies.record(start.elapsed().max(Duration::from_micros(1)));
-    answer
+    response
 }
 
 #[cfg(test)]

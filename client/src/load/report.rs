@@ -57,7 +57,7 @@ pub struct LoadReport {
     pub rejected: u64,
     /// Accepted trades that an earlier attempt had already made.
     pub replayed: u64,
-    /// Answers that were older than what the same client had seen before.
+    /// Responses that were older than what the same client had seen before.
     pub stale_reads: u64,
     /// Acknowledged orders that are missing or changed.
     pub mismatches: u64,

@@ -189,7 +189,7 @@ mod tests {
         assert!(seen.lookup(one, 5));
         assert!(seen.lookup(other, 1));
         assert!(!seen.lookup(one, 4));
-        assert!(!seen.lookup(one, 4), "a stale answer does not lower the highest version");
+        assert!(!seen.lookup(one, 4), "a stale response does not lower the highest version");
         assert!(seen.lookup(one, 6));
     }
 

@@ -64,7 +64,7 @@ impl FaultGuard {
         for (replica, remedy) in faults {
             print_note(&format!("restoring replica {replica}"));
             if let Err(error) = self.restore(replica).await {
-                let command = self.cluster.typed(remedy, Name::Replica(replica));
+                let command = self.cluster.command_line(remedy, Name::Replica(replica));
                 failures.push(format!("cannot restore replica {replica}: {error:#}; try again with: {command}"));
             }
         }

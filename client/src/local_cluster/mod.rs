@@ -98,7 +98,7 @@ pub struct LocalCluster {
 impl LocalCluster {
     pub fn open(context: &Context, data: &Path) -> Result<Self> {
         let Some(folder) = Folder::find(data)? else {
-            let start = typed(context, data, "start");
+            let start = command_line(context, data, "start");
             let why = format!("no cluster in {}; check --data, or start a cluster with: {start}", data.display());
             bail!(CliError::new(Exit::Unavailable, why));
         };
@@ -115,13 +115,13 @@ impl LocalCluster {
     }
 
     /// The command line that does this.
-    pub fn typed(&self, verb: Verb, name: Name) -> String {
-        typed(&self.context, self.data(), &format!("{verb} {}", short(name)))
+    pub fn command_line(&self, verb: Verb, name: Name) -> String {
+        command_line(&self.context, self.data(), &format!("{verb} {}", short(name)))
     }
 
     /// The command line that starts the cluster.
-    pub fn typed_start(&self) -> String {
-        typed(&self.context, self.data(), "start")
+    pub fn command_line_start(&self) -> String {
+        command_line(&self.context, self.data(), "start")
     }
 
     /// Whether a process is running and not paused.
@@ -136,7 +136,7 @@ impl LocalCluster {
         for name in replicas.map(Name::Replica) {
             match self.folder.running(name)? {
                 None => {
-                    let (data, start) = (self.data().display(), self.typed_start());
+                    let (data, start) = (self.data().display(), self.command_line_start());
                     stopped.push(format!("{name} is not running in {data} (--data); start it with: {start}"));
                 }
                 Some(process) if process.is_paused().unwrap_or_default() => paused.push(self.paused(name)),
@@ -148,7 +148,7 @@ impl LocalCluster {
     }
 
     fn paused(&self, name: Name) -> String {
-        format!("{name} is paused; resume it with: {}", self.typed(Verb::Resume, name))
+        format!("{name} is paused; resume it with: {}", self.command_line(Verb::Resume, name))
     }
 
     /// Fails if one of these replicas is stopped or paused, or belongs to a cluster with other data.
@@ -266,12 +266,14 @@ impl LocalCluster {
         let listener = if matches!(name, Name::Frontend(_)) { "admin" } else { "service" };
         let url = self.url_of(name, listener, config).await?;
         let Err(failure) = ready(self.context.frontend.caller(), &url).await else { return Ok(None) };
+        // A wrong certificate and a paused process both need the user, so waiting would only delay the error.
         if let Failure::Untrusted(why) = &failure {
             bail!("{name}: {}", untrusted(&url, why));
         }
         if process.is_paused()? {
             bail!(self.paused(name));
         }
+        // An empty replica becomes ready only as a member, and the user cannot add it while this command waits.
         if let Name::Replica(id) = name
             && is_joining(&self.context, config, id).await
         {
@@ -281,7 +283,8 @@ impl LocalCluster {
             ));
             return Ok(None);
         }
-        // The others must keep running, or the operator could not replace it.
+        // A damaged replica that does not repair itself counts as started. An error would stop the other processes, and
+        // the operator needs them to replace it.
         if let Name::Replica(id) = name
             && started.elapsed() >= REPAIR_TIMEOUT
             && health(&self.context, config, id).await.is_some_and(|health| health.is_damaged())
@@ -295,7 +298,7 @@ impl LocalCluster {
             return Ok(None);
         }
         // Only a process that answers has started. Without a majority of the replicas, it cannot become ready.
-        if matches!(failure, Failure::Answered(_)) {
+        if matches!(failure, Failure::Api(_)) {
             let missing = self.not_running(config.replicas.iter().map(|replica| replica.id))?;
             if missing.len() * 2 >= config.replicas.len() {
                 print_note(&format!("{name} is running, but most replicas are not: {}", missing[0]));
@@ -371,7 +374,7 @@ fn short(name: Name) -> String {
 }
 
 /// A command line, with `--data` and `--config` unless they have their default values.
-fn typed(context: &Context, data: &Path, words: &str) -> String {
+fn command_line(context: &Context, data: &Path, words: &str) -> String {
     let mut typed = format!("bazaar cluster {words}");
     let config = context.config_path();
     for (flag, path, default) in [("--data", data, DATA_DEFAULT), ("--config", &config, CONFIG_DEFAULT)] {

@@ -45,7 +45,7 @@ impl FromStr for Name {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let frontend = || {
             let number = text.strip_prefix("frontend-")?.parse::<u16>().ok()?;
-            (1..=FRONTENDS_MAX).contains(&number).then_some(Self::Frontend(number))
+            if (1..=FRONTENDS_MAX).contains(&number) { Some(Self::Frontend(number)) } else { None }
         };
         match text {
             "catalog" => Ok(Self::Catalog),

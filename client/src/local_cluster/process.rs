@@ -88,7 +88,10 @@ impl Status {
         // The state is that of the main thread. Another one may still wait for the disk, and keeps the ports open.
         let has_other_threads = || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1);
         let has_exited = matches!(state, 'Z' | 'X' | 'x') && !has_other_threads();
-        Ok((!has_exited).then(|| Self { state, started: format!("{start} {}", boot.trim()) }))
+        if has_exited {
+            return Ok(None);
+        }
+        Ok(Some(Self { state, started: format!("{start} {}", boot.trim()) }))
     }
 }
 
@@ -126,7 +129,11 @@ impl Running {
             Some(started) => *started == status.started,
             None => has_data_variable(pid, data)?,
         };
-        Ok(is_same.then_some(Self { pid, started: status.started, handle }))
+        if !is_same {
+            // The process has exited, and the system has given its pid to another one.
+            return Ok(None);
+        }
+        Ok(Some(Self { pid, started: status.started, handle }))
     }
 
     pub(crate) fn is_paused(&self) -> Result<bool> {

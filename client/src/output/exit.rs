@@ -11,18 +11,18 @@ pub enum Failure {
     /// The server refused the connection.
     #[error("refused")]
     Refused,
-    /// No answer in time.
+    /// No response in time.
     #[error("timeout")]
     Timeout,
     /// The TLS handshake failed. The server did not see the request, and a retry does not help.
     #[error("TLS handshake failed: {0}")]
     Untrusted(rustls::Error),
-    /// The connection broke, or the answer is not valid.
+    /// The connection broke, or the response is not valid.
     #[error("{0}")]
     Broken(String),
     /// A bazaar process answered with an error.
     #[error("{0}")]
-    Answered(ApiError),
+    Api(ApiError),
     /// Something else answered, such as a proxy.
     #[error("status {status}: {text}")]
     Foreign {
@@ -35,7 +35,7 @@ pub enum Failure {
 impl Failure {
     pub fn status(&self) -> Option<u16> {
         match self {
-            Self::Answered(error) => Some(error.code),
+            Self::Api(error) => Some(error.code),
             Self::Foreign { status, .. } => Some(*status),
             Self::Refused | Self::Timeout | Self::Untrusted(_) | Self::Broken(_) => None,
         }
@@ -43,7 +43,7 @@ impl Failure {
 
     /// The kind of the error, if a bazaar process answered.
     pub fn kind(&self) -> Option<ErrorKind> {
-        if let Self::Answered(error) = self { Some(error.kind) } else { None }
+        if let Self::Api(error) = self { Some(error.kind) } else { None }
     }
 
     /// Whether a trade that failed this way may still have happened. `may_be_retry` says whether its key may have been
@@ -54,7 +54,7 @@ impl Failure {
             Self::Refused | Self::Untrusted(_) => may_be_retry,
             // The frontend may have received the trade.
             Self::Timeout | Self::Broken(_) | Self::Foreign { .. } => true,
-            Self::Answered(error) => match error.code {
+            Self::Api(error) => match error.code {
                 // A leader has looked up the key. A server without the route also answers 404.
                 404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => false,
                 // The server has refused this attempt, and cannot know whether it was the first one.
@@ -73,7 +73,7 @@ impl From<reqwest::Error> for Failure {
             CallError::Timeout => Self::Timeout,
             CallError::Untrusted(text) => Self::Untrusted(text),
             CallError::Broken(text) => Self::Broken(text),
-            CallError::Answered(error) => Self::Answered(error),
+            CallError::Answered(error) => Self::Api(error),
         }
     }
 }
@@ -138,7 +138,7 @@ impl From<&Failure> for Exit {
     fn from(failure: &Failure) -> Self {
         match failure {
             Failure::Refused | Failure::Timeout | Failure::Broken(_) => Self::Unavailable,
-            Failure::Answered(error) => Self::from(error),
+            Failure::Api(error) => Self::from(error),
             // A proxy answers with these when it cannot reach the frontend.
             Failure::Foreign { status: 502..=504, .. } => Self::Unavailable,
             Failure::Foreign { .. } | Failure::Untrusted(_) => Self::Failed,
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     fn answered(kind: ErrorKind) -> Failure {
-        Failure::Answered(ApiError::new(kind, "for a test"))
+        Failure::Api(ApiError::new(kind, "for a test"))
     }
 
     #[test]
@@ -217,7 +217,7 @@ mod tests {
     fn a_trade_failed_only_if_it_certainly_did_not_happen() {
         let answered = |kind, outcome| {
             let error = ApiError { outcome, ..ApiError::new(kind, "for a test") };
-            Failure::Answered(error).leaves_trade_unknown(false)
+            Failure::Api(error).leaves_trade_unknown(false)
         };
         assert!(answered(ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
         for kind in [ErrorKind::NoLeader, ErrorKind::Internal] {

@@ -200,7 +200,7 @@ async fn an_order_is_found_by_its_key() {
 async fn a_command_that_waits_says_so() {
     let fake = Fake::start().await;
     fake.state().lookup_pause_ms = 1_500;
-    let note = format!("waiting for an answer from {}\n", fake.url());
+    let note = format!("waiting for a response from {}\n", fake.url());
     for (format, expected) in [("table", note.as_str()), ("json", "")] {
         let output = bazaar(&fake, &["query", "BoarCo", "--output", format]).await;
         assert_eq!((output.status.code(), text(&output.stderr).as_str()), (Some(0), expected));
@@ -244,7 +244,7 @@ async fn latencies_grow_if_the_server_is_slower_than_the_rate() {
     let output = bazaar(&fake, &[&flags[..], &["--warm-up-s", "0", "--output", "json"]].concat()).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    // Two connections get at most 40 answers per second: 80 of 400 requests are answered, the last ones 1.6 s late.
+    // Two connections get at most 40 responses per second: 80 of 400 requests are answered, the last ones 1.6 s late.
     assert_eq!(report["wanted_rate_reached"], false);
     assert!(report["max_ms"].as_f64().unwrap() > 1_000.0, "a closed loop would show 50 ms: {report}");
 }

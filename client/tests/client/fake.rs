@@ -230,8 +230,8 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
         state.unknown_trades -= 1;
         return error(ErrorKind::OutcomeUnknown);
     }
-    let answer = Json(json!({"data": {"name": name, "stock_version": 1}}));
-    if is_replay { ([("idempotency-replayed", "true")], answer).into_response() } else { answer.into_response() }
+    let response = Json(json!({"data": {"name": name, "stock_version": 1}}));
+    if is_replay { ([("idempotency-replayed", "true")], response).into_response() } else { response.into_response() }
 }
 
 async fn order(State(state): Shared, Path(number): Path<u64>) -> Response {

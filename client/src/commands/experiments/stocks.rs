@@ -12,7 +12,7 @@ use futures::{FutureExt, future::join_all};
 
 use crate::{
     api::{
-        admin::{Replica, StockChanged, change_stock},
+        admin::{ChangeReceipt, Replica, change_stock},
         frontend::{Frontend, explained, fresh_key},
         retry::{Attempted, retrying},
     },
@@ -177,7 +177,7 @@ impl<'a> OwnStocks<'a> {
         }
     }
 
-    async fn change(&self, name: StockName, change: ListingChange) -> Attempted<StockChanged> {
+    async fn change(&self, name: StockName, change: ListingChange) -> Attempted<ChangeReceipt> {
         let listing = Listing { key: fresh_key(), name, change };
         retrying(RETRY_BUDGET, || change_stock(self.context.frontend.caller(), &self.catalog, &listing)).await
     }

@@ -277,7 +277,9 @@ impl Cluster {
                 let why = "did not catch up within an hour and has no vote yet; run the command again to continue";
                 bail!(CliError::new(Exit::Unavailable, format!("replica {id} {why}")));
             }
-            if let Some(lag) = learner.lag.filter(|_| last_note.elapsed() > NOTE_PERIOD) {
+            if let Some(lag) = learner.lag
+                && last_note.elapsed() > NOTE_PERIOD
+            {
                 terminal::print_note(&format!("replica {id} is catching up, {lag} log entries left"));
                 last_note = Instant::now();
             }
@@ -313,14 +315,15 @@ impl Cluster {
 
 /// Why a learner cannot catch up. The leader does not always notice that the replica is down.
 fn why_blocked(learner: &MemberView, health: &Result<Health, Failure>) -> Option<String> {
-    let is_down = matches!(health, Err(Failure::Refused));
-    let refusal = is_down.then(|| format!("replica {} at {} refuses connections", learner.id, learner.service));
-    learner.problem.clone().or(refusal)
+    if learner.problem.is_none() && matches!(health, Err(Failure::Refused)) {
+        return Some(format!("replica {} at {} refuses connections", learner.id, learner.service));
+    }
+    learner.problem.clone()
 }
 
 fn is_retryable(failure: &Failure) -> bool {
     match failure {
-        Failure::Answered(error) => matches!(
+        Failure::Api(error) => matches!(
             error.kind,
             ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::MembershipBusy
         ),

@@ -249,7 +249,7 @@ fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)]) -> Vec<Str
 pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
     let config = context.cluster()?;
     let report = collect(context, &config, &args.frontends);
-    let report = context.printer.wait_for("the answers of all processes", report).await;
+    let report = context.printer.wait_for("the responses of all processes", report).await;
     let mut report = StatusReport { wide: args.wide, ..report };
     if report.has_leader() && report.frontends.iter().all(|row| row.outage.is_some()) {
         report.next_steps.push("or name another frontend with --url".into());
@@ -281,7 +281,8 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
     let replica_outages: Vec<Option<Outage>> = healths
         .iter()
         .map(|health| match health {
-            Ok(health) => health.has_no_data().then_some(Outage::Empty),
+            Ok(health) if health.has_no_data() => Some(Outage::Empty),
+            Ok(_) => None,
             Err(failure) => outage(failure).or(Some(Outage::Silent)),
         })
         .collect();
@@ -307,7 +308,7 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
     let ClusterHealth { state, sentence, blocker, leader_last } = condition;
     let replica_outages = reports.iter().zip(replica_outages).filter_map(|(report, outage)| {
         let is_relevant = outage? == Outage::Empty || voters.contains(&report.id);
-        is_relevant.then_some((format!("replica-{}", report.id), outage?))
+        if is_relevant { Some((format!("replica-{}", report.id), outage?)) } else { None }
     });
     let catalog_outage = catalog_outage.map(|outage| ("catalog".to_owned(), outage));
     let frontend_outages = frontends.iter().filter_map(|row| Some((row.name.clone(), row.outage?)));
@@ -352,7 +353,7 @@ async fn settled<T, F: Future<Output = Result<T, Failure>>>(ask: impl Fn() -> F)
             tokio::time::sleep(EXIT_TIME).await;
             ask().await
         }
-        answer => answer,
+        response => response,
     }
 }
 
@@ -360,7 +361,8 @@ async fn settled<T, F: Future<Output = Result<T, Failure>>>(ask: impl Fn() -> F)
 fn outage(failure: &Failure) -> Option<Outage> {
     match failure {
         Failure::Refused => Some(Outage::Stopped),
-        _ => failure.status().is_none().then_some(Outage::Silent),
+        _ if failure.status().is_none() => Some(Outage::Silent),
+        _ => None,
     }
 }
 
@@ -390,7 +392,7 @@ async fn frontends(context: &Context, more: &[String]) -> Vec<FrontendRow> {
 }
 
 fn lacks_only_the_catalog(failure: &Failure) -> bool {
-    matches!(failure, Failure::Answered(error) if error.kind == ErrorKind::CatalogUnavailable)
+    matches!(failure, Failure::Api(error) if error.kind == ErrorKind::CatalogUnavailable)
 }
 
 /// The number of orders that all voters have. Ignores voters without any, which would prevent a comparison of the others.
@@ -497,9 +499,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_process_that_was_just_killed_is_asked_again() {
-        let answers = std::cell::RefCell::new(vec![Failure::Refused, Failure::Broken("reset".into())]);
-        let answer = settled(|| std::future::ready(Err::<(), _>(answers.borrow_mut().pop().unwrap()))).await;
-        assert_eq!(answer, Err(Failure::Refused));
+        let responses = std::cell::RefCell::new(vec![Failure::Refused, Failure::Broken("reset".into())]);
+        let response = settled(|| std::future::ready(Err::<(), _>(responses.borrow_mut().pop().unwrap()))).await;
+        assert_eq!(response, Err(Failure::Refused));
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl Change {
         Self { may_be_retry: key.is_some(), key: key.unwrap_or_else(fresh_key) }
     }
 
-    /// Waits for the answer to `request`, or for a signal. `explain` describes a failure of the process at `url`.
+    /// Waits for the response to `request`, or for a signal. `explain` describes a failure of the process at `url`.
     pub(crate) async fn send<T>(
         &self,
         printer: Printer,
@@ -36,10 +36,10 @@ impl Change {
         explain: fn(&str, &Failure) -> String,
     ) -> Result<T, CliError> {
         // The note has the key, because a command that hangs may be killed without a chance to print it.
-        let awaited = format!("an answer from {url} (key {})", self.key);
+        let awaited = format!("a response from {url} (key {})", self.key);
         tokio::select! {
             biased;
-            answer = printer.wait_for(&awaited, request) => answer.map_err(|failure| self.failed(&failure, &explain(url, &failure))),
+            response = printer.wait_for(&awaited, request) => response.map_err(|failure| self.failed(&failure, &explain(url, &failure))),
             _ = signals.next() => Err(self.error(Exit::Interrupted, "outcome unknown (interrupted)")),
         }
     }
@@ -60,7 +60,7 @@ impl Change {
             return CliError::caused_by(failure, format!("{explanation}{hint}"));
         }
         let what = match failure {
-            Failure::Answered(error) if error.kind == ErrorKind::OutcomeUnknown => "outcome unknown".to_owned(),
+            Failure::Api(error) if error.kind == ErrorKind::OutcomeUnknown => "outcome unknown".to_owned(),
             // Their explanations advise another try without a word about the key.
             Failure::Broken(_) | Failure::Foreign { .. } => format!("outcome unknown ({failure})"),
             _ => format!("outcome unknown ({explanation})"),

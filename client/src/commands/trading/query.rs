@@ -40,7 +40,7 @@ pub struct QueryArgs {
 struct QueryReport {
     stock: StockView,
     cache: CacheCounts,
-    /// Whether the last answer may be old.
+    /// Whether the last response may be old.
     stale: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     repeated: Option<Repeated>,
@@ -52,7 +52,7 @@ impl Report for QueryReport {
         let text = with_repeats(stocks_table([&self.stock], colour) + note, self.repeated.as_ref(), colour);
         match &self.repeated {
             Some(Repeated { count, .. }) => {
-                format!("{text}\n{} of {count} answers came from the cache", self.cache.hit)
+                format!("{text}\n{} of {count} responses came from the cache", self.cache.hit)
             }
             None => text,
         }
@@ -62,13 +62,13 @@ impl Report for QueryReport {
 pub async fn run(context: &Context, args: QueryArgs) -> Result<()> {
     let (mut latencies, mut cache, mut newest) = (Latencies::default(), CacheCounts::default(), None);
     for _ in 0..args.repeat {
-        let answer = if args.stale {
-            timed(&mut latencies, context.answer(context.frontend.lookup_stale(args.name))).await
+        let response = if args.stale {
+            timed(&mut latencies, context.wait_for(context.frontend.lookup_stale(args.name))).await
         } else {
-            timed(&mut latencies, context.answer(context.frontend.lookup(args.name))).await
+            timed(&mut latencies, context.wait_for(context.frontend.lookup(args.name))).await
         };
-        let lookup = answer.map_err(|failure| match &failure {
-            Failure::Answered(error) if error.stale_available => {
+        let lookup = response.map_err(|failure| match &failure {
+            Failure::Api(error) if error.stale_available => {
                 let message = "no current value is available; add --stale to accept an old one";
                 CliError::caused_by(&failure, message).into()
             }

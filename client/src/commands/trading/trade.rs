@@ -106,7 +106,7 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
         let request = context.frontend.trade(&change.key, &body);
         let sent = change.send(context.printer, &mut signals, context.frontend.url(), request, sentence);
         let Accepted { order, replayed: was_replay, cluster_id } = match timed(&mut latencies, sent).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(error) if accepted == 0 => return Err(error.into()),
             Err(error) => return Err(anyhow::Error::new(error).context(format!("after {accepted} accepted trades"))),
         };

@@ -10,7 +10,7 @@ use super::Kind;
 const KEY_DIGITS: usize = 16;
 /// In a mixed load, every fifth request is a trade.
 const MIXED_PERIOD: u64 = 5;
-/// Appears once in the answer to each accepted trade.
+/// Appears once in the response to each accepted trade.
 const RECEIPT_MARK: &str = "\"transaction_number\"";
 
 /// Describes the requests of all connections.

@@ -1,7 +1,7 @@
 //! `bazaar bench`: measures throughput and latency.
 //!
 //! The client often shares the machine with the servers, so it must use little CPU time. It fills in prepared requests,
-//! reads answers without copying them, and its threads exchange data only once per second.
+//! reads responses without copying them, and its threads exchange data only once per second.
 
 pub mod generator;
 pub mod pace;
@@ -76,7 +76,7 @@ Examples:
   bazaar bench --kind batch --batch-size 1000 --connections 4
   bazaar bench --rate 20000 --output json
 
-By default, each connection sends a request when it has the answer to the previous one (closed loop). This measures the
+By default, each connection sends a request when it has the response to the previous one (closed loop). This measures the
 highest throughput. But if the server stalls, the connections wait, and each of them records only one slow request.
 
 With --rate, requests have a fixed schedule (open loop), and latencies count from the scheduled time. A stall then also

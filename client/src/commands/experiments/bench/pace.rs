@@ -1,4 +1,4 @@
-//! Decides when to send requests: after the previous answer (closed loop) or on a schedule (open loop).
+//! Decides when to send requests: after the previous response (closed loop) or on a schedule (open loop).
 //!
 //! In an open loop, latencies count from the scheduled time. If the server stalls, the requests after the stall are
 //! late, and their latencies show it. A client that waits with them would hide the stall ("coordinated omission").

@@ -20,7 +20,7 @@ const UNANSWERED_FRACTION: u64 = 100;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Loop {
-    /// Each connection sent a request after the answer to the previous one.
+    /// Each connection sent a request after the response to the previous one.
     Closed,
     /// Requests were sent on a schedule.
     Open,
@@ -174,13 +174,13 @@ mod tests {
         args: BenchArgs,
     }
 
-    /// A report of two seconds, each with this many answers. The n-th answer took n milliseconds.
-    fn report(flags: &[&str], answers: u64) -> BenchReport {
+    /// A report of two seconds, each with this many responses. The n-th response took n milliseconds.
+    fn report(flags: &[&str], responses: u64) -> BenchReport {
         let args = Line::parse_from([&["bench", "--duration-s", "2"], flags].concat()).args;
         let mut series = Series::new(1);
         for second in 1..=2 {
             let mut tally = Tally::default();
-            for millis in 1..=answers {
+            for millis in 1..=responses {
                 tally.count(Outcome { operations: 1, error: None }, Duration::from_millis(millis));
             }
             series.add(ThreadSecond { second, elapsed: Duration::from_secs(1), tally });

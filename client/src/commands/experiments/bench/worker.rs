@@ -46,7 +46,7 @@ impl Worker {
     /// Blocks the current thread until the measurement ends.
     pub fn run(self) -> io::Result<()> {
         let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
-        // Requests without an answer at the end are dropped with the runtime.
+        // Requests without a response at the end are dropped with the runtime.
         runtime.block_on(self.measure())
     }
 
@@ -74,7 +74,7 @@ impl Worker {
     async fn report(&self, tally: &RefCell<Tally>) {
         if self.start > Instant::now() {
             sleep_until(self.start.into()).await;
-            // Answers during the warm-up do not count. Requests that are still open do, with their whole latency.
+            // Responses during the warm-up do not count. Requests that are still open do, with their whole latency.
             tally.take();
         }
         let mut last = Instant::now();
@@ -124,10 +124,10 @@ impl Client {
     async fn send(&mut self, mut connection: Connection) {
         let start = self.pace.next_start().await;
         let succeeded = match connection.exchange(self.generator.next_request()).await {
-            Ok(answer) => {
+            Ok(response) => {
                 let latency = start.elapsed();
-                let outcome = self.generator.outcome(answer.status, answer.body);
-                let (succeeded, keep_alive) = (outcome.error.is_none(), answer.keep_alive);
+                let outcome = self.generator.outcome(response.status, response.body);
+                let (succeeded, keep_alive) = (outcome.error.is_none(), response.keep_alive);
                 self.tally.borrow_mut().count(outcome, latency);
                 if keep_alive {
                     self.connection = Some(connection);

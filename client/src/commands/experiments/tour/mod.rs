@@ -202,14 +202,14 @@ impl Tour<'_> {
 
     async fn kill(&self, id: ReplicaId) -> Result<()> {
         let Some(guard) = &self.guard else { return self.wait_for_user(id, false).await };
-        self.console.command(&guard.cluster().typed(Verb::Kill, Name::Replica(id)));
+        self.console.command(&guard.cluster().command_line(Verb::Kill, Name::Replica(id)));
         self.console.output(&guard.inject(id, Verb::Kill).await?);
         Ok(())
     }
 
     async fn restart(&self, id: ReplicaId) -> Result<()> {
         let Some(guard) = &self.guard else { return self.wait_for_user(id, true).await };
-        self.console.command(&guard.cluster().typed(Verb::Restart, Name::Replica(id)));
+        self.console.command(&guard.cluster().command_line(Verb::Restart, Name::Replica(id)));
         self.console.output(&guard.restore(id).await?);
         Ok(())
     }

@@ -74,9 +74,9 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
     let replicas = Replica::all(config, caller);
     let started = Instant::now();
     loop {
-        let answers = join_all(replicas.iter().map(Replica::health)).await;
-        let why = match answers.first() {
-            Some(Err(failure)) if answers.iter().all(Result::is_err) => {
+        let responses = join_all(replicas.iter().map(Replica::health)).await;
+        let why = match responses.first() {
+            Some(Err(failure)) if responses.iter().all(Result::is_err) => {
                 format!("no replica answers ({failure}); see 'bazaar status'")
             }
             _ => {
@@ -86,7 +86,7 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
             }
         };
         let mut error = anyhow::Error::new(CliError::new(Exit::Unavailable, why));
-        for id in candidates(answers.into_iter().flatten().collect()) {
+        for id in candidates(responses.into_iter().flatten().collect()) {
             match request(config, caller, id).await {
                 Ok(response) => return Ok((id, response)),
                 Err(refused) => error = refused,
@@ -281,8 +281,8 @@ mod tests {
         };
         let chunks = stream::iter(chunks.into_iter().map(Chunk::Ok)).chain(stream::once(end));
         let body = Arc::new(Mutex::new(Some(Body::from_stream(chunks))));
-        let answer = move || std::future::ready(body.lock().take().expect("one request"));
-        let admin = serve(Router::new().route("/admin/backup", get(answer))).await;
+        let response = move || std::future::ready(body.lock().take().expect("one request"));
+        let admin = serve(Router::new().route("/admin/backup", get(response))).await;
         let config = ReplicaConfig { id: 1, service: admin.clone(), peers: admin.clone(), admin };
         let response = Replica::new(&config, &Caller::new()).backup().await.unwrap();
         answered.send(()).unwrap();

@@ -121,7 +121,10 @@ fn name_text(name: &TaggedDerValue) -> Option<String> {
     if name.tag() == Tag::context(DNS_NAME) {
         return String::from_utf8(name.value().to_vec()).ok();
     }
-    let bytes = Some(name.value()).filter(|_| name.tag() == Tag::context(IP_ADDRESS))?;
+    if name.tag() != Tag::context(IP_ADDRESS) {
+        return None;
+    }
+    let bytes = name.value();
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok().map(|address| address.to_string())
 }

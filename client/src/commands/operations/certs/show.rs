@@ -18,7 +18,7 @@ use crate::{
 const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 #[derive(Debug, Serialize)]
-pub(super) struct Shown {
+pub(super) struct CertificateReport {
     pub(super) certificates: Vec<Row>,
     pub(super) has_authority_key: bool,
 }
@@ -40,7 +40,7 @@ pub(super) fn run(context: &Context, dir: &Path) -> Result<()> {
     }
 }
 
-pub(super) fn read(dir: &Path, now: SystemTime) -> Result<Shown> {
+pub(super) fn read(dir: &Path, now: SystemTime) -> Result<CertificateReport> {
     let entries = std::fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
     let mut files: Vec<_> = entries.filter_map(|entry| Some(entry.ok()?.path())).collect();
     files.retain(|file| file.extension().is_some_and(|extension| extension == "pem"));
@@ -49,7 +49,7 @@ pub(super) fn read(dir: &Path, now: SystemTime) -> Result<Shown> {
         bail!("no certificates in {}; create them with: bazaar certs init", dir.display());
     }
     let certificates = files.iter().map(|file| row(file, now)).collect::<Result<_>>()?;
-    Ok(Shown { certificates, has_authority_key: dir.join(AUTHORITY_KEY).exists() })
+    Ok(CertificateReport { certificates, has_authority_key: dir.join(AUTHORITY_KEY).exists() })
 }
 
 fn row(file: &Path, now: SystemTime) -> Result<Row> {
@@ -64,7 +64,7 @@ fn row(file: &Path, now: SystemTime) -> Result<Row> {
     Ok(Row { file, days_left, not_after_unix_s })
 }
 
-impl Report for Shown {
+impl Report for CertificateReport {
     fn to_text(&self, colour: bool) -> String {
         let mut table = table(&["CERTIFICATE", "DAYS LEFT"], colour);
         for row in &self.certificates {

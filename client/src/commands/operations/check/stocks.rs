@@ -11,9 +11,8 @@ use bazaar_domain::{
     limits::STOCK_QUANTITY_MAX,
 };
 
-use crate::output::verdicts::Row;
-
 use super::audit::Sums;
+use crate::output::verdicts::Row;
 
 /// All copies of the stocks, read at about the same time. An error says why a copy could not be read.
 #[derive(Debug, Clone, PartialEq)]

@@ -260,6 +260,9 @@ fn logs(cluster: &LocalCluster, name: Name, follow: bool) -> Result<()> {
     let log = cluster.folder.log_file(name);
     ensure!(log.exists(), "{name} was never started in {}", cluster.data().display());
     let mut tail = std::process::Command::new("tail");
-    tail.args(["-n", "+1"]).args(follow.then_some("-f")).arg("--").arg(log);
+    if follow {
+        tail.arg("-f");
+    }
+    tail.args(["-n", "+1", "--"]).arg(log);
     Err(tail.exec()).context("cannot run tail")
 }

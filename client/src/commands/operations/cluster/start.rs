@@ -124,7 +124,7 @@ async fn report(cluster: &LocalCluster, frontends: u16) -> Result<StartReport> {
         unlisted_stocks: unlisted_stocks(context, &config, leader).await,
         data: folder.path.clone(),
         raft_state: caller.url(&config.replicas[0].admin, "/admin/raft"),
-        dashboard: has_dashboard.then(|| format!("{}/ui{token}", urls[0])),
+        dashboard: if has_dashboard { Some(format!("{}/ui{token}", urls[0])) } else { None },
         urls,
     })
 }

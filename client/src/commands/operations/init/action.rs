@@ -1,4 +1,4 @@
-//! Decides what `bazaar init` does, from the answers of the replicas.
+//! Decides what `bazaar init` does, from the responses of the replicas.
 
 use bazaar_domain::{
     ReplicaId,
@@ -33,7 +33,7 @@ pub(super) struct Unfinished {
     pub(super) ids: Vec<ReplicaId>,
 }
 
-/// `views` has the answer of each replica, in the same order.
+/// `views` has the response of each replica, in the same order.
 pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, Failure>]) -> Action {
     let answered: Vec<&BootstrapView> = views.iter().flatten().collect();
     for (replica, view) in replicas.iter().zip(views) {

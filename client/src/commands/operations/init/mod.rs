@@ -110,8 +110,8 @@ async fn run_action(replicas: &[Replica], action: Action) -> Result<InitReport, 
 }
 
 async fn send_to_all(replicas: &[Replica], step: &BootstrapStep) -> Result<(), String> {
-    let answers = join_all(replicas.iter().map(|replica| replica.bootstrap_step(step))).await;
-    let failed = replicas.iter().zip(answers).find_map(|(replica, answer)| Some((replica.id, answer.err()?)));
+    let responses = join_all(replicas.iter().map(|replica| replica.bootstrap_step(step))).await;
+    let failed = replicas.iter().zip(responses).find_map(|(replica, response)| Some((replica.id, response.err()?)));
     match failed {
         Some((id, failure)) => Err(format!("replica {id}: {failure}")),
         None => Ok(()),

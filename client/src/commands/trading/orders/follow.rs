@@ -48,31 +48,31 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
         }
     };
     print_hint(&format!("waiting for orders after {}; press Ctrl-C to stop", position.number));
-    let mut shown = Shown { args, printer: context.printer, position, count: 0, is_output_closed: false };
-    let result = until_interrupted(follow(frontend, &mut shown)).await;
+    let mut cursor = Cursor { args, printer: context.printer, position, count: 0, is_output_closed: false };
+    let result = until_interrupted(follow(frontend, &mut cursor)).await;
     // If the output is closed, nobody knows which order was the last one that its reader has seen.
-    if result.is_ok() && context.printer.format == Format::Table && !shown.is_output_closed {
-        print_note(&format!("continue with --after {}", shown.position));
+    if result.is_ok() && context.printer.format == Format::Table && !cursor.is_output_closed {
+        print_note(&format!("continue with --after {}", cursor.position));
     }
     result
 }
 
-async fn follow(frontend: &Frontend, shown: &mut Shown<'_>) -> Result<()> {
+async fn follow(frontend: &Frontend, cursor: &mut Cursor<'_>) -> Result<()> {
     let mut wait = WAIT_FIRST;
     let mut was_connected = false;
     loop {
-        let before = shown.position.number;
-        let why = match one_stream(frontend, shown, &mut was_connected).await {
+        let before = cursor.position.number;
+        let why = match one_stream(frontend, cursor, &mut was_connected).await {
             Ok(End::Done) => return Ok(()),
             Ok(End::Disconnected(why)) => why,
             Err(Problem::Request(failure)) if was_connected && is_retryable(&failure) => failure.to_string(),
             Err(Problem::Request(failure)) => return Err(explained(frontend, &failure)),
             Err(Problem::Stream(text)) => bail!("{text}; verify the data with: bazaar check"),
         };
-        wait = if shown.position.number > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
+        wait = if cursor.position.number > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
         print_note(&format!(
             "disconnected after order {} ({why}); reconnecting in {} ms",
-            shown.position.number,
+            cursor.position.number,
             wait.as_millis()
         ));
         sleep(wait).await;
@@ -86,8 +86,8 @@ enum Problem {
 }
 
 /// Reads one connection to its end.
-async fn one_stream(frontend: &Frontend, shown: &mut Shown<'_>, was_connected: &mut bool) -> Result<End, Problem> {
-    let mut response = frontend.order_stream(&shown.position.to_string()).await.map_err(Problem::Request)?;
+async fn one_stream(frontend: &Frontend, cursor: &mut Cursor<'_>, was_connected: &mut bool) -> Result<End, Problem> {
+    let mut response = frontend.order_stream(&cursor.position.to_string()).await.map_err(Problem::Request)?;
     *was_connected = true;
     let mut parser = Parser::default();
     loop {
@@ -100,7 +100,7 @@ async fn one_stream(frontend: &Frontend, shown: &mut Shown<'_>, was_connected: &
             }
         };
         for event in parser.take(&chunk).map_err(Problem::Stream)? {
-            if shown.take(&event).map_err(Problem::Stream)? {
+            if cursor.take(&event).map_err(Problem::Stream)? {
                 return Ok(End::Done);
             }
         }
@@ -115,14 +115,14 @@ struct Reset {
 
 /// An order in JSON output.
 #[derive(Serialize)]
-struct Followed<'a> {
+struct OrderLine<'a> {
     #[serde(flatten)]
     order: &'a OrderView,
     /// The value for `--after` that continues after this order.
     position: String,
 }
 
-struct Shown<'a> {
+struct Cursor<'a> {
     args: &'a OrdersArgs,
     printer: Printer,
     /// The last order in the stream, after which it is resumed.
@@ -132,7 +132,7 @@ struct Shown<'a> {
     count: u64,
 }
 
-impl Shown<'_> {
+impl Cursor<'_> {
     /// Prints the order of an event. Returns whether that was the last one to print.
     fn take(&mut self, event: &Event) -> Result<bool, String> {
         // Frontends of earlier versions name the cluster only in some ids.
@@ -158,7 +158,7 @@ impl Shown<'_> {
             return Ok(false);
         }
         self.count += 1;
-        let followed = Followed { order: &order, position: self.position.to_string() };
+        let followed = OrderLine { order: &order, position: self.position.to_string() };
         self.is_output_closed = !print_line(self.printer.line(&followed, || line(&order)));
         Ok(self.is_output_closed || Some(self.count) == self.args.limit)
     }

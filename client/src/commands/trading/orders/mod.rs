@@ -130,14 +130,14 @@ impl Report for OrdersReport {
 /// `bazaar order`.
 pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
     let frontend = &context.frontend;
-    let answer = match (&args.key, args.number) {
-        (Some(key), _) => context.answer(frontend.by_key(key)).await,
+    let response = match (&args.key, args.number) {
+        (Some(key), _) => context.wait_for(frontend.by_key(key)).await,
         (None, number) => {
             let Position { number, cluster } = number.expect("the number is required without --key");
-            context.answer(frontend.of_cluster(cluster).order(number)).await.map(KeyAnswer::Order)
+            context.wait_for(frontend.of_cluster(cluster).order(number)).await.map(KeyAnswer::Order)
         }
     };
-    let no_order = match answer.map_err(|failure| explained(frontend, &failure))? {
+    let no_order = match response.map_err(|failure| explained(frontend, &failure))? {
         KeyAnswer::Order(order) => {
             context.printer.print(&order);
             return Ok(());

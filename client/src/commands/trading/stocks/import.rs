@@ -159,7 +159,7 @@ async fn import(caller: &Caller, catalog: &Address, stocks: Vec<Listing>) -> Res
         match result {
             Ok(_) => report.added.push(name),
             // Somebody else has just added it.
-            Err(Failure::Answered(error)) if error.kind == ErrorKind::AlreadyListed => {
+            Err(Failure::Api(error)) if error.kind == ErrorKind::AlreadyListed => {
                 report.unchanged.push(name);
             }
             Err(failure) => {

@@ -183,7 +183,7 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
 }
 
 async fn list(context: &Context) -> Result<()> {
-    let stocks = context.answer(context.frontend.stocks()).await;
+    let stocks = context.wait_for(context.frontend.stocks()).await;
     let stocks = stocks.map_err(|failure| explained(&context.frontend, &failure))?;
     context.printer.print(&StocksReport { stocks });
     Ok(())
