@@ -87,8 +87,7 @@ impl StockArgs {
                 }
                 Err(error) if Exit::of(&error) == Exit::Interrupted => return Err(error),
                 Err(error) if self.own_stocks || policy == Policy::Own => {
-                    let next =
-                        "use the operator's certificate and an admin token, or trade an existing one with --stock";
+                    let next = "a token needs the scopes admin and trade; to trade an existing stock, use --stock";
                     let message = format!("cannot add a stock for this experiment: {error:#}; {next}");
                     bail!(CliError::new(Exit::of(&error), message));
                 }

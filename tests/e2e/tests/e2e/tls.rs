@@ -105,11 +105,14 @@ pub(crate) fn tokens_file(folder: &TempDir) -> Result<String> {
     let entry = |(name, scope): (&str, &str)| {
         format!("[[token]]\nname = \"{name}\"\nhash = \"{}\"\nscopes = [\"{scope}\"]\n", hash(name))
     };
+    let owner = entry(("owner", r#"admin", "trade"#));
     let expired = entry(("expired", "trade")) + "expires = 2020-01-01\n";
     let file = folder.path().join("tokens.toml");
     std::fs::write(
         &file,
-        [("till", "trade"), ("shop", "trade"), ("guest", "read"), ("boss", "admin")].map(entry).concat() + &expired,
+        [("till", "trade"), ("shop", "trade"), ("guest", "read"), ("boss", "admin")].map(entry).concat()
+            + &owner
+            + &expired,
     )?;
     Ok(format!("[auth]\ntokens = \"{}\"\n", file.display()))
 }
@@ -149,7 +152,7 @@ async fn requests_need_a_token_in_addition_to_a_certificate() -> Result<()> {
     cluster.run_bazaar("bench", &bench).await?;
     // The tour adds a stock of its own, which only an admin may do.
     ensure!(cluster.run_bazaar("denied", &["tour", "--yes", "--token", "till"]).await.is_err(), "the tour has traded");
-    cluster.run_bazaar("tour", &["tour", "--yes", "--token", "boss"]).await?;
+    cluster.run_bazaar("tour", &["tour", "--yes", "--token", "owner"]).await?;
     Ok(())
 }
 
