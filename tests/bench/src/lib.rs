@@ -4,20 +4,11 @@
 
 pub mod args;
 pub mod bazaar;
-pub mod child;
-pub mod document;
 pub mod etcd;
-pub mod goals;
-pub mod load_result;
-pub mod machine;
+pub mod measure;
 pub mod peers;
 pub mod plan;
-pub mod point;
 pub mod postgres;
-pub mod procfs;
-pub mod progress;
-pub mod repeat;
+pub mod report;
 pub mod run;
 pub mod service;
-pub mod table;
-pub mod usage;

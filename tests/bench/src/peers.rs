@@ -3,13 +3,11 @@
 use anyhow::Result;
 
 use crate::{
-    document::Document,
     etcd::members::Etcd,
+    measure::repeat::repeats,
     plan::{Row, Work},
-    point::Point,
     postgres::Postgres,
-    progress::report,
-    repeat::repeats,
+    report::{document::Document, point::Point, progress::report},
 };
 
 pub async fn measure_postgres(wanted: &[&Row], document: &mut Document) -> Result<()> {

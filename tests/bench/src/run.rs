@@ -8,14 +8,11 @@ use bazaar_service::process::output::print_line;
 use crate::{
     args::Args,
     bazaar::CACHE_STOCKS,
-    document::Document,
-    machine,
+    measure::{machine, repeat::Timing},
     peers::{measure_etcd, measure_postgres},
     plan::{Row, Work, rows, select},
-    progress::report,
-    repeat::Timing,
+    report::{document::Document, progress::report, table},
     service::measure_service,
-    table,
 };
 
 /// Measures the selected rows, then prints and writes the results, even after a failure.

@@ -5,12 +5,12 @@ use anyhow::{Result, bail, ensure};
 use crate::{
     args::Args,
     bazaar::{Bazaar, Load, bare::Bare},
-    document::Document,
-    machine,
+    measure::{
+        machine,
+        repeat::{Timing, repeat, repeats},
+    },
     plan::{BARE, LOOKUPS, Row, Work},
-    point::Point,
-    progress::report,
-    repeat::{Timing, repeat, repeats},
+    report::{document::Document, point::Point, progress::report},
 };
 
 /// Orders that the store must have before reads are measured.

@@ -9,7 +9,7 @@ use std::{
     time::Instant,
 };
 
-use bazaar_bench::procfs::Stat;
+use bazaar_bench::measure::procfs::Stat;
 use bazaar_tests::wait::{POLL_INTERVAL, WAIT_MAX};
 use serde_json::Value;
 use tempfile::TempDir;

@@ -10,7 +10,7 @@ use bazaar_tests::{
 };
 
 use super::{Bazaar, recorded::Recorded};
-use crate::{child, usage::Group};
+use crate::measure::{child, usage::Group};
 
 /// Killed when it is dropped.
 #[derive(Debug)]

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use bazaar_tests::process;
 use serde::Deserialize;
 
-use crate::{child, load_result::LoadResult};
+use crate::measure::{child, load_result::LoadResult};
 
 /// Time that the client may need in addition to the load's duration.
 const SLACK: Duration = Duration::from_secs(60);

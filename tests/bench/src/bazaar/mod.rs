@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::{
+use crate::measure::{
     child,
     load_result::LoadResult,
     usage::{Group, Snapshot},

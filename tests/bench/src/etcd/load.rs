@@ -13,7 +13,7 @@ use super::{
     grpc::Connection,
     kv::{self, Swap},
 };
-use crate::load_result::LoadResult;
+use crate::measure::load_result::LoadResult;
 
 /// More clients share these connections.
 const CONNECTIONS_MAX: u64 = 8;

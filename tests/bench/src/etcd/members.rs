@@ -7,7 +7,7 @@ use bazaar_tests::{ports::Ports, process, process::Process, wait_until};
 use tempfile::TempDir;
 
 use super::{grpc::Connection, kv, load::Kind};
-use crate::{child, load_result::LoadResult, machine, usage::Group};
+use crate::measure::{child, load_result::LoadResult, machine, usage::Group};
 
 const MEMBERS: u16 = 3;
 /// A measurement fills the default quota of 2 GiB within minutes.

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 
-use crate::load_result::LoadResult;
+use crate::measure::load_result::LoadResult;
 
 /// Reads rate and failures from the output, and latencies from the transaction logs.
 pub fn parse(printed: &str, logs: &[String]) -> Result<LoadResult> {

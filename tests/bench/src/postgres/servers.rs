@@ -16,7 +16,7 @@ use super::{
     Script, pgbench,
     script::{CONSISTENCY, SCHEMA},
 };
-use crate::{child, load_result::LoadResult, machine, usage::Group};
+use crate::measure::{child, load_result::LoadResult, machine, usage::Group};
 
 /// A primary and two standbys.
 const SERVERS: u16 = 3;

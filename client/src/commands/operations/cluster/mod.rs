@@ -18,8 +18,7 @@ use tokio::{net::TcpStream, time::timeout};
 use self::start::StartArgs;
 use crate::{
     commands::operations::{status, status::StatusReport},
-    context::Context,
-    context::reachable,
+    context::{Context, reachable},
     local_cluster::{DATA_DEFAULT, Folder, LocalCluster, Name, TARGETS, Target, Verb, processes},
     output::{
         Report,

@@ -13,8 +13,10 @@ use serde::Serialize;
 
 use crate::{
     api::admin::Replica,
-    commands::WAIT_S_MAX,
-    commands::operations::init::action::{Action, Unfinished, choose},
+    commands::{
+        WAIT_S_MAX,
+        operations::init::action::{Action, Unfinished, choose},
+    },
     context::Context,
     output::{
         Report,

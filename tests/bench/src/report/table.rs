@@ -6,11 +6,12 @@ use comfy_table::{Table, presets};
 
 use crate::{
     bazaar::stages::STAGES,
-    document::Document,
-    goals::verdicts,
-    machine::Machine,
-    point::{NOISE_PERCENT_MAX, Point},
-    repeat::Timing,
+    measure::{machine::Machine, repeat::Timing},
+    report::{
+        document::Document,
+        goals::verdicts,
+        point::{NOISE_PERCENT_MAX, Point},
+    },
 };
 
 /// Groups of processes, in the order of their columns.
@@ -97,7 +98,7 @@ fn table(title: &str, columns: &[&str], rows: impl Iterator<Item = Vec<String>>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::point::tests::one;
+    use crate::report::point::tests::one;
 
     #[test]
     fn the_text_has_figures_goals_ratios_and_failures_but_no_empty_tables() {

@@ -26,7 +26,7 @@ impl Machine {
     pub fn detect() -> Result<Self> {
         let processors = fs::read_to_string("/proc/cpuinfo")?;
         let model = processors.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
-        let memory_kib = crate::procfs::field(&fs::read_to_string("/proc/meminfo")?, "MemTotal")?;
+        let memory_kib = crate::measure::procfs::field(&fs::read_to_string("/proc/meminfo")?, "MemTotal")?;
         Ok(Self {
             time: output_of("date", &["-u", "+%Y-%m-%dT%H:%M:%SZ"]).context("date printed nothing")?,
             revision: output_of("git", &["describe", "--always", "--dirty"]),

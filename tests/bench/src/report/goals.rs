@@ -2,7 +2,7 @@
 
 use crate::{
     plan::{BARE, LOOKUPS},
-    point::Point,
+    report::point::Point,
 };
 
 /// A figure, its unit, and the goal for it.

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde::Serialize;
 
-use crate::{
+use crate::measure::{
     load_result::LoadResult,
     usage::{Group, Snapshot, Usage},
 };

@@ -2,7 +2,7 @@
 
 use std::io::{Write as _, stderr};
 
-use crate::point::Point;
+use crate::report::point::Point;
 
 pub fn report(line: &str) {
     // Continue even if standard error is closed.

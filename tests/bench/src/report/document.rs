@@ -5,7 +5,10 @@ use std::{fs, path::Path};
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use crate::{machine::Machine, point::Point, progress::report_point, repeat::Timing};
+use crate::{
+    measure::{machine::Machine, repeat::Timing},
+    report::{point::Point, progress::report_point},
+};
 
 #[derive(Debug, Clone, Serialize)]
 pub struct Document {

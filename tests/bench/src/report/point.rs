@@ -6,7 +6,7 @@ use anyhow::Result;
 use bazaar_domain::status::summary::Spread;
 use serde::Serialize;
 
-use crate::{
+use crate::measure::{
     repeat::Repeat,
     usage::{Group, resident_mib},
 };
@@ -112,7 +112,7 @@ fn per_operation<T: Copy>(
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::{load_result::LoadResult, usage::Usage};
+    use crate::measure::{load_result::LoadResult, usage::Usage};
 
     /// A repeat with 1,000 operations.
     pub(crate) fn one(rate_per_s: f64, leader_cpu_s: f64, others_percent: f64) -> Repeat {

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use crate::procfs::{MachineTicks, Processes, Stat, TICKS_PER_S, field};
+use crate::measure::procfs::{MachineTicks, Processes, Stat, TICKS_PER_S, field};
 
 /// The group of the load generators.
 pub const CLIENT: &str = "client";
