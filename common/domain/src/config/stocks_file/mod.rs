@@ -27,11 +27,13 @@ const QUOTED_CHARS_MAX: usize = 40;
 /// again with an empty data directory does not list the stocks twice.
 ///
 /// # Errors
-/// One line with the first faults, each with its line in the file. An unknown field or column is a fault.
+/// One line with the first faults, each with its line in the file. What an import would only note is a fault here,
+/// because nobody may be watching.
 pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
-    let (import, ignored) = parse(text, &[])?;
-    if !ignored.is_empty() {
-        return Err(ConfigError(format!("unknown columns {}, expected {}", ignored.join(", "), FIELDS.join(", "))));
+    let import = import_stocks(text.as_bytes(), &[])?;
+    if !import.notes.is_empty() {
+        let (fields, notes) = (FIELDS.join(", "), import.notes.join("; "));
+        return Err(ConfigError(format!("expected only plain numbers and the columns {fields} ({notes})")));
     }
     Ok(import.stocks)
 }
@@ -51,11 +53,35 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)]) -> Result<Import
     if text.contains('\0') {
         return Err(ConfigError("this is not a text file; save it as CSV in UTF-8".into()));
     }
-    let (mut import, ignored) = parse(&text, renamed)?;
-    if !ignored.is_empty() {
-        import.notes.push(format!("ignored columns: {}", ignored.join(", ")));
+    // Editors on some systems add a byte order mark.
+    let text = text.trim_start_matches('\u{feff}');
+    let first = text.lines().find(|line| !is_comment(line)).unwrap_or_default().trim();
+    let has_key = first.split_once('=').is_some_and(|(key, _)| key.trim() == "stock" || FIELDS.contains(&key.trim()));
+    let mut faults = Faults::default();
+    let (notes, entries) = if first.starts_with('[') || has_key {
+        (Vec::new(), toml_entries(text, &mut faults)?)
+    } else {
+        let (mut entries, ignored) = csv::entries(text, renamed, &mut faults)?;
+        let mut notes = numbers::normalize(&mut entries, &mut faults);
+        if !ignored.is_empty() {
+            notes.push(format!("ignored columns: {}", ignored.join(", ")));
+        }
+        (notes, entries)
+    };
+    let (mut stocks, mut lines) = (Vec::with_capacity(entries.len()), HashMap::new());
+    for entry in &entries {
+        let Some(listing) = entry.listing(&mut faults) else { continue };
+        if let Some(earlier) = lines.insert(listing.name, entry.line) {
+            faults.add(entry.line, format!("stock {} is already in line {earlier}", listing.name));
+        }
+        stocks.push(listing);
     }
-    Ok(import)
+    faults.into_result()?;
+    if stocks.is_empty() {
+        Err(ConfigError("no stocks; add at least one".into()))
+    } else {
+        Ok(Import { stocks, notes })
+    }
 }
 
 /// A wrong guess of the encoding cannot change a stock, because names and digits are ASCII.
@@ -72,35 +98,6 @@ fn decode(file: &[u8]) -> String {
         ([0xef, 0xbb, 0xbf, ..], _) => String::from_utf8_lossy(file).into_owned(),
         // Excel writes Windows-1252 by default. Of its differences from Latin-1, only the euro sign matters here.
         _ => file.iter().map(|byte| if *byte == 0x80 { '€' } else { char::from(*byte) }).collect(),
-    }
-}
-
-/// Also returns the names of the ignored columns.
-fn parse(text: &str, renamed: &[(String, String)]) -> Result<(Import, Vec<String>), ConfigError> {
-    // Editors on some systems add a byte order mark.
-    let text = text.trim_start_matches('\u{feff}');
-    let first = text.lines().find(|line| !is_comment(line)).unwrap_or_default().trim();
-    let has_key = first.split_once('=').is_some_and(|(key, _)| key.trim() == "stock" || FIELDS.contains(&key.trim()));
-    let mut faults = Faults::default();
-    let (notes, entries, ignored) = if first.starts_with('[') || has_key {
-        (Vec::new(), toml_entries(text, &mut faults)?, Vec::new())
-    } else {
-        let (mut entries, ignored) = csv::entries(text, renamed, &mut faults)?;
-        (numbers::normalize(&mut entries, &mut faults), entries, ignored)
-    };
-    let (mut stocks, mut lines) = (Vec::with_capacity(entries.len()), HashMap::new());
-    for entry in &entries {
-        let Some(listing) = entry.listing(&mut faults) else { continue };
-        if let Some(earlier) = lines.insert(listing.name, entry.line) {
-            faults.add(entry.line, format!("stock {} is already in line {earlier}", listing.name));
-        }
-        stocks.push(listing);
-    }
-    faults.into_result()?;
-    if stocks.is_empty() {
-        Err(ConfigError("no stocks; add at least one".into()))
-    } else {
-        Ok((Import { stocks, notes }, ignored))
     }
 }
 
