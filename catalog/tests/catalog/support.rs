@@ -18,7 +18,7 @@ use axum::{
 };
 use bazaar_catalog::{Options, run};
 use bazaar_domain::{
-    ApiError, ErrorKind, Listing, Outcome, Rejection, Stock, StockChange, StockName,
+    ApiError, ErrorKind, Operation, Outcome, Rejection, Stock, StockChange, StockName,
     api::{Data, Health, Role},
     config::{ClusterConfig, stocks_file::parse_stocks},
     internal::{InvalidationAck, InvalidationBatch, LeaseGrant, LeaseRequest, PublishBatch, PublishReply, Submitted},
@@ -144,10 +144,13 @@ async fn health(State(leader): State<Arc<FakeLeader>>) -> Json<Data<Health>> {
 
 async fn take_listings(
     State(leader): State<Arc<FakeLeader>>,
-    Postcard(listings): Postcard<Vec<Listing>>,
+    Postcard(operations): Postcard<Vec<Operation>>,
 ) -> Postcard<Submitted> {
-    let decide = |listing: &Listing| leader.change(listing.name, |stock| decide_listing(stock, 0, listing));
-    let results: Vec<_> = listings.iter().map(decide).collect();
+    let decide = |operation: &Operation| {
+        let Operation::Listing(listing) = operation else { panic!("not a listing change: {operation}") };
+        leader.change(listing.name, |stock| decide_listing(stock, 0, listing))
+    };
+    let results: Vec<_> = operations.iter().map(decide).collect();
     let reply = leader.publish(StockChange::merge(results.iter().flatten().copied())).await;
     let decisions = results.into_iter().map(|result| match result {
         Ok(change) => Decision::Fresh(Outcome::Listed { stock_version: change.stock.version }),
@@ -210,7 +213,7 @@ impl Cluster {
             catalog,
             caller: Caller::new(),
         });
-        let routes = Router::new().route("/lease", post(grant)).route("/listings", post(take_listings));
+        let routes = Router::new().route("/lease", post(grant)).route("/operations", post(take_listings));
         let leads = serve(routes.route("/health", get(health)).with_state(Arc::clone(&leader))).await;
         let routes = Router::new().route("/health", get(health)).fallback(not_leader);
         let follows = serve(routes.with_state(Arc::clone(&leader))).await;

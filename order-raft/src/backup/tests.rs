@@ -160,8 +160,8 @@ async fn a_restored_replica_has_the_backups_state_and_an_empty_log_after_it() {
         assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(TERM, id)));
 
         let state = State::open(&root).unwrap();
-        assert_eq!(without_position(&state.db().unwrap()), backup.rows);
-        let position = state.db().unwrap().position().unwrap();
+        assert_eq!(without_position(&state.flush_db().unwrap()), backup.rows);
+        let position = state.flush_db().unwrap().position().unwrap();
         assert_eq!((position.last_applied, *position.membership.log_id()), (Some(last), Some(last)));
         let members = initial_members(&config());
         assert!(position.membership.nodes().map(|(id, member)| (*id, member.clone())).eq(members.clone()));

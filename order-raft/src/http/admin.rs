@@ -223,7 +223,7 @@ async fn digest(
 ) -> Result<JsonAnswer<Data<DigestView>>, ApiFailure> {
     let totals = admin.state.totals();
     let number = query.number.unwrap_or(totals.orders);
-    let db = admin.state.db().map_err(store_failed)?;
+    let db = admin.state.flush_db().map_err(store_failed)?;
     let found = offload(move || db.digest_at(number)).await.map_err(store_failed)?;
     let digest = found.ok_or_else(|| {
         let text = format!("there is no order {number}; this replica has {} orders", totals.orders);

@@ -135,7 +135,7 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), StoreFa
     let differs = if own == other {
         Some(false)
     } else {
-        let (db, other) = (node.state.db()?, other.clone());
+        let (db, other) = (node.state.flush_db()?, other.clone());
         offload(move || audit::differs(&own, &db, &other)).await?
     };
     let mut peers = node.audit.peers();
@@ -181,7 +181,7 @@ async fn scrub(node: &Node) -> anyhow::Result<()> {
         let mut next = Some(Vec::new());
         while let Some(key) = next {
             sleep(SCRUB_PAUSE).await;
-            let db = node.state.db()?;
+            let db = node.state.flush_db()?;
             next = offload(move || db.scrub(family, &key)).await?;
         }
     }

@@ -80,7 +80,7 @@ pub struct Node {
     /// For messages to peers that are not part of Raft.
     network: Mutex<PeerNetwork>,
     frontends: Arc<Frontends>,
-    /// The queue of the intake.
+    /// The queue of the proposer.
     submissions: mpsc::Sender<Submission>,
     /// The incarnation of the catalog that last requested a lease.
     catalog_incarnation: watch::Sender<u64>,

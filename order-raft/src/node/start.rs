@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-/// Most requests that wait for the intake.
+/// Most requests that wait for the proposer.
 const SUBMISSIONS_MAX: usize = 4_096;
 /// Most log entries purged at a time. Each purge writes one range tombstone.
 const PURGE_ENTRIES_MAX: u64 = 4_096;

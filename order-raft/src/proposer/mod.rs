@@ -1,4 +1,4 @@
-//! The leader's intake: puts requests into log entries, and answers them when the entries are applied and released.
+//! The leader's proposer: puts requests into log entries, and answers them when the entries are applied and released.
 //! Without I/O.
 //!
 //! It batches only under load: while the pipeline is full, new requests wait and then share the next entry. Every queue
@@ -18,14 +18,14 @@ const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
 /// Too few for small requests alone to reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
 const SMALL_REQUEST_ITEMS_MAX: usize = 256;
 /// Most items (operations) that wait for an entry or an answer.
-const INTAKE_ITEMS_MAX: usize = 262_144;
+const PENDING_ITEMS_MAX: usize = 262_144;
 
 /// Identifies a request within one process.
 pub type RequestKey = u64;
 /// Identifies a proposal within one process.
 pub type ProposalKey = u64;
 
-/// The input of [`Intake::step`].
+/// The input of [`Proposer::step`].
 #[derive(Debug)]
 pub enum Event {
     /// A request arrived.
@@ -41,7 +41,7 @@ pub enum Event {
     Leading(bool),
 }
 
-/// The output of [`Intake::step`].
+/// The output of [`Proposer::step`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Propose one entry with the items of these requests, in order.
@@ -67,7 +67,7 @@ struct Applied {
 }
 
 #[derive(Debug, Default)]
-pub struct Intake {
+pub struct Proposer {
     /// Requests that wait for an entry.
     queue: VecDeque<Waiting>,
     /// Requests whose entries are proposed but not applied.
@@ -81,14 +81,14 @@ pub struct Intake {
     next_proposal: ProposalKey,
 }
 
-impl Intake {
+impl Proposer {
     pub fn step(&mut self, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
             Event::Submit { request, items } => {
                 // A request must leave room for another of its size. So the batches of some frontends are rejected
                 // before the single trades of others.
-                if items > (INTAKE_ITEMS_MAX - self.items) / 2 {
+                if items > (PENDING_ITEMS_MAX - self.items) / 2 {
                     return vec![Effect::Overloaded { request }];
                 }
                 self.items += items;
@@ -181,12 +181,12 @@ impl Intake {
 mod tests {
     use bazaar_domain::order::Decision;
 
-    use super::{Effect, Event, INTAKE_ITEMS_MAX, Intake, PROPOSALS_IN_FLIGHT_MAX};
+    use super::{Effect, Event, PENDING_ITEMS_MAX, PROPOSALS_IN_FLIGHT_MAX, Proposer};
 
-    fn leading() -> Intake {
-        let mut intake = Intake::default();
-        intake.step(Event::Leading(true));
-        intake
+    fn leading() -> Proposer {
+        let mut proposer = Proposer::default();
+        proposer.step(Event::Leading(true));
+        proposer
     }
 
     fn submit(request: u64, items: usize) -> Event {
@@ -219,86 +219,86 @@ mod tests {
 
     #[test]
     fn a_request_is_proposed_at_once_when_the_pipeline_is_empty() {
-        let mut intake = leading();
-        assert_eq!(proposed(&intake.step(submit(1, 1))), [&[1][..]]);
+        let mut proposer = leading();
+        assert_eq!(proposed(&proposer.step(submit(1, 1))), [&[1][..]]);
     }
 
     #[test]
     fn requests_that_arrive_while_the_pipeline_is_full_share_the_next_entry() {
-        let mut intake = leading();
+        let mut proposer = leading();
         for request in 0..PROPOSALS_IN_FLIGHT_MAX as u64 {
-            intake.step(submit(request, 1));
+            proposer.step(submit(request, 1));
         }
-        assert_eq!(intake.step(submit(100, 2)), []);
-        assert_eq!(intake.step(submit(101, 3)), []);
-        assert_eq!(proposed(&intake.step(applied(0, 10, 1))), [&[100, 101][..]]);
+        assert_eq!(proposer.step(submit(100, 2)), []);
+        assert_eq!(proposer.step(submit(101, 3)), []);
+        assert_eq!(proposed(&proposer.step(applied(0, 10, 1))), [&[100, 101][..]]);
     }
 
     #[test]
     fn an_answer_waits_for_the_release_of_its_entry() {
-        let mut intake = leading();
-        intake.step(submit(1, 2));
-        assert_eq!(answered(&intake.step(applied(0, 10, 2))), []);
-        assert_eq!(intake.waits_for(), Some(10));
-        assert_eq!(answered(&intake.step(Event::Released(9))), []);
-        assert_eq!(answered(&intake.step(Event::Released(10))), [(1, 2)]);
+        let mut proposer = leading();
+        proposer.step(submit(1, 2));
+        assert_eq!(answered(&proposer.step(applied(0, 10, 2))), []);
+        assert_eq!(proposer.waits_for(), Some(10));
+        assert_eq!(answered(&proposer.step(Event::Released(9))), []);
+        assert_eq!(answered(&proposer.step(Event::Released(10))), [(1, 2)]);
     }
 
     #[test]
     fn requests_that_share_an_entry_get_their_own_decisions() {
-        let mut intake = leading();
+        let mut proposer = leading();
         for request in 0..PROPOSALS_IN_FLIGHT_MAX as u64 {
-            intake.step(submit(request, 1));
+            proposer.step(submit(request, 1));
         }
-        intake.step(submit(100, 2));
-        intake.step(submit(101, 3));
-        intake.step(applied(0, 10, 1));
-        intake.step(applied(PROPOSALS_IN_FLIGHT_MAX as u64, 20, 5));
-        let effects = intake.step(Event::Released(20));
+        proposer.step(submit(100, 2));
+        proposer.step(submit(101, 3));
+        proposer.step(applied(0, 10, 1));
+        proposer.step(applied(PROPOSALS_IN_FLIGHT_MAX as u64, 20, 5));
+        let effects = proposer.step(Event::Released(20));
         assert_eq!(answered(&effects), [(0, 1), (100, 2), (101, 3)]);
     }
 
     #[test]
     fn unreleased_entries_are_unknown_after_the_leadership_is_lost() {
-        let mut intake = leading();
-        intake.step(submit(1, 1));
-        intake.step(applied(0, 10, 1));
-        assert_eq!(intake.step(Event::Leading(false)), [Effect::Unknown { request: 1 }]);
-        assert_eq!(intake.step(Event::Released(u64::MAX)), []);
+        let mut proposer = leading();
+        proposer.step(submit(1, 1));
+        proposer.step(applied(0, 10, 1));
+        assert_eq!(proposer.step(Event::Leading(false)), [Effect::Unknown { request: 1 }]);
+        assert_eq!(proposer.step(Event::Released(u64::MAX)), []);
     }
 
     #[test]
     fn an_entry_applied_after_the_leadership_is_lost_is_unknown() {
-        let mut intake = leading();
-        intake.step(submit(1, 1));
-        intake.step(Event::Leading(false));
-        assert_eq!(intake.step(applied(0, 10, 1)), [Effect::Unknown { request: 1 }]);
+        let mut proposer = leading();
+        proposer.step(submit(1, 1));
+        proposer.step(Event::Leading(false));
+        assert_eq!(proposer.step(applied(0, 10, 1)), [Effect::Unknown { request: 1 }]);
     }
 
     #[test]
     fn a_failed_proposal_is_unknown_and_frees_its_place_in_the_queue() {
-        let mut intake = leading();
-        intake.step(submit(1, INTAKE_ITEMS_MAX / 2));
-        assert_eq!(intake.step(submit(2, INTAKE_ITEMS_MAX / 2)), [Effect::Overloaded { request: 2 }]);
-        assert_eq!(intake.step(Event::ProposalFailed { proposal: 0 }), [Effect::Unknown { request: 1 }]);
-        assert_eq!(proposed(&intake.step(submit(3, INTAKE_ITEMS_MAX / 2))), [&[3][..]]);
+        let mut proposer = leading();
+        proposer.step(submit(1, PENDING_ITEMS_MAX / 2));
+        assert_eq!(proposer.step(submit(2, PENDING_ITEMS_MAX / 2)), [Effect::Overloaded { request: 2 }]);
+        assert_eq!(proposer.step(Event::ProposalFailed { proposal: 0 }), [Effect::Unknown { request: 1 }]);
+        assert_eq!(proposed(&proposer.step(submit(3, PENDING_ITEMS_MAX / 2))), [&[3][..]]);
     }
 
     #[test]
     fn a_small_request_passes_batches_that_wait() {
-        let mut intake = leading();
-        intake.step(submit(0, 8_192));
-        intake.step(submit(1, 8_192));
-        assert_eq!(intake.step(submit(2, 8_000)), []);
-        assert_eq!(proposed(&intake.step(submit(3, 1))), [&[3][..]]);
-        assert_eq!(proposed(&intake.step(applied(0, 10, 8_192))), [&[2][..]]);
+        let mut proposer = leading();
+        proposer.step(submit(0, 8_192));
+        proposer.step(submit(1, 8_192));
+        assert_eq!(proposer.step(submit(2, 8_000)), []);
+        assert_eq!(proposed(&proposer.step(submit(3, 1))), [&[3][..]]);
+        assert_eq!(proposed(&proposer.step(applied(0, 10, 8_192))), [&[2][..]]);
     }
 
     #[test]
     fn large_requests_leave_room_for_smaller_ones() {
-        let (mut intake, mut requests) = (leading(), 0..);
+        let (mut proposer, mut requests) = (leading(), 0..);
         for items in [8_192, 1_024, 16, 1] {
-            let is_taken = |&request: &u64| intake.step(submit(request, items)) != [Effect::Overloaded { request }];
+            let is_taken = |&request: &u64| proposer.step(submit(request, items)) != [Effect::Overloaded { request }];
             assert!(requests.by_ref().take_while(is_taken).count() > 0, "{items}");
         }
     }

@@ -1,4 +1,4 @@
-//! Runs the [`Intake`]: proposes its entries to Raft, watches the gate and answers requests.
+//! Runs the [`Proposer`]: proposes its entries to Raft, watches the gate and answers requests.
 
 use std::{
     collections::BTreeMap,
@@ -15,12 +15,12 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     catalog_sync::gate::{Gate, sleep_until},
     metrics,
-    proposer::{Effect, Event, Intake, ProposalKey, RequestKey},
+    proposer::{Effect, Event, ProposalKey, Proposer, RequestKey},
     raft::types::{AppliedCommand, LogCommand},
     state_machine::{State, adapter::OrderRaft},
 };
 
-/// A request for the intake.
+/// A request for the proposer.
 #[derive(Debug)]
 pub struct Submission {
     pub operations: Vec<Operation>,
@@ -34,7 +34,7 @@ type Proposal = BoxFuture<'static, (ProposalKey, Result<(u64, AppliedCommand), S
 struct Driver {
     raft: OrderRaft,
     state: Arc<State>,
-    intake: Intake,
+    proposer: Proposer,
     /// The requests that wait for their proposal.
     queued: BTreeMap<RequestKey, (Vec<Operation>, Option<RequestContext>)>,
     replies: BTreeMap<RequestKey, oneshot::Sender<Result<Submitted, ApiError>>>,
@@ -44,7 +44,7 @@ struct Driver {
     next_request: RequestKey,
 }
 
-/// Runs the intake until `shutdown`.
+/// Runs the proposer until `shutdown`.
 pub async fn run(
     raft: OrderRaft,
     state: Arc<State>,
@@ -55,7 +55,7 @@ pub async fn run(
     let mut driver = Driver {
         raft,
         state,
-        intake: Intake::default(),
+        proposer: Proposer::default(),
         queued: BTreeMap::new(),
         replies: BTreeMap::new(),
         proposals: FuturesUnordered::new(),
@@ -67,7 +67,7 @@ pub async fn run(
     let mut term = gate.term();
     driver.step(Event::Leading(term.is_some()));
     loop {
-        let wake = match driver.intake.waits_for() {
+        let wake = match driver.proposer.waits_for() {
             Some(_) => gate.next_change().map(|time| gate.instant(time)),
             None => None,
         };
@@ -85,7 +85,7 @@ pub async fn run(
             () = sleep_until(wake) => {}
         }
         waiting.set(driver.replies.len() as f64);
-        match driver.intake.waits_for() {
+        match driver.proposer.waits_for() {
             Some(_) => driver.step(Event::Released(gate.released())),
             None => driver.applied_at.clear(),
         }
@@ -117,7 +117,7 @@ impl Driver {
     }
 
     fn step(&mut self, event: Event) {
-        for effect in self.intake.step(event) {
+        for effect in self.proposer.step(event) {
             match effect {
                 Effect::Propose { proposal, requests } => self.propose(proposal, &requests),
                 Effect::Answer { request, index, decisions } => {

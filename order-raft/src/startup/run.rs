@@ -209,7 +209,7 @@ fn check_state_reaches_log(state: &State, log: &LogStore, data: &Path) -> Result
     // The state has no write-ahead log, so it may be behind after a crash, and Raft applies the rest again (ADR 0005).
     // A log that was never purged can rebuild all of it.
     let Some(purged) = log.positions().purged.map(|id| id.index) else { return Ok(()) };
-    match state.reaches() {
+    match state.last_included_index() {
         Some(reached) if reached >= purged => Ok(()),
         reached => bail!(
             "the state in {} is incomplete: it ends at log index {}, but the log starts after index {purged}; {DAMAGED}",

@@ -100,7 +100,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         blocking(move || {
             state.install(&snapshot.path, last)?;
             // Do not retry: until this returns, no entries are applied, and Raft blocks once too many are waiting.
-            state.generations.make_checkpoint(&*state.db()?).map(drop).map_err(|error| state.stop_after_install(&error))
+            state
+                .generations
+                .make_checkpoint(&*state.flush_db()?)
+                .map(drop)
+                .map_err(|error| state.stop_after_install(&error))
         })
         .await
     }
@@ -119,7 +123,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         let mut pause = SNAPSHOT_RETRY_PAUSE_MIN;
         loop {
             let state = Arc::clone(&self.state);
-            match blocking(move || state.generations.make_checkpoint(&*state.db()?)).await {
+            match blocking(move || state.generations.make_checkpoint(&*state.flush_db()?)).await {
                 Ok((position, path)) => {
                     self.state.snapshot_problem.end(&());
                     return Ok(snapshot(position, path));

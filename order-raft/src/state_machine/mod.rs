@@ -145,7 +145,7 @@ impl State {
     }
 
     /// The index of the last log entry that the state or its newest checkpoint contains.
-    pub fn reaches(&self) -> Option<u64> {
+    pub fn last_included_index(&self) -> Option<u64> {
         let checkpoint = self.generations.newest_checkpoint().and_then(|(position, _)| position.last_applied);
         self.position().last_applied.max(checkpoint).map(|id| id.index)
     }
@@ -166,11 +166,11 @@ impl State {
         members.into_iter()
     }
 
-    /// The database of the current generation. It has every entry that was applied before this call.
+    /// Writes the changes that are still in memory, and returns the database, which then has every applied entry.
     ///
     /// # Errors
     /// If the database or an apply has ever failed, because applied entries may then be missing.
-    pub fn db(&self) -> Result<Arc<StateDb>, StoreFault> {
+    pub fn flush_db(&self) -> Result<Arc<StateDb>, StoreFault> {
         if let Some(fault) = &*self.faults.borrow() {
             return Err(StoreFault(fault.clone()));
         }
@@ -180,7 +180,7 @@ impl State {
         Ok(db)
     }
 
-    /// Like [`Self::db`], but without the unwritten changes.
+    /// Like [`Self::flush_db`], but without the unwritten changes.
     fn current_db(&self) -> Arc<StateDb> {
         Arc::clone(&self.db.read())
     }
@@ -194,7 +194,7 @@ impl State {
         self.inner.read()
     }
 
-    /// The applied position. After it has changed, [`Self::db`] has the applied entries.
+    /// The applied position. After it has changed, [`Self::flush_db`] has the applied entries.
     pub fn watch_applied(&self) -> watch::Receiver<Option<LogId>> {
         self.applied.subscribe()
     }
@@ -224,7 +224,7 @@ impl State {
 
     /// All stocks, with their log index. Reads the database, so that apply does not wait for the copy. Blocks.
     pub fn inventory(&self) -> Result<(u64, Vec<StockRecord>), StoreFault> {
-        let (position, records) = self.db()?.inventory()?;
+        let (position, records) = self.flush_db()?.inventory()?;
         Ok((index_of(position.last_applied), records))
     }
 
@@ -247,10 +247,14 @@ impl State {
         let (log_index, newest) = (self.applied_index(), self.totals().orders);
         let shown = |order: Option<Order>| order.map_or(0, |order| order.log_index);
         match query {
-            Query::Order(query) => self.db()?.order(query.0).map(|order| (query.encode_output(&order), shown(order))),
-            Query::Newest(query) => self.db()?.order(newest).map(|order| (query.encode_output(&order), shown(order))),
+            Query::Order(query) => {
+                self.flush_db()?.order(query.0).map(|order| (query.encode_output(&order), shown(order)))
+            }
+            Query::Newest(query) => {
+                self.flush_db()?.order(newest).map(|order| (query.encode_output(&order), shown(order)))
+            }
             Query::Outcome(query) => {
-                let db = self.db()?;
+                let db = self.flush_db()?;
                 let Some(stored) = db.outcome_of_any_spelling(&query.0)? else {
                     return Ok((query.encode_output(&None), 0));
                 };
@@ -261,7 +265,7 @@ impl State {
                 Ok((query.encode_output(&Some((stored, order))), stored.log_index))
             }
             Query::Orders(query) => {
-                let mut orders = self.db()?.orders_after(query.after, query.limit.saturating_add(1))?;
+                let mut orders = self.flush_db()?.orders_after(query.after, query.limit.saturating_add(1))?;
                 // Apply goes on during this read. The page must not show more than its log index says.
                 orders.retain(|order| order.log_index <= log_index);
                 Ok((query.encode_output(&Page::new(orders, query.limit, log_index)), log_index))
@@ -310,7 +314,7 @@ impl State {
 
     /// Creates a checkpoint that is deleted when it is dropped; `None` if there already is one. Blocks.
     pub fn temporary_checkpoint(&self) -> Result<Option<TemporaryCheckpoint>> {
-        self.generations.make_temporary_checkpoint(&*self.db()?)
+        self.generations.make_temporary_checkpoint(&*self.flush_db()?)
     }
 
     /// Replaces the state by a received snapshot, which must end at `expected`.
@@ -364,7 +368,7 @@ impl State {
 impl Drop for State {
     /// Otherwise the next start would apply the unwritten entries again.
     fn drop(&mut self) {
-        let _ = self.db();
+        let _ = self.flush_db();
     }
 }
 

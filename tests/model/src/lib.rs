@@ -8,7 +8,7 @@
 //! | service | model |
 //! |---|---|
 //! | `Gate::released`, `Gate::grant` | `replica.rs` |
-//! | `Node::read`, answers of the intake | `properties.rs` |
+//! | `Node::read`, answers of the proposer | `properties.rs` |
 //! | `catalog/src/catalog/mod.rs`, `frontend/src/lookup/mod.rs`, both `lease.rs` | `step.rs` |
 //!
 //! After each event, the model gives every answer that is possible at that moment and compares it with all earlier

@@ -1,7 +1,7 @@
 //! A simulation of the whole service in one thread and in virtual time, with random faults. The same seed gives the
 //! same run. `docs/reliability.md` says how to start one.
 //!
-//! The decisions are the real ones: gateway and cache of the frontend, the catalog's ledger, intake, publisher, release
+//! The decisions are the real ones: gateway and cache of the frontend, the catalog's ledger, proposer, publisher, release
 //! and apply of the replicas. Code around them that does I/O is written again here. If you change one side, change the
 //! other:
 //!

@@ -1,4 +1,4 @@
-//! An order replica: the real intake, state machine, publisher and release gate over an abstract Raft. The code around
+//! An order replica: the real proposer, state machine, publisher and release gate over an abstract Raft. The code around
 //! them follows the tasks of the real replica (`node/mod.rs`, `proposer/task.rs`, `catalog_sync/task.rs`).
 
 use std::{
@@ -18,7 +18,7 @@ use bazaar_order_raft::{
         lease::{Release, read_may_be_answered},
         publisher::{Effect as PublishEffect, Event as PublishEvent, Publisher},
     },
-    proposer::{Effect as IntakeEffect, Event as IntakeEvent, Intake, ProposalKey, RequestKey},
+    proposer::{Effect as ProposerEffect, Event as ProposerEvent, ProposalKey, Proposer, RequestKey},
     raft::status::ReplicaStatus,
     state_machine::recent::{RecentEntries, RecentRange},
 };
@@ -101,7 +101,7 @@ pub struct Replica {
     state: Applied,
     recent: RecentEntries,
     release: Release,
-    intake: Intake,
+    proposer: Proposer,
     submissions: BTreeMap<RequestKey, Submission>,
     next_request: RequestKey,
     /// Proposals by log index, with their term.
@@ -130,7 +130,7 @@ impl Replica {
             state,
             recent,
             release: Release::new(leases),
-            intake: Intake::default(),
+            proposer: Proposer::default(),
             submissions: BTreeMap::new(),
             next_request: 0,
             proposals: BTreeMap::new(),
@@ -328,28 +328,28 @@ impl Replica {
         self.next_request += 1;
         let items = submission.trades.len();
         self.submissions.insert(request, submission);
-        self.intake(IntakeEvent::Submit { request, items }, now, out);
+        self.proposer(ProposerEvent::Submit { request, items }, now, out);
     }
 
-    fn intake(&mut self, event: IntakeEvent, now: MonotonicTime, out: &mut Effects) {
-        for effect in self.intake.step(event) {
+    fn proposer(&mut self, event: ProposerEvent, now: MonotonicTime, out: &mut Effects) {
+        for effect in self.proposer.step(event) {
             match effect {
-                IntakeEffect::Propose { proposal, requests, .. } => {
+                ProposerEffect::Propose { proposal, requests, .. } => {
                     let trades =
                         |request| std::mem::take(&mut self.submissions.get_mut(request).expect("it waits").trades);
                     let command = Command::new(requests.iter().flat_map(trades).collect());
                     self.propose(proposal, command, now, out);
                 }
-                IntakeEffect::Answer { request, index, decisions } => {
+                ProposerEffect::Answer { request, index, decisions } => {
                     let submission = self.submissions.remove(&request).expect("each request is answered once");
                     let submitted = Response::Submitted(Submitted { log_index: index, decisions });
                     out.answer(submission.from, submission.call, Ok(submitted));
                 }
-                IntakeEffect::Unknown { request } => {
+                ProposerEffect::Unknown { request } => {
                     let error = ApiError::new(ErrorKind::OutcomeUnknown, "the leadership changed");
                     self.refuse(request, error.with_outcome(CommitStatus::Unknown), out);
                 }
-                IntakeEffect::Overloaded { request } => {
+                ProposerEffect::Overloaded { request } => {
                     let error = ApiError::new(ErrorKind::Overloaded, "too much to do");
                     self.refuse(request, error.with_outcome(CommitStatus::NotApplied), out);
                 }
@@ -364,7 +364,7 @@ impl Replica {
 
     fn propose(&mut self, proposal: ProposalKey, command: Command, now: MonotonicTime, out: &mut Effects) {
         if self.raft.role != Role::Leader {
-            return self.intake(IntakeEvent::ProposalFailed { proposal }, now, out);
+            return self.proposer(ProposerEvent::ProposalFailed { proposal }, now, out);
         }
         let mut outgoing = Vec::new();
         let position = self.raft.propose(command, now, &mut outgoing);
@@ -420,7 +420,7 @@ impl Replica {
             let (decisions, note) = self.state.apply(position, command.as_deref(), &mut self.recent);
             out.applied(note);
             if let Some((_, proposal)) = self.proposals.remove(&index).filter(|(term, _)| *term == position.term) {
-                self.intake(IntakeEvent::Applied { proposal, index, decisions }, now, out);
+                self.proposer(ProposerEvent::Applied { proposal, index, decisions }, now, out);
             }
         }
         self.publish(PublishEvent::Applied(self.state.last.index), now, out);
@@ -486,12 +486,12 @@ impl Replica {
             self.is_applying = true;
             out.wake_within(APPLY_MICROS_MAX, Timer::Apply);
         }
-        if self.intake.waits_for().is_some() {
-            self.intake(IntakeEvent::Released(self.released(now)), now, out);
+        if self.proposer.waits_for().is_some() {
+            self.proposer(ProposerEvent::Released(self.released(now)), now, out);
         }
         self.answer_reads(now, out);
         self.send(std::mem::take(&mut outgoing), out);
-        let waits = self.intake.waits_for().is_some() || !self.readings.is_empty();
+        let waits = self.proposer.waits_for().is_some() || !self.readings.is_empty();
         let gate = if waits { self.release.next_change(now) } else { None };
         let wake = [Some(self.raft.wake_at()), gate, self.publisher.wake_at()].into_iter().flatten().min();
         if let Some(at) = wake {
@@ -513,9 +513,9 @@ impl Replica {
             None => self.release.follow(),
         }
         for (_, (_, proposal)) in std::mem::take(&mut self.proposals) {
-            self.intake(IntakeEvent::ProposalFailed { proposal }, now, out);
+            self.proposer(ProposerEvent::ProposalFailed { proposal }, now, out);
         }
-        self.intake(IntakeEvent::Leading(leads.is_some()), now, out);
+        self.proposer(ProposerEvent::Leading(leads.is_some()), now, out);
         self.publish(PublishEvent::Applied(self.state.last.index), now, out);
         self.publish(PublishEvent::Leading(leads.is_some()), now, out);
     }

@@ -143,7 +143,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let committed = logs.iter().filter_map(|log| log.committed).chain(states.iter().map(|(last, _)| *last)).max();
     let committed_orders = replay(&state, &logs, committed, &mut skipped)?;
 
-    let db = state.db()?;
+    let db = state.flush_db()?;
     let Position { last_applied, membership } = db.position()?;
     if last_applied.is_none() {
         let damage = sources.iter().filter_map(|source| source.damage.clone());
@@ -243,7 +243,7 @@ fn newest_intact(states: &[(LogId, PathBuf)], skipped: &mut Vec<String>) -> Resu
 
 /// Applies all entries that follow the state. Returns the number of orders up to the entry `committed`.
 fn replay(state: &State, logs: &[&SalvagedLog], committed: Option<LogId>, skipped: &mut Vec<String>) -> Result<u64> {
-    let mut last = state.db()?.position()?.last_applied;
+    let mut last = state.flush_db()?.position()?.last_applied;
     let mut committed_orders = state.totals().orders;
     while let Some(entry) = entry_after(last, logs, skipped) {
         assert_eq!(entry.log_id.index, last.map_or(0, |id| id.index + 1), "the replay skips or repeats an entry");

@@ -90,7 +90,7 @@ impl Disks {
         let state = State::open(&root).unwrap();
         if let Some(purged) = purged {
             state.apply(&log.0[..=purged].iter().collect::<Vec<_>>()).unwrap();
-            state.db().unwrap().checkpoint(&root.join("snapshots/checkpoint-1")).unwrap();
+            state.flush_db().unwrap().checkpoint(&root.join("snapshots/checkpoint-1")).unwrap();
             block_on(store.purge(log.0[purged].log_id)).unwrap();
         }
         block_on(store.close()).unwrap();
@@ -110,7 +110,10 @@ impl Disks {
         let model = State::open(folder.path()).unwrap();
         model.apply(&expected.0.iter().collect::<Vec<_>>()).unwrap();
         let new = State::open(&self.path("new/replica-1")).unwrap();
-        assert!(without_position(&new.db().unwrap()) == without_position(&model.db().unwrap()), "{recovered:?}");
+        assert!(
+            without_position(&new.flush_db().unwrap()) == without_position(&model.flush_db().unwrap()),
+            "{recovered:?}"
+        );
         assert!(new.members().eq(initial_members(&config()).into_values()));
         recovered
     }

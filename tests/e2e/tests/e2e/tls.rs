@@ -3,7 +3,14 @@
 use std::{process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::security::{auth::tokens::hash, tls::Connector};
+use bazaar_domain::{
+    ErrorKind, Listing, ListingChange, Operation, Quantity, Side, Trade,
+    internal::{OPERATIONS_PATH, Submitted},
+};
+use bazaar_service::{
+    CallError,
+    security::{auth::tokens::hash, tls::Connector},
+};
 use bazaar_tests::{Cluster, Name, cluster::wait_success, process::binary, wait_until};
 use tempfile::TempDir;
 use tokio::{
@@ -173,5 +180,25 @@ async fn plain_http_is_rejected_on_every_listener() -> Result<()> {
             "{address}: {read:?} {answer}"
         );
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_frontend_cannot_change_listings_and_the_catalog_cannot_trade() -> Result<()> {
+    let cluster = Cluster::start_with_tls(1, "").await?;
+    let name = "S1".parse()?;
+    let trade = Operation::from(Trade::new("trade".parse()?, name, Side::Buy, Quantity::new(1)?));
+    let removal = Operation::from(Listing { key: "remove".parse()?, name, change: ListingChange::Remove });
+    let url = cluster.url_of(Name::Replica(cluster.leader().await?)) + OPERATIONS_PATH;
+    for (sender, own, foreign) in [("frontend", &trade, &removal), ("catalog", &removal, &trade)] {
+        let files = (cluster.certificate(&format!("{sender}.pem")), cluster.certificate(&format!("{sender}.key")));
+        let caller = Connector::load(cluster.certificate("authority.pem"), Some(files))?.caller();
+        for operations in [vec![foreign], vec![own, foreign]] {
+            let result = caller.post::<_, Submitted>(&url, &operations, CLOSED_MAX, None).await;
+            let is_forbidden = matches!(&result, Err(CallError::Answered(error)) if error.kind == ErrorKind::Forbidden);
+            ensure!(is_forbidden, "{sender}: {result:?}");
+        }
+    }
+    ensure!(cluster.stock("S1").await?["version"] == 1);
     Ok(())
 }

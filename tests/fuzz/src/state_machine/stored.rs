@@ -63,7 +63,7 @@ impl Replica for Stored {
         let state = self.state();
         let (_, path) = state
             .generations
-            .make_checkpoint(&state.db().expect("the database works"))
+            .make_checkpoint(&state.flush_db().expect("the database works"))
             .expect("a checkpoint can be made");
         let sent = temporary();
         copy(&path, &sent.path().join("snapshot"));
@@ -81,7 +81,7 @@ impl Replica for Stored {
         self.open();
         assert_eq!(
             self.totals(),
-            self.state().db().expect("the database works").compute_totals().expect("the database works"),
+            self.state().flush_db().expect("the database works").compute_totals().expect("the database works"),
             "the totals match the orders"
         );
     }
@@ -95,15 +95,15 @@ impl Replica for Stored {
     }
 
     fn outcome(&self, key: &IdempotencyKey) -> Option<StoredOutcome> {
-        self.state().db().expect("the database works").outcome(key).expect("the database works")
+        self.state().flush_db().expect("the database works").outcome(key).expect("the database works")
     }
 
     fn orders(&self) -> Vec<Order> {
-        self.state().db().expect("the database works").orders_after(0, usize::MAX).expect("the database works")
+        self.state().flush_db().expect("the database works").orders_after(0, usize::MAX).expect("the database works")
     }
 
     fn digest_at(&self, number: u64) -> Option<Digest> {
-        self.state().db().expect("the database works").digest_at(number).expect("the database works")
+        self.state().flush_db().expect("the database works").digest_at(number).expect("the database works")
     }
 
     fn published(&self, after: u64) -> Option<Vec<StockChange>> {
@@ -112,6 +112,6 @@ impl Replica for Stored {
     }
 
     fn rows(&self) -> Vec<Row> {
-        self.state().db().expect("the database works").dump().expect("the database works")
+        self.state().flush_db().expect("the database works").dump().expect("the database works")
     }
 }

@@ -1,4 +1,6 @@
-//! Tests of the replicated state: determinism, one outcome per key, order numbers, quantities, digests and snapshots.
+//! Tests of the replicated state: determinism, one outcome per key, order numbers, quantities and digests.
+
+mod storage;
 
 use std::collections::BTreeMap;
 
@@ -206,271 +208,6 @@ fn the_state_survives_a_restart() {
 }
 
 #[test]
-fn a_snapshot_transfers_orders_outcomes_and_the_digest() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    for index in 2..40 {
-        apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
-    }
-    let (position, path) = state.generations.make_checkpoint(&state.db().unwrap()).unwrap();
-    let (other_folder, other) = open();
-    apply(&other, 1, &Command::new(vec![listing("OLD", 1)]));
-    let received = other_folder.path().join("received");
-    copy_folder(&path, &received);
-    other.install(&received, position.last_applied).unwrap();
-    assert_eq!(other.db().unwrap().dump().unwrap(), state.db().unwrap().dump().unwrap());
-    assert_eq!(other.totals(), state.totals());
-    let replay = Command::new(vec![trade("k5", "A", Side::Buy, 1)]);
-    assert!(matches!(apply(&other, 40, &replay)[0], Decision::Replayed(_)), "the snapshot contains outcomes");
-    drop(other);
-    assert_eq!(State::open(other_folder.path()).unwrap().applied_index(), 40, "the installed state is durable");
-}
-
-#[tokio::test]
-async fn a_failed_snapshot_is_retried_until_it_succeeds() {
-    let (folder, state) = open();
-    apply(&state, 1, &listed());
-    let obstacle = folder.path().join("snapshots/draft");
-    std::fs::write(&obstacle, "").unwrap();
-    let mut builder = adapter::StateMachine::new(Arc::clone(&state));
-    let building = tokio::spawn(async move { builder.build_snapshot().await.unwrap().meta.last_log_id });
-    while state.snapshot_problem().is_none() {
-        assert!(!building.is_finished());
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    std::fs::remove_file(&obstacle).unwrap();
-    assert_eq!(building.await.unwrap(), Some(log_id(1)));
-    assert_eq!(state.snapshot_problem(), None);
-}
-
-#[tokio::test]
-async fn a_restart_continues_from_an_installed_snapshot_without_a_checkpoint() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    let sent = adapter::StateMachine::new(state).build_snapshot().await.unwrap();
-    let (folder, other) = open();
-    let received = SnapshotDir { path: folder.path().join("received") };
-    copy_folder(&sent.snapshot.path, &received.path);
-    std::fs::write(folder.path().join("snapshots/draft"), "").unwrap();
-    let mut machine = adapter::StateMachine::new(Arc::clone(&other));
-    machine.install_snapshot(&sent.meta, received).await.unwrap_err();
-    let fault = other.failed().await;
-    assert!(fault.contains("; after a restart, the replica continues"), "{fault}");
-    drop((machine, other));
-    assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
-}
-
-/// Opens a copy of the files of an open database: what a killed process leaves.
-fn killed(generation: &Path) -> (tempfile::TempDir, Arc<State>) {
-    let folder = tempfile::tempdir().unwrap();
-    std::fs::create_dir(folder.path().join("state")).unwrap();
-    std::fs::write(folder.path().join("state/CURRENT"), "generation-1").unwrap();
-    copy_folder(generation, &folder.path().join("state/generation-1"));
-    let state = State::open(folder.path()).unwrap();
-    (folder, state)
-}
-
-#[test]
-fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
-    const ENTRY_TRADES: usize = 1_000;
-    let (_folder, state) = open();
-    // Enough for one flush, but not for two.
-    let trades: Vec<Trade> = (0..store::WRITE_BUFFER_BYTES / 250)
-        .map(|number| trade(&format!("{number:0>250}"), "A", Side::Sell, 1))
-        .collect();
-    let commands = trades.chunks(ENTRY_TRADES).map(|trades| Command::new(trades.to_vec()));
-    let entries: Vec<Entry> =
-        (1..).zip([listed()].into_iter().chain(commands)).map(|(index, command)| entry(index, &command)).collect();
-    entries.iter().for_each(|entry| drop(state.apply(&[entry]).unwrap()));
-    while state.db().unwrap().file_bytes().unwrap() == 0 {
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    let (_copy, restarted) = killed(&state.generations.current().unwrap());
-    let kept = restarted.applied_index() as usize;
-    assert!(0 < kept && kept < entries.len(), "{kept} of {} entries", entries.len());
-    entries[kept..].iter().for_each(|entry| drop(restarted.apply(&[entry]).unwrap()));
-    assert!(
-        restarted.db().unwrap().dump().unwrap() == state.db().unwrap().dump().unwrap(),
-        "the state differs after entry {kept}"
-    );
-}
-
-/// The log is purged up to the newest checkpoint, so the state must not be behind it.
-#[test]
-fn a_killed_replica_has_everything_up_to_its_newest_checkpoint() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
-    state.generations.make_checkpoint(&state.db().unwrap()).unwrap();
-    let rows = state.db().unwrap().dump().unwrap();
-    apply(&state, 3, &Command::new(vec![trade("l", "A", Side::Buy, 30)]));
-    let (_copy, restarted) = killed(&state.generations.current().unwrap());
-    assert_eq!(restarted.db().unwrap().dump().unwrap(), rows);
-}
-
-#[test]
-fn the_write_ahead_log_of_an_earlier_version_is_read() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    let generation = state.generations.current().unwrap();
-    drop(state);
-    let families = ["default", store::ORDERS, store::OUTCOMES, store::STOCKS, store::META];
-    let earlier = rocksdb::DB::open_cf(&rocksdb::Options::default(), &generation, families).unwrap();
-    let position = Position { last_applied: Some(log_id(7)), ..Position::default() };
-    let record = bazaar_domain::codec::encode(&position);
-    earlier.put_cf(earlier.cf_handle(store::META).unwrap(), store::POSITION_KEY, record).unwrap();
-    assert_eq!(killed(&generation).1.applied_index(), 7);
-}
-
-/// Reads could otherwise miss orders that were acknowledged but not written yet.
-#[test]
-fn nothing_can_be_read_after_a_failed_apply() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
-    let damaged = LogCommand { bytes: b"\xff".to_vec().into(), context: None };
-    state.apply(&[&Entry { log_id: log_id(3), payload: EntryPayload::Normal(damaged) }]).unwrap_err();
-    state.read(&Query::Order(OrderByNumber(1))).unwrap_err();
-    state.db().unwrap_err();
-}
-
-#[tokio::test]
-async fn a_failed_flush_is_a_fault_at_the_next_write() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    std::fs::remove_dir_all(state.generations.current().unwrap()).unwrap();
-    state.generations.make_checkpoint(&state.db().unwrap()).unwrap_err();
-    apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 1)]));
-    state.db().unwrap_err();
-    assert!(state.failed().await.contains("cannot use the state database"));
-}
-
-/// On a file system without hard links, checkpoints are copies.
-#[test]
-fn a_copied_checkpoint_has_the_same_content() {
-    let (folder, state) = open();
-    apply(&state, 1, &listed());
-    for index in 2..40 {
-        apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
-    }
-    let copy = folder.path().join("copy");
-    state.db().unwrap().copy_rows(&copy).unwrap();
-    let copied = StateDb::open_read_only(&copy).unwrap();
-    assert_eq!(copied.dump().unwrap(), state.db().unwrap().dump().unwrap());
-    assert_eq!(StateDb::position_in(&copy).unwrap(), state.position());
-}
-
-#[test]
-fn a_snapshot_with_an_unexpected_position_is_rejected() {
-    let (folder, state) = open();
-    apply(&state, 1, &listed());
-    let (_, path) = state.generations.make_checkpoint(&state.db().unwrap()).unwrap();
-    let received = folder.path().join("received");
-    copy_folder(&path, &received);
-    let before = state.inventory().unwrap();
-    assert!(state.install(&received, Some(log_id(9))).is_err());
-    assert_eq!(state.inventory().unwrap(), before);
-}
-
-#[test]
-fn verify_detects_a_damaged_checkpoint() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    for index in 2..600 {
-        apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Sell, 1)]));
-    }
-    let (_, path) = state.generations.make_checkpoint(&state.db().unwrap()).unwrap();
-    StateDb::verify(&path).unwrap();
-    let files = std::fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path());
-    let largest = files
-        .filter(|file| file.extension().is_some_and(|extension| extension == "sst"))
-        .max_by_key(|file| file.metadata().unwrap().len())
-        .unwrap();
-    let mut bytes = std::fs::read(&largest).unwrap();
-    let among_the_rows = bytes.len() / 4;
-    bytes[among_the_rows] ^= 1;
-    std::fs::write(&largest, bytes).unwrap();
-    let damage = StateDb::verify(&path).unwrap_err();
-    assert!(damage.contains("is damaged") && damage.ends_with(crate::raft::disk_errors::DAMAGED), "{damage}");
-    std::fs::remove_dir_all(&path).unwrap();
-    StateDb::verify(&path).unwrap();
-}
-
-#[test]
-fn incomplete_checkpoints_are_deleted_at_the_next_start() {
-    let (folder, state) = open();
-    apply(&state, 1, &listed());
-    drop(state);
-    for unfinished in ["draft", "draft.tmp", "removed"] {
-        let unfinished = folder.path().join("snapshots").join(unfinished);
-        std::fs::create_dir(&unfinished).unwrap();
-        std::fs::write(unfinished.join("000004.sst"), "half").unwrap();
-        let state = State::open(folder.path()).unwrap();
-        assert!(!unfinished.exists() && state.generations.newest_checkpoint().is_none());
-    }
-}
-
-#[test]
-fn a_checkpoint_is_renamed_before_it_is_deleted() {
-    let (folder, state) = open();
-    apply(&state, 1, &listed());
-    let checkpoint = |index| {
-        apply(&state, index, &Command::new(vec![trade(&format!("k{index}"), "A", Side::Buy, 1)]));
-        state.generations.make_checkpoint(&state.db().unwrap())
-    };
-    let (_, oldest) = checkpoint(2).unwrap();
-    checkpoint(3).unwrap();
-    // The rename fails, so the checkpoint must stay complete.
-    let obstacle = folder.path().join("snapshots/removed/obstacle");
-    std::fs::create_dir_all(&obstacle).unwrap();
-    let refused = checkpoint(4).unwrap_err().to_string();
-    assert!(refused.contains("cannot rename"), "{refused}");
-    StateDb::position_in(&oldest).unwrap();
-    std::fs::remove_dir(&obstacle).unwrap();
-    checkpoint(5).unwrap();
-    assert!(!oldest.exists());
-}
-
-#[test]
-fn a_damaged_file_current_does_not_delete_the_state() {
-    let (folder, state) = open();
-    apply(&state, 1, &listed());
-    drop(state);
-    let current = folder.path().join("state/CURRENT");
-    let path = folder.path().join("state/generation-1");
-    let path = path.to_str().unwrap();
-    for name in ["generation-2", "gener\u{1}tion-1", "", "generation-", "./generation-1", "generation-1/", path] {
-        std::fs::write(&current, name).unwrap();
-        let refused = State::open(folder.path()).unwrap_err().to_string();
-        assert!(refused.ends_with(crate::raft::disk_errors::DAMAGED) && refused.contains("CURRENT"), "{refused}");
-    }
-    std::fs::write(&current, "generation-1").unwrap();
-    assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
-}
-
-#[test]
-fn failed_returns_the_first_fault_of_the_database() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    runtime.block_on(async {
-        let failed = state.failed();
-        tokio::pin!(failed);
-        assert!(futures::poll!(failed.as_mut()).is_pending());
-        state.faults.send_replace(Some("first".into()));
-        assert_eq!(failed.await, "first");
-    });
-}
-
-fn copy_folder(from: &Path, to: &Path) {
-    std::fs::create_dir(to).unwrap();
-    for file in std::fs::read_dir(from).unwrap() {
-        let file = file.unwrap();
-        std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
-    }
-}
-
-#[test]
 fn a_removed_stock_is_not_found_also_after_a_restart_and_continues_its_versions() {
     let (folder, state) = open();
     apply(&state, 1, &listed());
@@ -523,14 +260,14 @@ proptest! {
         for chunk in entries.chunks(batch) {
             batched.apply(&chunk.iter().collect::<Vec<_>>()).unwrap();
         }
-        prop_assert_eq!(single.db().unwrap().dump().unwrap(), batched.db().unwrap().dump().unwrap());
+        prop_assert_eq!(single.flush_db().unwrap().dump().unwrap(), batched.flush_db().unwrap().dump().unwrap());
         check_consistency(&single);
     }
 }
 
 /// Checks order numbers, quantities, versions, and the digest at every order number.
 fn check_consistency(state: &State) {
-    let db = state.db().unwrap();
+    let db = state.flush_db().unwrap();
     let orders = db.orders_after(0, usize::MAX).unwrap();
     let totals = state.totals();
     assert_eq!(orders.len() as u64, totals.orders);
@@ -596,8 +333,9 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
     };
     // A buy of 999 is rejected.
     let own = with_buys(&[1, 2, 999]);
-    let differs =
-        |other: &Summary| crate::state_machine::audit::differs(&own.0.summary(), &own.0.db().unwrap(), other).unwrap();
+    let differs = |other: &Summary| {
+        crate::state_machine::audit::differs(&own.0.summary(), &own.0.flush_db().unwrap(), other).unwrap()
+    };
     for (quantities, expected) in [
         (&[][..], Some(false)),
         (&[1], Some(false)),
@@ -612,31 +350,4 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
     let mut later_term = with_buys(&[1]).0.summary();
     later_term.position.last_applied = Some(crate::raft::log_store::test_entries::log_id(2, 2));
     assert_eq!(differs(&later_term), Some(true));
-}
-
-#[test]
-fn a_snapshot_does_not_replace_orders_that_it_lacks() {
-    let [(folder, leader), (_other, witness)] = [open(), open()];
-    for (state, key) in [(&leader, "new"), (&witness, "forgotten")] {
-        apply(state, 1, &listed());
-        apply(state, 2, &Command::new(vec![trade(key, "A", Side::Buy, 1)]));
-    }
-    apply(&leader, 3, &listed());
-    let (snapshot, before) = (folder.path().join("sent"), witness.summary());
-    leader.db().unwrap().checkpoint(&snapshot).unwrap();
-    let error = witness.install(&snapshot, Some(log_id(3))).unwrap_err().to_string();
-    assert!(error.contains(DIVERGED) && witness.summary() == before, "{error}");
-}
-
-#[test]
-fn a_checkpoint_that_lacks_a_file_is_not_sent_and_does_not_prevent_a_start() {
-    let (folder, state) = open();
-    apply(&state, 1, &listed());
-    let (_, checkpoint) = state.generations.make_checkpoint(&state.db().unwrap()).unwrap();
-    fs::remove_file(checkpoint.join("CURRENT")).unwrap();
-    StateDb::verify(&checkpoint).unwrap_err();
-    drop(state);
-    assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
-    assert!(folder.path().join("damaged-checkpoint").exists());
-    StateDb::verify(&checkpoint).unwrap();
 }
