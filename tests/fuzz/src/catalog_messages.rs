@@ -1,17 +1,18 @@
 //! Fuzzes the catalog with messages from a leader and with stored records.
 
-use std::{collections::HashMap, fmt::Debug};
+use std::collections::HashMap;
 
 use bazaar_catalog::{
     ledger::{Advance, BatchVerdict, Change, InventoryCopy, Ledger, StockUpdate},
     store::Position,
 };
 use bazaar_domain::{
-    Cents, MonotonicTime, Stock, StockChange, codec,
+    MonotonicTime, Stock, StockChange, codec,
     config::LeaseConfig,
     internal::{InventorySnapshot, PublishBatch},
 };
-use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{round_trip, selected, stock, with_selector};
 
 /// Two kinds of stored records, and sequences of messages.
 const KINDS: usize = 3;
@@ -20,19 +21,12 @@ const NOW: MonotonicTime = MonotonicTime::from_millis(3_600_000);
 
 /// Panics if it finds a bug. Returns whether any input was accepted.
 pub(crate) fn catalog_messages(bytes: &[u8]) -> bool {
-    let Some((kind, rest)) = bytes.split_first() else { return false };
-    match usize::from(*kind) % KINDS {
+    let Some((kind, rest)) = selected(bytes, KINDS) else { return false };
+    match kind {
         0 => round_trip::<Position>(rest).is_some(),
         1 => round_trip::<Stock>(rest).is_some(),
         _ => messages(rest),
     }
-}
-
-/// Decodes a record, and checks that encoding and decoding it again gives the same value.
-fn round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) -> Option<T> {
-    let value: T = codec::decode(bytes).ok()?;
-    assert_eq!(codec::decode::<T>(&codec::encode(&value)).expect("what was encoded can be decoded"), value);
-    Some(value)
 }
 
 /// Each message follows one byte for its kind and two bytes for its length.
@@ -88,22 +82,28 @@ fn expose(ledger: &mut Ledger, change: Change) {
     assert_eq!((ledger.applied(), ledger.exposed()), (through, through));
 }
 
-/// One record of each kind, and a sequence of messages: an inventory, then the same batch twice.
+/// One record of each kind, and a sequence of messages: inventories, each followed by the same batch twice.
 pub(crate) fn catalog_message_seeds() -> Vec<Vec<u8>> {
     let cluster_id = || "bazaar-0123456789abcdef".to_owned();
-    let (name, price) = ("GameStart".parse().expect("a name"), Cents::new(1_599).expect("a small price"));
-    let stock =
-        Stock { name, price, quantity: 97, trade_volume: 3, version: 2, max_quantity: Some(200), is_removed: false };
-    let changes = vec![StockChange { previous_version: Some(2), stock: Stock { quantity: 90, version: 5, ..stock } }];
-    let batch = codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: 7, through: 9, changes });
-    let stocks = vec![stock];
-    let inventory = codec::encode(&InventorySnapshot { cluster_id: cluster_id(), index: 7, stocks });
     let message = |kind: u8, record: &[u8]| {
         let length = u16::try_from(record.len()).expect("small");
         [&[kind][..], &length.to_be_bytes(), record].concat()
     };
-    let sent = [message(1, &inventory), message(0, &batch), message(0, &batch)].concat();
     let position = Position { cluster_id: cluster_id(), applied: 7 };
-    let seeds = [codec::encode(&position), codec::encode(&stock), sent];
-    seeds.iter().zip(0..).map(|(seed, kind)| [&[kind][..], seed].concat()).collect()
+    let mut sent = Vec::new();
+    // No version follows the highest one, which must not crash the catalog.
+    for (index, version) in [(7, 2), (10, u64::MAX)] {
+        let stocks = vec![Stock { version, ..stock() }];
+        let inventory = codec::encode(&InventorySnapshot { cluster_id: cluster_id(), index, stocks });
+        let changes =
+            vec![StockChange { previous_version: Some(version), stock: Stock { quantity: 90, version: 5, ..stock() } }];
+        let batch =
+            codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: index, through: index + 2, changes });
+        sent.extend([message(1, &inventory), message(0, &batch), message(0, &batch)].concat());
+    }
+    vec![
+        with_selector(0, &codec::encode(&position)),
+        with_selector(1, &codec::encode(&stock())),
+        with_selector(2, &sent),
+    ]
 }

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use bazaar_domain::{
-    Listing, Operation, Rejection, Stock, StockChange,
+    Operation, Order, Rejection, Stock, StockChange,
     api::ServiceAddress,
     codec,
     internal::{
@@ -11,8 +11,8 @@ use bazaar_domain::{
         JoinRequest, LeaseGrant, LeaseRequest, PublishBatch, PublishReply, Submitted, SubscribeReply, SubscribeRequest,
         UnsubscribeRequest,
     },
-    order::{Decision, Outcome},
-    query::{NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Query, QueryResult, StocksFrom, TypedQuery},
+    order::{Decision, Outcome, StoredOutcome},
+    query::{NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Page, Query, QueryResult, StocksFrom, TypedQuery},
 };
 
 use super::{listing, order, outcome, round_trip, samples, selected, stock, trade, with_selector};
@@ -25,7 +25,7 @@ pub(crate) fn inner_messages(bytes: &[u8]) -> bool {
     let Some((kind, body)) = selected(bytes, KINDS) else { return false };
     match kind {
         0 => round_trip::<Vec<Operation>>(body).is_some(),
-        1 => round_trip::<Vec<Listing>>(body).is_some(),
+        1 => query_output(body),
         2 => round_trip::<Submitted>(body).is_some(),
         3 => round_trip::<Vec<Query>>(body).is_some(),
         4 => round_trip::<Vec<QueryResult>>(body).is_some(),
@@ -41,6 +41,14 @@ pub(crate) fn inner_messages(bytes: &[u8]) -> bool {
         14 => round_trip::<InvalidationBatch>(body).is_some(),
         _ => round_trip::<InvalidationAck>(body).is_some(),
     }
+}
+
+/// A [`QueryResult`] only carries bytes. The frontend decodes them as one of these types.
+fn query_output(body: &[u8]) -> bool {
+    round_trip::<Option<Order>>(body).is_some()
+        | round_trip::<Option<(StoredOutcome, Option<Order>)>>(body).is_some()
+        | round_trip::<Page<Order>>(body).is_some()
+        | round_trip::<Page<Stock>>(body).is_some()
 }
 
 /// One message of each type.
@@ -60,11 +68,11 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
         Query::Newest(NewestOrder),
         Query::Stocks(StocksFrom { from: Bound::Included(stock().name), limit: 1 }),
     ];
-    let answers = vec![
+    let results = vec![
         NewestOrder.encode_output(&Some(order())),
         OutcomeByKey(order().key).encode_output(&Some((outcome(), None))),
     ];
-    let listed = samples::changes().map(listing).to_vec();
+    let listed = samples::changes().map(listing).map(Operation::from);
     let changes = vec![StockChange { previous_version: Some(1), stock: stock() }];
     let stocks: Vec<Stock> = vec![stock(); 2];
     let voters = vec![ServiceAddress { id: 1, service: address() }];
@@ -72,11 +80,11 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
     let names = InvalidatedStocks::Named(vec![stock().name]);
     let lease = FrontendLease::Granted(std::time::Duration::from_secs(1));
     let messages = [
-        codec::encode(&(1..4).map(trade).map(Operation::from).collect::<Vec<_>>()),
-        codec::encode(&listed),
+        codec::encode(&(1..4).map(trade).map(Operation::from).chain(listed).collect::<Vec<_>>()),
+        codec::encode(&Page { items: vec![order()], more: true, log_index: 7 }),
         codec::encode(&Submitted { log_index: 7, decisions }),
         codec::encode(&reads),
-        codec::encode(&answers),
+        codec::encode(&results),
         codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: 7, through: 9, changes }),
         codec::encode(&InventorySnapshot { cluster_id: cluster_id(), index: 9, stocks }),
         codec::encode(&PublishReply { incarnation: 5, applied: 9, exposed: 8, needs_inventory: false }),

@@ -6,7 +6,7 @@ use bazaar_domain::{
     Order, Stock, codec,
     inventory::StockRecord,
     order::StoredOutcome,
-    records::{Record, digest::Digest},
+    records::{Record, digest::Digest, v1},
     version,
 };
 use bazaar_order_raft::{
@@ -110,5 +110,11 @@ pub(crate) fn stored_record_seeds() -> Vec<Vec<u8>> {
         codec::encode(&totals.digest),
         stock().to_record(version::NEWEST),
     ];
-    entries.chain(others.iter().zip(1..).map(|(record, kind)| with_selector(kind, record))).collect()
+    let old = v1::LAST_VERSION;
+    let old_layouts = [
+        with_selector(6, &order().to_record(old)),
+        with_selector(8, &StockRecord { stock: stock(), listed: 100 }.to_record(old)),
+        with_selector(12, &stock().to_record(old)),
+    ];
+    entries.chain(old_layouts).chain(others.iter().zip(1..).map(|(record, kind)| with_selector(kind, record))).collect()
 }

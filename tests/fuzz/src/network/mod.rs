@@ -192,6 +192,9 @@ pub(crate) fn peer_message_seeds() -> Vec<Vec<u8>> {
         [&[7][..], &frames].concat()
     };
     let mut seeds = vec![with_selector(0, &stream(&hello, &requests)), with_selector(1, &stream(&welcome, &responses))];
+    // A length without its bytes must not reserve memory for the whole frame.
+    let longest = u32::try_from(frame::PEER_FRAME_BYTES_MAX).expect("fits the length field").to_be_bytes();
+    seeds.push(with_selector(0, &[&stream(&hello, &[])[..], &longest].concat()));
     let singles = [(2, vec![hello]), (3, vec![welcome, refused]), (4, requests), (5, responses)];
     for (kind, records) in singles {
         seeds.extend(records.iter().map(|record| with_selector(kind, record)));
