@@ -12,7 +12,7 @@ use bazaar_tests::{
 use regex::{Captures, Regex};
 use tempfile::TempDir;
 
-use crate::local_cluster::run;
+use crate::commands::local_cluster::run;
 
 /// Blocks with these words cannot run in a test. All others do.
 const NOT_RUN: [&str; 2] = ["sudo systemctl ", "docker compose "];

@@ -12,7 +12,7 @@ use bazaar_tests::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::{local_cluster::run, stream::Followed, tls::tokens_file};
+use crate::{api::stream::Followed, commands::local_cluster::run, security::tls::tokens_file};
 
 /// Used before the backup and again after it.
 const OLD_KEY: &str = "before-the-backup";

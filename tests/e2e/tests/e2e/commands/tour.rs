@@ -16,7 +16,7 @@ use bazaar_tests::{
 };
 use serde_json::Value;
 
-use crate::local_cluster::{Finished, Local, Running, run};
+use crate::commands::local_cluster::{Finished, Local, Running, run};
 
 fn bazaar(cluster: &Local, arguments: &[&str]) -> Command {
     let mut command = Command::new(binary("bazaar"));

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use self::{Certificate::*, Scope::*};
-use crate::tls::tokens_file;
+use crate::security::tls::tokens_file;
 
 /// Routes, the certificates that permit them, and the scope that they need. `GET` includes `HEAD`.
 type Rule = (&'static [&'static str], &'static [Certificate], Option<Scope>);

@@ -14,8 +14,8 @@ use bazaar_tests::{
 use tempfile::TempDir;
 
 use crate::{
-    local_cluster::{Local, Running},
-    tls::tokens_file,
+    commands::local_cluster::{Local, Running},
+    security::tls::tokens_file,
 };
 
 /// If set, a screenshot of a failover is saved as this file.

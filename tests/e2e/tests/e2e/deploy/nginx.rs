@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use bazaar_tests::{Cluster, cluster::LISTED_QUANTITY, ports::Ports, process::Process, project, wait_until};
 use serde_json::{Value, json};
 
-use crate::stream::Followed;
+use crate::api::stream::Followed;
 
 const NGINX: &str = "/usr/sbin/nginx";
 

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use bazaar_tests::{Cluster, Name, cluster::wait_success, project, wait_until};
 use serde_json::{Value, json};
 
-use crate::local_cluster::Local;
+use crate::commands::local_cluster::Local;
 
 /// The folder with the programs of the earlier version.
 const PREVIOUS: &str = "BAZAAR_PREVIOUS_PROGRAMS";
@@ -112,7 +112,7 @@ async fn data_and_backups_of_version_3_keep_their_orders_keys_and_outcomes() -> 
         let bazaar = |arguments: &[&str]| -> Result<String> {
             let mut command = Command::new(bazaar_tests::process::binary("bazaar"));
             command.args(["--config", &path("cluster.toml"), "--url", "http://127.3.3.3:18080"]).args(arguments);
-            let done = crate::local_cluster::run(command)?;
+            let done = crate::commands::local_cluster::run(command)?;
             ensure!(done.status.success(), "{way}, {arguments:?}: {done:?}");
             Ok(done.out)
         };

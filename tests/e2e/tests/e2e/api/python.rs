@@ -16,7 +16,7 @@ use bazaar_tests::{
     wait_until,
 };
 
-use crate::local_cluster::run;
+use crate::commands::local_cluster::run;
 
 const GENERATOR: &str = "openapi-python-client==0.29.1";
 /// The generated client has a file for each type. More than this, and nobody finds the right one.

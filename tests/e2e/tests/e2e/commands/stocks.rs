@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use bazaar_tests::{Cluster, Name, process::binary, wait_until};
 use serde_json::Value;
 
-use crate::local_cluster::{Finished, Local, run};
+use crate::commands::local_cluster::{Finished, Local, run};
 
 fn bazaar(cluster: &Local, line: &str) -> Result<Finished> {
     let mut command = Command::new(binary("bazaar"));

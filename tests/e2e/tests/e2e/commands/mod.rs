@@ -1,0 +1,9 @@
+//! The command `bazaar`, the scripts, and the guides that use them.
+
+mod backup;
+mod follow;
+mod guides;
+pub(crate) mod local_cluster;
+mod scripts;
+mod stocks;
+mod tour;

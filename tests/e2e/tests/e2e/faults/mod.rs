@@ -1,0 +1,10 @@
+//! The guarantees hold while processes crash, hang or are cut off.
+
+mod caches;
+mod crashes;
+mod failover;
+mod histories;
+mod limits;
+mod partitions;
+mod quorum;
+mod shim;

@@ -1,0 +1,6 @@
+//! A cluster is created and started, changes its members, and is upgraded.
+
+mod bootstrap;
+mod members;
+mod starts;
+mod upgrade;

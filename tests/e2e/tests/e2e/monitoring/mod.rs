@@ -1,0 +1,8 @@
+//! What operators see: health, metrics, logs, traces and the dashboard.
+
+mod health;
+mod metrics;
+mod page;
+mod probes;
+mod request_ids;
+mod traces;

@@ -1,0 +1,4 @@
+//! TLS, certificates and tokens.
+
+mod access;
+pub(crate) mod tls;
