@@ -6,6 +6,7 @@ mod commands;
 mod deploy;
 mod disks;
 mod faults;
+mod layout;
 mod lifecycle;
 mod monitoring;
 mod security;
