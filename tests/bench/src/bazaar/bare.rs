@@ -21,7 +21,7 @@ pub struct Bare {
 }
 
 impl Bare {
-    /// Starts a server that gives the same answers as the cluster's frontend.
+    /// Starts a server that gives the same responses as the frontend of [`Bazaar::start_secure`], also over TLS.
     pub async fn start(bazaar: &Bazaar) -> Result<Self> {
         let cluster = bazaar.cluster();
         let recorded = Recorded::of(cluster.client(), &cluster.url()).await?;
@@ -31,7 +31,8 @@ impl Bare {
         let address = format!("127.0.0.1:{}", ports.get(0));
         let answers =
             answers.to_str().context("the temporary folder's path is not UTF-8; set TMPDIR to another folder")?;
-        let arguments = ["--listen", &address, "--answers", answers];
+        let certs = cluster.certificate("");
+        let arguments = ["--listen", &address, "--answers", answers, "--certs", &certs];
         let log = cluster.folder().join("bare.log");
         let process = child::start(&child::wrapper(None), &process::binary("bare"), arguments, &log)?;
         wait_until("the bare server listens", || async { TcpStream::connect(&address).ok() }).await?;
@@ -39,7 +40,7 @@ impl Bare {
     }
 
     pub fn url(&self) -> String {
-        format!("http://{}", self.address)
+        format!("https://{}", self.address)
     }
 
     pub fn groups(&self) -> Vec<Group> {

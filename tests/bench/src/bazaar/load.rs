@@ -32,12 +32,13 @@ struct Report {
 
 impl Load {
     /// Failed requests do not cause an error; the result counts them.
-    pub async fn run(&self, url: &str, duration_s: u64) -> Result<LoadResult> {
+    pub async fn run(&self, url: &str, duration_s: u64, options: &[String]) -> Result<LoadResult> {
         let (connections, duration) = (self.connections.to_string(), duration_s.to_string());
         let batch_size = self.batch_size.map(|size| size.to_string());
         let mut arguments = vec!["--output", "json", "--url", url, "bench", "--all-stocks", "--kind", self.kind];
         // Warm-up is a separate run, so that CPU time and disk writes are measured from the first request to the last.
         arguments.extend(["--warm-up-s", "0", "--connections", &connections, "--duration-s", &duration]);
+        arguments.extend(options.iter().map(String::as_str));
         if let Some(size) = &batch_size {
             arguments.extend(["--batch-size", size]);
         }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use bazaar_domain::api::{Data, OrderView, StockView};
+use bazaar_service::security::auth::tokens;
 use bazaar_tests::{Cluster, Name, cluster::REPLICAS, wait_until};
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
@@ -19,6 +20,7 @@ use crate::measure::{
     load_result::LoadResult,
     usage::{Group, Snapshot},
 };
+
 pub use load::Load;
 
 /// Room for all ten stocks. The default cache has room for five, so ten stocks in turn would always miss.
@@ -33,11 +35,27 @@ const SETTLE_S_MAX: u64 = 300;
 const SETTLED_CPU_S_MAX: f64 = 0.1;
 /// The largest batches fill the store fastest.
 const FILL: Load = Load { kind: "batch", connections: 4, batch_size: Some(8_192) };
+const TOKEN: &str = "a-token-of-the-usual-length-only-for-this-benchmark";
+/// What a browser's `fetch` and a proxy add to a request.
+const BROWSER_HEADERS: [&str; 10] = [
+    "User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0",
+    "Accept: application/json, text/plain, */*",
+    "Accept-Language: en-US,en;q=0.5",
+    "Accept-Encoding: gzip, deflate, br, zstd",
+    "Referer: https://shop.example/",
+    "Sec-Fetch-Dest: empty",
+    "Sec-Fetch-Mode: cors",
+    "Sec-Fetch-Site: same-origin",
+    "X-Forwarded-For: 203.0.113.7",
+    "X-Forwarded-Proto: https",
+];
 
 /// A running cluster. Dropping it kills the processes and removes their data.
 #[derive(Debug)]
 pub struct Bazaar {
     cluster: Cluster,
+    /// Further options of `bazaar bench`.
+    options: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,14 +68,29 @@ pub struct ClusterStatus {
 impl Bazaar {
     /// Starts a new cluster and waits until it accepts trades.
     pub async fn start() -> Result<Self> {
-        let mut cluster = Cluster::prepare("")?;
+        Self::launch(Cluster::prepare("")?, Vec::new()).await
+    }
+
+    /// Like [`Self::start`], with TLS. All loads send a token and the headers of a browser behind a proxy.
+    pub async fn start_secure() -> Result<Self> {
+        // The benchmark's own checks read without a token. A token that is sent is always verified.
+        let mut cluster = Cluster::prepare("[auth]\ntokens = \"tokens.toml\"\nanonymous_reads = true\n")?;
+        let entry = format!("[[token]]\nname = \"bench\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", tokens::hash(TOKEN));
+        std::fs::write(cluster.folder().join("tokens.toml"), entry)?;
+        cluster.enable_tls()?;
+        let mut options = vec![format!("--ca={}", cluster.certificate("authority.pem")), format!("--token={TOKEN}")];
+        options.extend(BROWSER_HEADERS.map(|header| format!("--header={header}")));
+        Self::launch(cluster, options).await
+    }
+
+    async fn launch(mut cluster: Cluster, options: Vec<String>) -> Result<Self> {
         let wrapper = child::wrapper(None);
         let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).chain([CACHE_STOCKS]).collect();
         for name in cluster.names() {
             cluster.launch_wrapped(&wrapper, name, true)?;
         }
         cluster.wait_all_ready().await?;
-        Ok(Self { cluster })
+        Ok(Self { cluster, options })
     }
 
     /// The processes by their role.
@@ -77,7 +110,7 @@ impl Bazaar {
     /// Puts a load on the frontend, or on the server at `url`.
     pub async fn load(&self, load: Load, duration_s: u64, url: Option<&str>) -> Result<LoadResult> {
         let frontend = self.cluster.url();
-        load.run(url.unwrap_or(&frontend), duration_s).await
+        load.run(url.unwrap_or(&frontend), duration_s, &self.options).await
     }
 
     /// Trades in batches until there are at least this many orders; returns how many there are.
