@@ -172,12 +172,12 @@ impl Leader {
         loop {
             match self.submit(listings, end.saturating_duration_since(Instant::now())).await {
                 Ok(submitted) => return Ok(submitted),
-                Err(CallError::Answered(error)) if !is_temporary(&error) => {
+                Err(CallError::Api(error)) if !is_temporary(&error) => {
                     // This refusal says nothing about an earlier attempt whose response was lost.
                     let is_unknown = maybe_sent || error.kind == ErrorKind::Internal;
                     return Err(error.undecided(is_unknown));
                 }
-                Err(CallError::Answered(error)) => maybe_sent |= error.outcome == Some(CommitStatus::Unknown),
+                Err(CallError::Api(error)) => maybe_sent |= error.outcome == Some(CommitStatus::Unknown),
                 Err(CallError::Refused | CallError::Untrusted(_)) => {}
                 Err(CallError::Timeout | CallError::Broken(_)) => maybe_sent = true,
             }
@@ -190,10 +190,10 @@ impl Leader {
 
     async fn submit(&self, listings: &[Listing], timeout: Duration) -> Result<Submitted, CallError> {
         let url = self.known().and_then(|id| self.url(id, "operations"));
-        let url = url.ok_or_else(|| CallError::Answered(no_leader()))?;
+        let url = url.ok_or_else(|| CallError::Api(no_leader()))?;
         let operations: Vec<Operation> = listings.iter().cloned().map(Operation::from).collect();
         let answer = self.caller.post(&url, &operations, timeout, RequestId::current().as_ref()).await;
-        if let Err(CallError::Answered(ApiError { leader: Some(leader), .. })) = &answer {
+        if let Err(CallError::Api(ApiError { leader: Some(leader), .. })) = &answer {
             self.set_known(Some(*leader));
         }
         answer

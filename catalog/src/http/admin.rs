@@ -18,7 +18,7 @@ use bazaar_domain::{
     order::{Decision, Outcome},
 };
 use bazaar_service::{
-    ApiFailure, Json, JsonAnswer,
+    ApiFailure, Json, JsonResponse,
     openapi::{KeyHeader, SUBMIT_ERRORS},
     server::extract::idempotency_key,
 };
@@ -124,7 +124,7 @@ pub(super) async fn change_listing(
         Err(error) => (false, Err(error)),
     };
     let mut response = match answer {
-        Ok(receipt) => JsonAnswer(Data { data: receipt }).into_response(),
+        Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
         Err(error) => ApiFailure(error).into_response(),
     };
     response.headers_mut().insert(HeaderName::from_static(names::IDEMPOTENCY_KEY), returned_key);

@@ -13,9 +13,9 @@ use bazaar_domain::{
     internal::headers,
 };
 use bazaar_service::{
-    ApiFailure, JsonAnswer, Query, offload,
+    ApiFailure, JsonResponse, Query, offload,
     openapi::{Ready, TEXT},
-    server::extract::name_cluster,
+    server::extract::add_cluster_header,
 };
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +60,7 @@ pub(super) async fn lookup(
 ) -> Result<Response, ApiFailure> {
     let Path(name) = path.map_err(|error| ApiFailure::invalid(error.body_text()))?;
     stock_response(&app, &name, query.consistency, |stock| {
-        JsonAnswer(Data { data: StockView::from(stock) }).into_response()
+        JsonResponse(Data { data: StockView::from(stock) }).into_response()
     })
 }
 
@@ -92,7 +92,10 @@ fn stock_response(
     let mut response = match &reading.value {
         Some(stock) => {
             let version = Position { number: stock.version, cluster };
-            name_cluster(([(header::ETAG, version.etag())], body(stock)).into_response(), version.cluster.as_deref())
+            add_cluster_header(
+                ([(header::ETAG, version.etag())], body(stock)).into_response(),
+                version.cluster.as_deref(),
+            )
         }
         None => stock_not_found().into_response(),
     };
@@ -135,7 +138,7 @@ pub(super) async fn list(
         let extra = read_headers(&reading, query.consistency)?;
         reading.value.sort_unstable_by_key(|stock| stock.name);
         let data: Vec<StockView> = reading.value.iter().map(StockView::from).collect();
-        Ok(name_cluster((extra, JsonAnswer(Data { data })).into_response(), cluster.as_deref()))
+        Ok(add_cluster_header((extra, JsonResponse(Data { data })).into_response(), cluster.as_deref()))
     })
     .await
 }

@@ -79,7 +79,7 @@ async fn invalid_requests_get_an_error() {
     assert_eq!((reply.applied, reply.needs_inventory), (1, false));
     let foreign = PublishBatch { cluster_id: "c2".into(), ..gap };
     let refused = cluster.leader.send(&foreign).await;
-    assert!(matches!(refused, Err(CallError::Answered(error)) if error.code == 421));
+    assert!(matches!(refused, Err(CallError::Api(error)) if error.code == 421));
     catalog.stop().await;
 }
 

@@ -192,7 +192,7 @@ impl Folder {
     }
 
     /// Chooses the id of a new cluster.
-    pub(crate) fn name_cluster(&self) -> Result<()> {
+    pub(crate) fn add_cluster_header(&self) -> Result<()> {
         let file = self.path.join(CLUSTER_ID_FILE);
         if self.is_bootstrapped() || file.exists() {
             return Ok(());

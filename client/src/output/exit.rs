@@ -73,7 +73,7 @@ impl From<reqwest::Error> for Failure {
             CallError::Timeout => Self::Timeout,
             CallError::Untrusted(text) => Self::Untrusted(text),
             CallError::Broken(text) => Self::Broken(text),
-            CallError::Answered(error) => Self::Api(error),
+            CallError::Api(error) => Self::Api(error),
         }
     }
 }

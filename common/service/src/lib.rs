@@ -26,7 +26,7 @@ pub use crate::{
     security::{args::SecurityArgs, auth::Auth, tls::Tls},
     server::{
         error::ApiFailure,
-        extract::{Json, JsonAnswer, Payload, Postcard, Query},
+        extract::{Json, JsonResponse, Payload, Postcard, Query},
         middleware::HttpService,
         routes::Routes,
         serve::{HttpLimits, serve},

@@ -15,7 +15,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{ErrorKind, api::Data};
-use bazaar_service::{ApiFailure, Json, JsonAnswer};
+use bazaar_service::{ApiFailure, Json, JsonResponse};
 use serde::{Deserialize, Serialize};
 use tokio::{process::Command, sync::Mutex, time::timeout};
 
@@ -173,7 +173,7 @@ impl Control {
             run_command(command).await
         });
         let output = waiting.await.map_err(|error| failed(&error.to_string()))??;
-        Ok(JsonAnswer(Data { data: CommandOutput { output } }).into_response())
+        Ok(JsonResponse(Data { data: CommandOutput { output } }).into_response())
     }
 }
 

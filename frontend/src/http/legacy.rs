@@ -1,4 +1,4 @@
-//! Legacy request forms. Existing clients compare these answers literally, so they never change.
+//! Legacy request forms. Existing clients compare these responses literally, so they never change.
 
 use std::sync::Arc;
 
@@ -23,8 +23,8 @@ use serde_json::json as json_value;
 
 use super::{
     App, Timer, json_bytes, mark_if_stale,
-    orders::{Reader, answer_order},
-    stocks::{ConsistencyQuery, answer_stock, look_up, stock_response},
+    orders::{Reader, serve_order},
+    stocks::{ConsistencyQuery, look_up, serve_stock, stock_response},
     trades::{TradeHead, trade_once, trade_response},
 };
 use crate::lookup::catalog_client::Consistency;
@@ -67,9 +67,9 @@ pub(crate) async fn flat_stock(
     }
 }
 
-/// An answer in the legacy form. It has no newline at the end, because it never had one.
+/// A response in the legacy form. It has no newline at the end, because it never had one.
 fn exact<T: Serialize>(status: StatusCode, body: &T) -> Response {
-    json_bytes(status, serde_json::to_vec(body).expect("every answer can be serialized"))
+    json_bytes(status, serde_json::to_vec(body).expect("every response can be serialized"))
 }
 
 fn flat_not_found() -> Response {
@@ -90,7 +90,7 @@ pub(crate) async fn lookup(
     request: Request,
 ) -> Result<Response, ApiFailure> {
     let name = StockName::new(&query.stock)?;
-    answer_stock(&app, name, query.consistency.read()?, request.headers()).await
+    serve_stock(&app, name, query.consistency.read()?, request.headers()).await
 }
 
 #[derive(Debug, Deserialize)]
@@ -116,17 +116,17 @@ pub(crate) fn parse_trade(bytes: &[u8]) -> Option<Result<TradeBody, ApiFailure>>
     Some(body.map(|body| TradeBody::new(body.stock_name, body.trade_type, body.quantity)))
 }
 
-/// Executes a trade and answers in the legacy form.
+/// Executes a trade and responds in the legacy form.
 pub(crate) async fn trade_json(app: &App, head: &TradeHead, body: Result<TradeBody, ApiFailure>) -> Response {
-    let traded = match body {
+    let result = match body {
         Ok(body) => trade_once(app, head, body).await,
         Err(failure) => return trade_failure(&failure.0),
     };
-    let response = match &traded.answer {
+    let response = match &result.order {
         Ok(order) => exact(StatusCode::OK, &json_value!({"order_no": order.number})),
         Err(error) => trade_failure(error),
     };
-    traded.onto(response)
+    result.add_headers(response)
 }
 
 fn trade_failure(error: &ApiError) -> Response {
@@ -155,9 +155,9 @@ pub(crate) async fn trade_form(State(app): State<Arc<App>>, request: Request) ->
     };
     let response = match read_form(request).await {
         Ok(body) => trade_response(&trade_once(&app, &head, body).await),
-        Err(failure) => head.refuse(failure),
+        Err(failure) => head.reject(failure),
     };
-    head.onto(response)
+    head.add_key_header(response)
 }
 
 async fn read_form(request: Request) -> Result<TradeBody, ApiFailure> {
@@ -190,7 +190,7 @@ pub(crate) async fn flat_order(mut reader: Reader<'_>, number: &str) -> Result<R
         trade_type: order.side,
         quantity: order.quantity,
     };
-    Ok(reader.onto(exact(StatusCode::OK, &Data { data: order })))
+    Ok(reader.add_cluster_header(exact(StatusCode::OK, &Data { data: order })))
 }
 
 #[derive(Debug, Deserialize)]
@@ -205,7 +205,7 @@ pub(crate) async fn order(
     Query(query): Query<OrderQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    answer_order(&app, &query.order_number, sender.scope(), &headers).await
+    serve_order(&app, &query.order_number, sender.scope(), &headers).await
 }
 
 #[derive(Debug, Deserialize)]

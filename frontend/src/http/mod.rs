@@ -75,7 +75,7 @@ pub(crate) struct App {
     pub(crate) lists: BodyMemory,
     /// The size of the last list of stocks, as an estimate for the next one.
     pub(crate) list_bytes: AtomicUsize,
-    /// Whether lookups have ever worked. From then on, the order leader answers them if the catalog fails.
+    /// Whether lookups have ever worked. From then on, the order leader serves them if the catalog fails.
     pub(crate) was_ready: AtomicBool,
 }
 
@@ -170,7 +170,7 @@ pub(crate) fn json_bytes(status: StatusCode, body: impl Into<Body>) -> Response 
     response
 }
 
-/// Marks an answer as possibly old.
+/// Marks a response as possibly old.
 pub(crate) fn mark_if_stale(response: &mut Response, is_stale: bool) {
     if is_stale {
         response.headers_mut().insert(headers::CONSISTENCY, HeaderValue::from_static("stale"));

@@ -19,7 +19,7 @@ use bazaar_service::{
     ApiFailure, Query,
     openapi::ClusterHeader,
     security::auth::Sender,
-    server::extract::{json_line, name_cluster, named_cluster},
+    server::extract::{add_cluster_header, json_line, named_cluster},
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -42,10 +42,10 @@ pub(super) async fn one(
     path: Result<Path<String>, PathRejection>,
     headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    answer_order(&app, &path_text(path)?, sender.scope(), &headers).await
+    serve_order(&app, &path_text(path)?, sender.scope(), &headers).await
 }
 
-pub(super) async fn answer_order(
+pub(super) async fn serve_order(
     app: &App,
     number: &str,
     scope: Option<&KeyScope>,
@@ -53,10 +53,10 @@ pub(super) async fn answer_order(
 ) -> Result<Response, ApiFailure> {
     let mut reader = Reader::new(app, headers)?;
     let order = reader.order(number).await?;
-    Ok(reader.onto(json(StatusCode::OK, &Data { data: OrderView::seen_by(&order, scope) })))
+    Ok(reader.add_cluster_header(json(StatusCode::OK, &Data { data: OrderView::seen_by(&order, scope) })))
 }
 
-/// Reads the orders of one cluster: the one that the client has named, or else the first one that answers.
+/// Reads the orders of one cluster: the one that the client has named, or else the first one that responds.
 pub(super) struct Reader<'a> {
     app: &'a App,
     cluster: Option<Arc<str>>,
@@ -77,7 +77,7 @@ impl<'a> Reader<'a> {
     }
 
     async fn read<Q: TypedQuery>(&mut self, query: Q) -> Result<Q::Output, ApiFailure> {
-        let (cluster, answer) = self.app.gateway.query_with_cluster(query).await?;
+        let (cluster, result) = self.app.gateway.query_with_cluster(query).await?;
         if let (Some(named), Some(current)) = (&self.cluster, &cluster)
             && named != current
         {
@@ -87,12 +87,12 @@ impl<'a> Reader<'a> {
             return Err(ApiFailure::new(ErrorKind::WrongCluster, message));
         }
         self.cluster = cluster;
-        Ok(answer)
+        Ok(result)
     }
 
-    /// Names the cluster in an answer.
-    pub(super) fn onto(&self, response: Response) -> Response {
-        name_cluster(response, self.cluster.as_deref())
+    /// Names the cluster in a response.
+    pub(super) fn add_cluster_header(&self, response: Response) -> Response {
+        add_cluster_header(response, self.cluster.as_deref())
     }
 }
 
@@ -159,10 +159,10 @@ pub(super) async fn page(
         OrderPage { data: orders.iter().map(|order| OrderView::seen_by(order, sender.scope())).collect(), next_after };
     let mut response = json_bytes(StatusCode::OK, memory.until_sent(json_line(&page)));
     response.headers_mut().insert(headers::LOG_INDEX, HeaderValue::from(log_index));
-    Ok(reader.onto(response))
+    Ok(reader.add_cluster_header(response))
 }
 
-/// At most `limit` orders after a number, where the next page starts, and the log index of the answer. With a name, the
+/// At most `limit` orders after a number, where the next page starts, and the log index of the response. With a name, the
 /// page can be short or empty although more orders follow.
 async fn read_page(
     reader: &mut Reader<'_>,
@@ -183,7 +183,7 @@ async fn read_page(
             return Ok((found, next_after, log_index));
         }
         if !more || found.len() == limit || searched >= SEARCHED_ORDERS_MAX {
-            return Ok((found, more.then_some(last), log_index));
+            return Ok((found, if more { Some(last) } else { None }, log_index));
         }
         after = last;
     }
@@ -234,10 +234,10 @@ pub(super) async fn by_key(
     let mut reader = Reader { app: &app, cluster: None };
     let found = reader.read(OutcomeByKey(key)).await?;
     let found = found.ok_or_else(|| ApiFailure::new(ErrorKind::KeyNotFound, "key not found"))?;
-    Ok(reader.onto(json(StatusCode::OK, &Data { data: key_answer(found, &sender)? })))
+    Ok(reader.add_cluster_header(json(StatusCode::OK, &Data { data: key_result(found, &sender)? })))
 }
 
-fn key_answer((stored, order): (StoredOutcome, Option<Order>), sender: &Sender) -> Result<KeyAnswer, ApiFailure> {
+fn key_result((stored, order): (StoredOutcome, Option<Order>), sender: &Sender) -> Result<KeyAnswer, ApiFailure> {
     match (stored.outcome, order) {
         (Outcome::Accepted { .. }, Some(order)) => Ok(KeyAnswer::Order(OrderView::seen_by(&order, sender.scope()))),
         (Outcome::Accepted { number, .. }, None) => {

@@ -87,8 +87,8 @@ impl ReplicaLinks {
 }
 
 /// Check whether the service is ready
-// Ready if there is a leader for trades, and once the catalog has been able to answer lookups. After that, the leader
-// answers them while the catalog cannot: a frontend must stay behind its load balancer then.
+// Ready if there is a leader for trades, and once the catalog has been able to serve lookups. After that, the leader
+// serves them while the catalog cannot: a frontend must stay behind its load balancer then.
 #[utoipa::path(
     get, path = "/readyz", tag = "probes",
     params(ReadyQuery),

@@ -13,7 +13,7 @@ use bazaar_domain::{
     api::{Data, LookupQuery, StockView, schemas::stock_example},
     internal::headers,
 };
-use bazaar_service::{ApiFailure, Query, RequestId, server::extract::name_cluster};
+use bazaar_service::{ApiFailure, Query, RequestId, server::extract::add_cluster_header};
 use serde::Deserialize;
 
 use super::{App, Timer, json_bytes, legacy, mark_if_stale, path_stock};
@@ -68,10 +68,10 @@ pub(super) async fn one(
     path: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Result<Response, ApiFailure> {
-    answer_stock(&app, path_stock(path)?, query.read()?, request.headers()).await
+    serve_stock(&app, path_stock(path)?, query.read()?, request.headers()).await
 }
 
-pub(crate) async fn answer_stock(
+pub(crate) async fn serve_stock(
     app: &App,
     name: StockName,
     consistency: Consistency,
@@ -90,7 +90,7 @@ pub(crate) async fn answer_stock(
 }
 
 /// # Errors
-/// `stock_not_found`, or the reason why neither the catalog nor the order leader can answer.
+/// `stock_not_found`, or the reason why neither the catalog nor the order leader can respond.
 pub(crate) async fn look_up(app: &App, name: StockName, consistency: Consistency) -> Result<LookupResult, ApiError> {
     let _timer = Timer::start(&app.timings.lookup);
     if consistency == Consistency::Current
@@ -114,7 +114,7 @@ async fn fetch(app: &App, name: StockName, consistency: Consistency) -> Result<L
     fallback::catalog_or_leader(fallback::STOCK_PATIENCE, catalog, leader).await
 }
 
-/// The answer to a lookup: `body`, or 304 if the client already has this version.
+/// The response to a lookup: `body`, or 304 if the client already has this version.
 pub(crate) fn stock_response(found: &LookupResult, headers: &HeaderMap, body: impl Into<Body>) -> Response {
     let has_version =
         headers.get_all(header::IF_NONE_MATCH).iter().any(|tags| matches_etag(tags, &found.response.etag));
@@ -185,5 +185,5 @@ pub(super) async fn list(
         response.headers_mut().insert(headers::LOG_INDEX, log_index);
     }
     mark_if_stale(&mut response, stocks.stale);
-    Ok(name_cluster(response, stocks.cluster.as_deref()))
+    Ok(add_cluster_header(response, stocks.cluster.as_deref()))
 }

@@ -21,8 +21,8 @@ use bazaar_service::{
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS, TRADE_ERRORS},
     security::auth::Sender,
     server::extract::{
-        accept_media_type, idempotency_key, json_line, name_cluster, named_cluster, parse_object, reject_if_match,
-        required_version,
+        accept_media_type, add_cluster_header, idempotency_key, json_line, named_cluster, parse_object,
+        reject_if_match, required_version,
     },
 };
 use uuid::Uuid;
@@ -44,13 +44,13 @@ pub(crate) struct TradeHead {
 }
 
 impl TradeHead {
-    /// Generates a key if the request has none. Returns the answer if a header is invalid.
+    /// Generates a key if the request has none. Returns the response if a header is invalid.
     pub(crate) fn of(request: &Request) -> Result<Self, Box<Response>> {
         let given =
             idempotency_key(request.headers()).map_err(|failure| Box::new(failure.undecided(true).into_response()))?;
         let head = given.map_or_else(Self::fresh, Self::given);
-        let required_version =
-            required_version(request.headers()).map_err(|failure| Box::new(head.onto(head.refuse(failure))))?;
+        let required_version = required_version(request.headers())
+            .map_err(|failure| Box::new(head.add_key_header(head.reject(failure))))?;
         Ok(Self { scope: Sender::of(request.extensions()).scope().cloned(), required_version, ..head })
     }
 
@@ -65,8 +65,8 @@ impl TradeHead {
         Self { is_generated: true, ..Self::given(key) }
     }
 
-    /// The answer to a request that is not sent to the leader.
-    pub(super) fn refuse(&self, failure: ApiFailure) -> Response {
+    /// The response to a request that is not sent to the leader.
+    pub(super) fn reject(&self, failure: ApiFailure) -> Response {
         ApiFailure(self.undecided(failure.0)).into_response()
     }
 
@@ -84,8 +84,8 @@ impl TradeHead {
         self.key.scoped(self.scope.as_ref())
     }
 
-    /// Adds the key to an answer.
-    pub(crate) fn onto(&self, mut response: Response) -> Response {
+    /// Adds the key to a response.
+    pub(crate) fn add_key_header(&self, mut response: Response) -> Response {
         let key = HeaderValue::from_str(self.key.as_str()).expect("a key is printable ASCII");
         response.headers_mut().insert(const { HeaderName::from_static(headers::IDEMPOTENCY_KEY) }, key);
         response
@@ -93,36 +93,37 @@ impl TradeHead {
 }
 
 /// The result of a trade.
-pub(crate) struct Traded {
-    pub(crate) answer: Result<OrderView, ApiError>,
+pub(crate) struct TradeResult {
+    pub(crate) order: Result<OrderView, ApiError>,
     /// Whether the client has sent this trade before.
     is_replay: bool,
     /// The cluster of the order, if there is one.
     cluster: Option<Arc<str>>,
 }
 
-impl Traded {
-    /// Marks an answer to a repeated trade, and names the cluster.
-    pub(crate) fn onto(&self, mut response: Response) -> Response {
+impl TradeResult {
+    /// Marks a response to a repeated trade, and names the cluster.
+    pub(crate) fn add_headers(&self, mut response: Response) -> Response {
         if self.is_replay {
             response.headers_mut().insert(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
         }
-        name_cluster(response, self.cluster.as_deref())
+        add_cluster_header(response, self.cluster.as_deref())
     }
 }
 
-pub(crate) async fn trade_once(app: &App, head: &TradeHead, body: TradeBody) -> Traded {
+/// Executes one trade. Sending it again with the same key returns the same order or rejection.
+pub(crate) async fn trade_once(app: &App, head: &TradeHead, body: TradeBody) -> TradeResult {
     let required = head.required_version.as_ref();
     let trade = body.clone().with_key(head.scoped_key(), required.map(|version| version.number));
     let named = required.and_then(|version| version.cluster.clone());
     let decided = match versions::execute(&app.gateway, vec![trade], named).await {
         Ok(decided) => decided,
-        Err(error) => return Traded { answer: Err(head.undecided(error)), is_replay: false, cluster: None },
+        Err(error) => return TradeResult { order: Err(head.undecided(error)), is_replay: false, cluster: None },
     };
     app.streams.wake();
     let decision = *decided.decisions.first().expect("there is one decision for each trade");
-    let (replayed, receipt) = decided.answer(0);
-    let answer = match (receipt, decision) {
+    let (replayed, receipt) = decided.receipt(0);
+    let order = match (receipt, decision) {
         (Err(error), _) => Err(error),
         (Ok(receipt), Decision::Ordered { price, time, .. }) => {
             let (number, TradeBody { name, side, quantity, reference, .. }) = (receipt.transaction_number, body);
@@ -145,9 +146,9 @@ pub(crate) async fn trade_once(app: &App, head: &TradeHead, body: TradeBody) -> 
             read_order(app, head, receipt.transaction_number).await.map_err(|error| head.undecided(error))
         }
     };
-    let cluster = decided.cluster.filter(|_| answer.is_ok());
+    let cluster = if order.is_ok() { decided.cluster } else { None };
     // With a generated key, only this frontend can have sent the trade before.
-    Traded { answer, is_replay: replayed && !head.is_generated, cluster }
+    TradeResult { order, is_replay: replayed && !head.is_generated, cluster }
 }
 
 /// The order of an accepted trade. Reads it by its key, because a restore can give its number to another order.
@@ -170,13 +171,13 @@ async fn read_order(app: &App, head: &TradeHead, number: u64) -> Result<OrderVie
     Err(error.with_outcome(CommitStatus::Unknown))
 }
 
-/// Answer in the current form, as opposed to the legacy forms.
-pub(crate) fn trade_response(traded: &Traded) -> Response {
-    let response = match &traded.answer {
+/// Response in the current form, as opposed to the legacy forms.
+pub(crate) fn trade_response(result: &TradeResult) -> Response {
+    let response = match &result.order {
         Ok(order) => json(StatusCode::OK, &Data { data: order }),
         Err(error) => ApiFailure(error.clone()).into_response(),
     };
-    traded.onto(response)
+    result.add_headers(response)
 }
 
 /// Buy or sell
@@ -210,16 +211,17 @@ pub(super) async fn trade(State(app): State<Arc<App>>, request: Request) -> Resp
         Err(rejection) => return *rejection,
     };
     let response = match read_json_bytes::<TRADE_BODY_BYTES_MAX>(request).await {
-        Err(failure) => head.refuse(failure),
+        Err(failure) => head.reject(failure),
         Ok(bytes) => match parse_object::<TradeBody>(&bytes) {
             Ok(body) => trade_response(&trade_once(&app, &head, body).await),
+            // The legacy form comes second, so that a current body is parsed only once.
             Err(failure) => match legacy::parse_trade(&bytes) {
                 Some(body) => legacy::trade_json(&app, &head, body).await,
-                None => head.refuse(failure),
+                None => head.reject(failure),
             },
         },
     };
-    head.onto(response)
+    head.add_key_header(response)
 }
 
 /// Trade in a batch
@@ -269,12 +271,12 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     }
     let decided = versions::execute(&app.gateway, body.orders, named).await?;
     app.streams.wake();
-    let answers = (0..decided.decisions.len()).map(|position| decided.answer(position).1);
+    let results = (0..decided.decisions.len()).map(|position| decided.receipt(position).1);
     let counted =
-        answers.map(|answer| answer.inspect_err(|error| FAILURES.counter_of(&[error.kind.as_str()]).increment(1)));
-    let answers: Vec<BatchAnswer> = counted.map(BatchAnswer::from).collect();
-    let body = memory.until_sent(json_line(&Data { data: answers }));
-    Ok(name_cluster(json_bytes(StatusCode::OK, body), decided.cluster.as_deref()))
+        results.map(|result| result.inspect_err(|error| FAILURES.counter_of(&[error.kind.as_str()]).increment(1)));
+    let results: Vec<BatchAnswer> = counted.map(BatchAnswer::from).collect();
+    let body = memory.until_sent(json_line(&Data { data: results }));
+    Ok(add_cluster_header(json_bytes(StatusCode::OK, body), decided.cluster.as_deref()))
 }
 
 async fn read_json_bytes<const MAX: usize>(request: Request) -> Result<bytes::Bytes, ApiFailure> {

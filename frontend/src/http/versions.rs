@@ -29,9 +29,9 @@ pub(super) struct Decided {
 
 impl Decided {
     /// As [`trade_answer`], for the trade at this position.
-    pub(super) fn answer(&self, position: usize) -> (bool, Result<TradeReceipt, ApiError>) {
-        let (is_replay, mut answer) = trade_answer(&self.decisions[position]);
-        if let Err(error) = &mut answer
+    pub(super) fn receipt(&self, position: usize) -> (bool, Result<TradeReceipt, ApiError>) {
+        let (is_replay, mut result) = trade_answer(&self.decisions[position]);
+        if let Err(error) = &mut result
             && error.kind == ErrorKind::StockChanged
             && self.voided.binary_search(&position).is_ok()
         {
@@ -41,7 +41,7 @@ impl Decided {
                              and send its ETag, or its version with X-Cluster-Id, with a new key"
                     .into();
         }
-        (is_replay, answer)
+        (is_replay, result)
     }
 }
 
@@ -61,6 +61,8 @@ pub(super) async fn execute(
     // Each further round needs another change of the cluster.
     loop {
         match execute_once(gateway, trades.clone(), &mut named).await {
+            // The cluster was replaced while the trades waited, so their versions must be judged again. The old cluster may
+            // have executed them, so no later error may claim that they had no effect.
             Err(error) if error.kind == ErrorKind::WrongCluster => was_sent = true,
             result => return result.map_err(|error| error.undecided(was_sent)),
         }

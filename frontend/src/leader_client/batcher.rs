@@ -317,7 +317,7 @@ impl Batcher<Operation> {
 fn may_have_been_applied(error: &CallError) -> bool {
     match error {
         CallError::Refused | CallError::Untrusted(_) => false,
-        CallError::Answered(ApiError { outcome, .. }) => *outcome != Some(CommitStatus::NotApplied),
+        CallError::Api(ApiError { outcome, .. }) => *outcome != Some(CommitStatus::NotApplied),
         CallError::Timeout | CallError::Broken(_) => true,
     }
 }

@@ -212,7 +212,7 @@ impl LeaderProbe {
             Ok(health) if health.id != probe.replica => Err(format!("this is the address of replica {}", health.id)),
             Ok(health) => Ok(health),
             // A replica that answers with an error is reachable.
-            Err(CallError::Answered(error)) => {
+            Err(CallError::Api(error)) => {
                 self.results.insert(probe.replica, Ok(None));
                 return self.handle_non_leader(probe, error.leader, now, effects);
             }

@@ -175,7 +175,7 @@ impl Machine {
 
     fn after_failure(&mut self, failed: FailedCall, now: MonotonicTime, effects: &mut Vec<Effect>) {
         let FailedCall { call, replica, ref error } = failed;
-        let answered = if let CallError::Answered(error) = error { Some(error) } else { None };
+        let answered = if let CallError::Api(error) = error { Some(error) } else { None };
         let is_overloaded = answered.is_some_and(|error| error.kind == ErrorKind::Overloaded);
         // When a leader crashes, all running calls fail. Retry immediately, unless a call fails that was sent later.
         let is_repeated = self.failed_through.is_some_and(|newest| call > newest);

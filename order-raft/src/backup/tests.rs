@@ -10,7 +10,7 @@ use std::{
 use bazaar_domain::{
     Cents, Command, Listing, ListingChange, Quantity, Side, Trade, config::ClusterConfig, records::digest::Digest,
 };
-use bazaar_service::backup::{Archive, Manifest, Nowhere, Restored, read_archive};
+use bazaar_service::backup::{Archive, Manifest, NullSink, Restored, read_archive};
 use openraft::RaftLogReader;
 
 use super::restore::restore;
@@ -234,7 +234,7 @@ fn an_interrupted_restore_must_be_deleted_first() {
 fn a_damaged_backup_leaves_nothing_behind() {
     let backup = Backup::take();
     let whole = fs::read(backup.file()).unwrap();
-    read_archive(&whole[..], &mut Nowhere).unwrap();
+    read_archive(&whole[..], &mut NullSink).unwrap();
     let mut flipped = whole.clone();
     flipped[whole.len() / 2] ^= 1;
     for (bytes, word) in

@@ -185,7 +185,7 @@ fn event_for(result: Result<PublishReply, CallError>) -> Event {
             metrics::PUBLISH_FAILURES.counter().increment(1);
             tracing::debug!(%error, "cannot publish to the catalog");
             match error {
-                CallError::Answered(refusal) if refusal.kind == ErrorKind::WrongCluster => Event::Foreign,
+                CallError::Api(refusal) if refusal.kind == ErrorKind::WrongCluster => Event::Foreign,
                 _ => Event::Failed,
             }
         }

@@ -19,7 +19,7 @@ use bazaar_domain::{
     status::raft_view::{DiskView, EntryView, FollowerView, LogView, MembershipView, RaftView, VoteView},
 };
 use bazaar_service::{
-    ApiFailure, Auth, Json, JsonAnswer, Postcard, Query, Routes, Tls, offload, openapi,
+    ApiFailure, Auth, Json, JsonResponse, Postcard, Query, Routes, Tls, offload, openapi,
     security::{auth::tokens::Permission, tls::Identity},
     server::probes::liveness_and_metrics,
 };
@@ -103,7 +103,7 @@ fn store_failed(StoreFault(fault): StoreFault) -> ApiFailure {
     responses((status = 200, description = "The state.", body = Data<RaftView>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
-async fn raft(State(admin): Shared) -> Result<JsonAnswer<Data<RaftView>>, ApiFailure> {
+async fn raft(State(admin): Shared) -> Result<JsonResponse<Data<RaftView>>, ApiFailure> {
     let metrics = admin.node.raft_metrics();
     let status = admin.node.status();
     let totals = admin.state.totals();
@@ -146,7 +146,7 @@ async fn raft(State(admin): Shared) -> Result<JsonAnswer<Data<RaftView>>, ApiFai
         digest: DigestView { number: totals.orders, digest: totals.digest.to_string(), orders: totals.orders },
         events: admin.events.all(),
     };
-    Ok(JsonAnswer(Data { data: view }))
+    Ok(JsonResponse(Data { data: view }))
 }
 
 fn disk(admin: &Admin, orders: u64) -> Result<DiskView, ApiFailure> {
@@ -194,11 +194,11 @@ async fn log(State(admin): Shared, Query(query): Query<LogQuery>) -> Result<Resp
     let log = admin.log.clone();
     let response = offload(move || -> io::Result<Response> {
         if query.brief {
-            return Ok(JsonAnswer(Data { data: EntryBrief::list(&log, query.after, limit)? }).into_response());
+            return Ok(JsonResponse(Data { data: EntryBrief::list(&log, query.after, limit)? }).into_response());
         }
         let entries = log.entries(query.after, limit)?;
         let data = entries.iter().map(entry_view).collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
-        Ok(JsonAnswer(Data { data }).into_response())
+        Ok(JsonResponse(Data { data }).into_response())
     });
     response.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))
 }
@@ -220,7 +220,7 @@ struct DigestQuery {
 async fn digest(
     State(admin): Shared,
     Query(query): Query<DigestQuery>,
-) -> Result<JsonAnswer<Data<DigestView>>, ApiFailure> {
+) -> Result<JsonResponse<Data<DigestView>>, ApiFailure> {
     let totals = admin.state.totals();
     let number = query.number.unwrap_or(totals.orders);
     let db = admin.state.flush_db().map_err(store_failed)?;
@@ -229,7 +229,7 @@ async fn digest(
         let text = format!("there is no order {number}; this replica has {} orders", totals.orders);
         ApiFailure::new(ErrorKind::OrderNotFound, text)
     })?;
-    Ok(JsonAnswer(Data { data: DigestView { number, digest: digest.to_string(), orders: totals.orders } }))
+    Ok(JsonResponse(Data { data: DigestView { number, digest: digest.to_string(), orders: totals.orders } }))
 }
 
 /// All stocks, with the total quantity that was listed
@@ -256,7 +256,7 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
             }
         };
         let data = Inventory { log_index, stocks: records.iter().map(listed).collect() };
-        Ok(JsonAnswer(Data { data }).into_response())
+        Ok(JsonResponse(Data { data }).into_response())
     });
     response.await.map_err(store_failed)
 }
@@ -269,8 +269,8 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
     responses((status = 200, description = "The log index.", body = Data<ReadIndex>)),
     extensions(("x-errors" = json!([LEADER_ERRORS]))),
 )]
-async fn read_index(State(admin): Shared) -> Result<JsonAnswer<Data<ReadIndex>>, ApiFailure> {
-    Ok(JsonAnswer(Data { data: admin.node.read_index().await? }))
+async fn read_index(State(admin): Shared) -> Result<JsonResponse<Data<ReadIndex>>, ApiFailure> {
+    Ok(JsonResponse(Data { data: admin.node.read_index().await? }))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -284,9 +284,9 @@ struct SnapshotStart {
     responses((status = 200, description = "The snapshot was started.", body = Data<SnapshotStart>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
-async fn snapshot(State(admin): Shared) -> Result<JsonAnswer<Data<SnapshotStart>>, ApiFailure> {
+async fn snapshot(State(admin): Shared) -> Result<JsonResponse<Data<SnapshotStart>>, ApiFailure> {
     admin.node.start_snapshot().await?;
-    Ok(JsonAnswer(Data { data: SnapshotStart { started: true } }))
+    Ok(JsonResponse(Data { data: SnapshotStart { started: true } }))
 }
 
 /// List the members
@@ -295,8 +295,8 @@ async fn snapshot(State(admin): Shared) -> Result<JsonAnswer<Data<SnapshotStart>
     responses((status = 200, description = "The members.", body = Data<Members>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
-async fn members(State(admin): Shared) -> JsonAnswer<Data<Members>> {
-    JsonAnswer(Data { data: admin.node.members() })
+async fn members(State(admin): Shared) -> JsonResponse<Data<Members>> {
+    JsonResponse(Data { data: admin.node.members() })
 }
 
 /// Add, promote or remove a member
@@ -319,8 +319,8 @@ async fn members(State(admin): Shared) -> JsonAnswer<Data<Members>> {
 async fn change_members(
     State(admin): Shared,
     Json(change): Json<MemberChange, ADMIN_BODY_BYTES_MAX>,
-) -> Result<JsonAnswer<Data<Members>>, ApiFailure> {
-    Ok(JsonAnswer(Data { data: admin.node.change_members(change).await? }))
+) -> Result<JsonResponse<Data<Members>>, ApiFailure> {
+    Ok(JsonResponse(Data { data: admin.node.change_members(change).await? }))
 }
 
 /// The leader repeats the request if the first answer was lost.
@@ -343,10 +343,10 @@ async fn rejoin(
     get, path = "/admin/bootstrap", operation_id = "founding", tag = "operations",
     responses((status = 200, description = "The bootstrap state.", body = Data<BootstrapView>)),
 )]
-async fn bootstrap_view(State(admin): Shared) -> JsonAnswer<Data<BootstrapView>> {
+async fn bootstrap_view(State(admin): Shared) -> JsonResponse<Data<BootstrapView>> {
     let (id, incarnation, cluster_id) =
         (admin.node.id(), admin.node.raft_id().incarnation, Some(admin.node.cluster_id().to_owned()));
-    JsonAnswer(Data { data: BootstrapView { id, incarnation, cluster_id, prepared: None } })
+    JsonResponse(Data { data: BootstrapView { id, incarnation, cluster_id, prepared: None } })
 }
 
 // The derived schema of `BootstrapStep` would match nothing, because `BootstrapPlan` forbids the field `step`.
@@ -374,7 +374,7 @@ enum BootstrapRequest {
 async fn bootstrap_step(
     admin: Shared,
     Json(step): Json<BootstrapStep, { joining::BOOTSTRAP_BODY_BYTES_MAX }>,
-) -> Result<JsonAnswer<Data<BootstrapView>>, ApiFailure> {
+) -> Result<JsonResponse<Data<BootstrapView>>, ApiFailure> {
     let (BootstrapStep::Prepare(plan) | BootstrapStep::Begin(plan)) = step;
     if plan.cluster_id != admin.node.cluster_id() {
         let text = format!("replica {} belongs to cluster {}", admin.node.id(), admin.node.cluster_id());
@@ -397,7 +397,7 @@ async fn bootstrap_step(
 async fn transfer(
     State(admin): Shared,
     Json(body): Json<Transfer, ADMIN_BODY_BYTES_MAX>,
-) -> Result<JsonAnswer<Data<Transfer>>, ApiFailure> {
+) -> Result<JsonResponse<Data<Transfer>>, ApiFailure> {
     admin.node.admit()?;
     let report = admin.node.raft_metrics();
     // During a membership change, a replica number may have two incarnations. Use the newer configuration's.
@@ -410,5 +410,5 @@ async fn transfer(
     // In a separate task, so that it continues if the client disconnects.
     let transfer = tokio::spawn(async move { admin.node.hand_over_to(to, "requested by an operator").await });
     transfer.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))??;
-    Ok(JsonAnswer(Data { data: body }))
+    Ok(JsonResponse(Data { data: body }))
 }

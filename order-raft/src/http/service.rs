@@ -20,7 +20,7 @@ use bazaar_domain::{
     query::{OrderByNumber, OrdersAfter, QueryResult},
 };
 use bazaar_service::{
-    ApiFailure, JsonAnswer, Payload, Postcard, Query, RequestId, Routes, Tls, openapi,
+    ApiFailure, JsonResponse, Payload, Postcard, Query, RequestId, Routes, Tls, openapi,
     openapi::{KeyHeader, Ready, SUBMIT_ERRORS, TEXT, TRADE_ERRORS},
     security::tls::{Identity, Peer},
     server::{
@@ -98,11 +98,11 @@ async fn ping(State(node): Shared) -> impl IntoResponse {
         }}),
     )),
 )]
-async fn health(State(node): Shared, RawQuery(query): RawQuery) -> JsonAnswer<Data<Health>> {
+async fn health(State(node): Shared, RawQuery(query): RawQuery) -> JsonResponse<Data<Health>> {
     if query.as_deref() == Some(FROM_FRONTEND) {
         node.heard_frontend();
     }
-    JsonAnswer(Data { data: node.health() })
+    JsonResponse(Data { data: node.health() })
 }
 
 /// Whether this replica leads with a quorum or hears from the leader
@@ -214,7 +214,7 @@ async fn submit_json(
         let submitted = submit(node, id, orders.into_iter().map(Operation::Trade).collect()).await?;
         let answers: Vec<BatchAnswer> =
             submitted.decisions.iter().map(|decision| trade_answer(decision).1.into()).collect();
-        return Ok(JsonAnswer(Data { data: answers }).into_response());
+        return Ok(JsonResponse(Data { data: answers }).into_response());
     }
     let trade: TradeBody = parse_object(body)?;
     let version = required_version(request_headers)?;
@@ -226,7 +226,7 @@ async fn submit_json(
     let submitted = submit(node, id, vec![trade.with_key(key.clone(), version).into()]).await?;
     let (replayed, answer) = trade_answer(submitted.decisions.first().expect("there is one decision for each trade"));
     let mut response = match answer {
-        Ok(receipt) => JsonAnswer(Data { data: receipt }).into_response(),
+        Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
         Err(error) => ApiFailure(error).into_response(),
     };
     if let Ok(value) = key.as_str().parse() {
@@ -318,14 +318,14 @@ async fn order(
     State(node): Shared,
     Path(number): Path<String>,
     request_headers: HeaderMap,
-) -> Result<JsonAnswer<Data<OrderView>>, ApiFailure> {
+) -> Result<JsonResponse<Data<OrderView>>, ApiFailure> {
     check_cluster(&node, &request_headers)?;
     // `parse` would also accept '+7'.
     let (Ok(number), false) = (number.parse(), number.starts_with('+')) else {
         return Err(ApiFailure::invalid("an order number must be a whole number"));
     };
     match node.query(OrderByNumber(number)).await? {
-        Some(order) => Ok(JsonAnswer(Data { data: OrderView::from(&order) })),
+        Some(order) => Ok(JsonResponse(Data { data: OrderView::from(&order) })),
         None => Err(ApiFailure::new(ErrorKind::OrderNotFound, "order not found")),
     }
 }
@@ -358,7 +358,7 @@ async fn order_page(
     State(node): Shared,
     Query(query): Query<PageQuery>,
     request_headers: HeaderMap,
-) -> Result<JsonAnswer<OrderPage>, ApiFailure> {
+) -> Result<JsonResponse<OrderPage>, ApiFailure> {
     check_cluster(&node, &request_headers)?;
     let limit = query.limit.unwrap_or(PAGE_ORDERS_DEFAULT);
     if !(1..=PAGE_ORDERS_MAX).contains(&limit) {
@@ -366,7 +366,7 @@ async fn order_page(
     }
     let page = node.query(OrdersAfter { after: query.after, limit }).await?;
     let next_after = if page.more { page.items.last().map(|order| order.number) } else { None };
-    Ok(JsonAnswer(OrderPage { data: page.items.iter().map(OrderView::from).collect(), next_after }))
+    Ok(JsonResponse(OrderPage { data: page.items.iter().map(OrderView::from).collect(), next_after }))
 }
 
 async fn lease(State(node): Shared, Postcard(request): Postcard<LeaseRequest>) -> Response {

@@ -48,7 +48,7 @@ pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request:
         match reply {
             Ok(reply) => return Ok(reply),
             // Only a leader's answer explains more. A replica without data does not have this route.
-            Err(CallError::Answered(error))
+            Err(CallError::Api(error))
                 if !matches!(
                     error.kind,
                     ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::NotFound

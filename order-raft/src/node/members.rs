@@ -214,7 +214,7 @@ impl Node {
         let request = JoinRequest { cluster_id: self.cluster_id.clone() };
         let reply: JoinReply = self.caller.post(&url, &request, JOIN_TIMEOUT, None).await.map_err(|error| {
             let why = match error {
-                CallError::Answered(error) => error.message,
+                CallError::Api(error) => error.message,
                 error => error.to_string(),
             };
             conflict(format!("cannot add replica {replica} at {}: {why}", member.admin))

@@ -15,7 +15,7 @@ use bazaar_domain::{
     internal::{JoinReply, JoinRequest},
 };
 use bazaar_service::{
-    ApiFailure, Auth, HttpLimits, Json, JsonAnswer, Postcard, Tls,
+    ApiFailure, Auth, HttpLimits, Json, JsonResponse, Postcard, Tls,
     security::{auth::tokens::Permission, tls::Identity as ProcessIdentity},
     serve,
     server::probes::liveness_and_metrics,
@@ -113,9 +113,9 @@ async fn close_peer_connections(peers: &TcpListener) {
     }
 }
 
-async fn health(State(waiting): Shared) -> JsonAnswer<Data<Health>> {
+async fn health(State(waiting): Shared) -> JsonResponse<Data<Health>> {
     let id = waiting.identity.lock().replica_id;
-    JsonAnswer(Data { data: empty_health(id) })
+    JsonResponse(Data { data: empty_health(id) })
 }
 
 /// The health of a replica that does not run Raft.
@@ -144,15 +144,15 @@ async fn join(
     join_reply(identity.replica_id, identity.incarnation, identity.cluster_id.as_deref(), &request)
 }
 
-async fn bootstrap_view(State(waiting): Shared) -> JsonAnswer<Data<BootstrapView>> {
+async fn bootstrap_view(State(waiting): Shared) -> JsonResponse<Data<BootstrapView>> {
     let identity = waiting.identity.lock();
-    JsonAnswer(Data { data: bootstrap::view(&identity) })
+    JsonResponse(Data { data: bootstrap::view(&identity) })
 }
 
 async fn bootstrap_step(
     State(waiting): Shared,
     Json(step): Json<BootstrapStep, BOOTSTRAP_BODY_BYTES_MAX>,
-) -> std::result::Result<JsonAnswer<Data<BootstrapView>>, ApiFailure> {
+) -> std::result::Result<JsonResponse<Data<BootstrapView>>, ApiFailure> {
     let mut identity = waiting.identity.lock();
     let done = match bootstrap::check_step(&identity, &step)? {
         Action::Nothing => Ok(()),
@@ -163,5 +163,5 @@ async fn bootstrap_step(
         }
     };
     done.map_err(|error| ApiError::new(ErrorKind::Internal, format!("{error:#}")))?;
-    Ok(JsonAnswer(Data { data: bootstrap::view(&identity) }))
+    Ok(JsonResponse(Data { data: bootstrap::view(&identity) }))
 }

@@ -24,7 +24,7 @@ use bazaar_domain::{
     status::events::EventDetails,
 };
 use bazaar_service::{
-    ApiFailure, Caller, JsonAnswer, Tls,
+    ApiFailure, Caller, JsonResponse, Tls,
     process::start::{exit_now, restart_now},
     server::probes::liveness_and_metrics,
     storage::data_dir::{DataDir, write_durably},
@@ -103,7 +103,7 @@ impl Damaged<'_> {
             Health { problems: vec![ReplicaProblem { id: self.id, problem }], ..joining::empty_health(self.id) };
         let (explanation, newest) = watch::channel(disk_errors::without_advice(self.reason));
         let routes = Router::new()
-            .route("/health", get(async move || JsonAnswer(Data { data: health.clone() })))
+            .route("/health", get(async move || JsonResponse(Data { data: health.clone() })))
             .merge(liveness_and_metrics(|| {}))
             .route("/{*path}", any(async move || ApiFailure::new(ErrorKind::NoLeader, newest.borrow().clone())));
         let done = shutdown.child_token();

@@ -240,7 +240,7 @@ impl Frontend {
         let Some(fetch) = self.fetches.get(&op) else { return };
         let reply = match result {
             Ok(Response::Stock(reply)) => Ok(reply),
-            Err(CallError::Answered(_)) if now < fetch.give_up => {
+            Err(CallError::Api(_)) if now < fetch.give_up => {
                 return out.wake(now.plus(LOOKUP_PAUSE), Timer::RetryFetch(op));
             }
             _ => Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog cannot be asked")),

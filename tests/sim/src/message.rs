@@ -192,7 +192,7 @@ impl Effects {
     }
 
     pub fn answer(&mut self, to: Process, call: CallId, result: Result<Response, ApiError>) {
-        self.send(to, Message::Answer(call, result.map_err(CallError::Answered)));
+        self.send(to, Message::Answer(call, result.map_err(CallError::Api)));
     }
 
     /// Asks to be woken.

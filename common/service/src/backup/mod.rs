@@ -157,9 +157,9 @@ impl Sink for SnapshotDir {
 
 /// Discards the files, to check a backup only.
 #[derive(Debug)]
-pub struct Nowhere;
+pub struct NullSink;
 
-impl Sink for Nowhere {
+impl Sink for NullSink {
     type File = io::Sink;
 
     fn create(&mut self, _file: &SnapshotFile) -> io::Result<io::Sink> {

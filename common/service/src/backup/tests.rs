@@ -82,12 +82,12 @@ fn small() -> Vec<u8> {
 #[test]
 fn every_flipped_byte_is_detected() {
     let archive = small();
-    read_archive(&archive[..], &mut Nowhere).unwrap();
+    read_archive(&archive[..], &mut NullSink).unwrap();
     for position in 0..archive.len() {
         for flip in [0x01, 0x20, 0x80, 0xff] {
             let mut flipped = archive.clone();
             flipped[position] ^= flip;
-            let found = read_archive(&flipped[..], &mut Nowhere);
+            let found = read_archive(&flipped[..], &mut NullSink);
             assert!(found.is_err(), "byte {position} ^ {flip:02x} of {} is not detected", archive.len());
         }
     }
@@ -97,7 +97,7 @@ fn every_flipped_byte_is_detected() {
 fn every_truncation_is_reported_as_one() {
     let archive = small();
     for length in 0..archive.len() {
-        let error = read_archive(&archive[..length], &mut Nowhere).unwrap_err();
+        let error = read_archive(&archive[..length], &mut NullSink).unwrap_err();
         assert!(matches!(error, ArchiveError::Truncated(_)), "{length} of {}: {error}", archive.len());
     }
 }
@@ -106,17 +106,17 @@ fn every_truncation_is_reported_as_one() {
 fn bytes_after_the_end_are_rejected() {
     let mut archive = small();
     archive.push(0);
-    let error = read_archive(&archive[..], &mut Nowhere).unwrap_err().to_string();
+    let error = read_archive(&archive[..], &mut NullSink).unwrap_err().to_string();
     assert!(error.contains("more bytes after the final checksum"), "{error}");
 }
 
 #[test]
 fn other_files_and_unknown_formats_are_reported() {
-    let error = read_archive(&b"letters"[..], &mut Nowhere).unwrap_err();
+    let error = read_archive(&b"letters"[..], &mut NullSink).unwrap_err();
     assert!(matches!(error, ArchiveError::Foreign), "{error}");
     let mut newer = small();
     newer[11] = 2;
-    let error = read_archive(&newer[..], &mut Nowhere).unwrap_err().to_string();
+    let error = read_archive(&newer[..], &mut NullSink).unwrap_err().to_string();
     assert!(error.contains("format 2 is not supported"), "{error}");
 }
 
@@ -135,7 +135,7 @@ fn file_names_with_paths_are_neither_written_nor_read() {
     Archive::new(&manifest_of(&contents), &contents).unwrap_err();
     let mut archive = header(&manifest_of(&contents)).unwrap();
     archive.push(b'1');
-    let error = read_archive(&archive[..], &mut Nowhere).unwrap_err();
+    let error = read_archive(&archive[..], &mut NullSink).unwrap_err();
     assert!(matches!(error, ArchiveError::Damaged(_)), "{error}");
 }
 

@@ -18,7 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    client::connection::{Answer, Connection},
+    client::connection::{Connection, Response},
     dns,
     security::tls::{Connector, Tls},
     telemetry::{
@@ -42,12 +42,12 @@ pub enum CallError {
     /// The server may have received the request.
     #[error("timeout")]
     Timeout,
-    /// The connection failed, or the answer is invalid. The server may have received the request.
+    /// The connection failed, or the response is invalid. The server may have received the request.
     #[error("{0}")]
     Broken(String),
-    /// The server answered with an error.
+    /// The server responded with an error.
     #[error("{0}")]
-    Answered(ApiError),
+    Api(ApiError),
 }
 
 /// An HTTP client for calls between processes. Clones share its connections.
@@ -148,7 +148,7 @@ impl Caller {
         self.call("GET", url, self.headers.clone(), &[], timeout, read).await
     }
 
-    /// Sends a request. `read` reads the body of a successful answer.
+    /// Sends a request. `read` reads the body of a successful response.
     async fn call<A>(
         &self,
         method: &str,
@@ -170,10 +170,11 @@ impl Caller {
         head.extend(b"\r\n");
         let exchanging = async {
             let mut open = self.connections.open(address).await?;
-            let answer = open.connection.exchange(head.chain(body)).await;
-            let answer = answer.map_err(|error| CallError::of(&error, error.kind() == TimedOut, false))?;
-            let result = if (200..300).contains(&answer.status) { read(answer.body) } else { Err(refusal(&answer)) };
-            if answer.keep_alive {
+            let response = open.connection.exchange(head.chain(body)).await;
+            let response = response.map_err(|error| CallError::of(&error, error.kind() == TimedOut, false))?;
+            let result =
+                if (200..300).contains(&response.status) { read(response.body) } else { Err(api_error(&response)) };
+            if response.keep_alive {
                 self.connections.keep(open);
             }
             result
@@ -211,10 +212,10 @@ fn broken(error: impl Display) -> CallError {
     CallError::Broken(error.to_string())
 }
 
-fn refusal(answer: &Answer<'_>) -> CallError {
-    match serde_json::from_slice::<ErrorBody>(answer.body) {
-        Ok(body) => CallError::Answered(body.error),
-        Err(_) => CallError::Broken(format!("unexpected answer with status {}", answer.status)),
+fn api_error(response: &Response<'_>) -> CallError {
+    match serde_json::from_slice::<ErrorBody>(response.body) {
+        Ok(body) => CallError::Api(body.error),
+        Err(_) => CallError::Broken(format!("unexpected response with status {}", response.status)),
     }
 }
 

@@ -63,6 +63,7 @@ impl Slots {
                     REFUSED_CONNECTIONS.counter().increment(1);
                     closing.cancel();
                 }
+                // Close the whole excess at once, then one more after each pause, in case those were busy.
                 excess = excess.saturating_sub(1);
                 if excess == 0 {
                     tokio::time::sleep(CLOSE_NEXT_AFTER).await;

@@ -59,6 +59,7 @@ impl BodyWatch {
         let length_max = length.upper().and_then(|bytes| u32::try_from(bytes).ok()).unwrap_or(u32::MAX);
         let permits =
             if is_sent { DISCARD_PERMITS.try_acquire_many(length_max.min(DISCARDED_BYTES_MAX)).ok() } else { None };
+        // In these cases the end of the body may never be read, so no further request can follow on this connection.
         if permits.is_none() || is_slow || length.lower() > u64::from(DISCARDED_BYTES_MAX) {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }

@@ -124,12 +124,12 @@ pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure
     match (values.next().map(HeaderValue::to_str), values.next()) {
         (None, _) => Ok(None),
         (Some(Ok(cluster)), None) if is_cluster_id(cluster) => Ok(Some(cluster.into())),
-        _ => Err(ApiFailure::invalid("X-Cluster-Id: expected the value of this header in an earlier answer, once")),
+        _ => Err(ApiFailure::invalid("X-Cluster-Id: expected the value of this header in an earlier response, once")),
     }
 }
 
 /// Adds the header `X-Cluster-Id`, if the cluster is known.
-pub fn name_cluster(mut response: Response, cluster: Option<&str>) -> Response {
+pub fn add_cluster_header(mut response: Response, cluster: Option<&str>) -> Response {
     if let Some(cluster) = cluster.and_then(|cluster| HeaderValue::from_str(cluster).ok()) {
         response.headers_mut().insert(const { HeaderName::from_static(names::CLUSTER_ID) }, cluster);
     }
@@ -142,7 +142,7 @@ pub fn required_version(headers: &HeaderMap) -> Result<Option<Position>, ApiFail
     let mut tags = headers.get_all(header::IF_MATCH).iter();
     let Some(tag) = tags.next() else { return Ok(None) };
     let text = tag.to_str().unwrap_or_default().trim();
-    // A proxy that compresses answers marks their tags as weak. A version identifies one state of the stock anyway.
+    // A proxy that compresses responses marks their tags as weak. A version identifies one state of the stock anyway.
     let quoted = text.strip_prefix("W/").unwrap_or(text);
     let version = quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).and_then(|text| text.parse().ok());
     match (version, tags.next()) {
@@ -188,9 +188,9 @@ impl<T: Serialize, const MAX: usize> IntoResponse for Postcard<T, MAX> {
 
 /// A JSON response.
 #[derive(Debug)]
-pub struct JsonAnswer<T>(pub T);
+pub struct JsonResponse<T>(pub T);
 
-impl<T: Serialize> IntoResponse for JsonAnswer<T> {
+impl<T: Serialize> IntoResponse for JsonResponse<T> {
     fn into_response(self) -> Response {
         ([(header::CONTENT_TYPE, "application/json")], json_line(&self.0)).into_response()
     }
@@ -199,9 +199,9 @@ impl<T: Serialize> IntoResponse for JsonAnswer<T> {
 /// JSON with a newline at the end, so that a shell shows its prompt below the output of `curl`.
 ///
 /// # Panics
-/// If the value cannot be serialized. All types of answers can.
+/// If the value cannot be serialized. All types of responses can.
 pub fn json_line<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut line = serde_json::to_vec(value).expect("an answer can be serialized");
+    let mut line = serde_json::to_vec(value).expect("a response can be serialized");
     line.push(b'\n');
     line
 }

@@ -126,6 +126,7 @@ impl Pool {
     pub async fn take(&self, units: usize) -> Option<Share> {
         let units = units.min(self.size() / 3).max(1);
         let key = (Client::current(), units.ilog2());
+        // A request must not overtake waiting ones of the same client and size, or they could starve.
         let is_first = !self.state().queues.contains_key(&key);
         if is_first && let Some(share) = self.try_take(&key.0, units) {
             return Some(share);
@@ -222,6 +223,7 @@ impl Drop for Share {
     fn drop(&mut self) {
         let mut state = self.pool.state();
         state.free += self.units;
+        assert!(state.free <= self.pool.size(), "each unit is returned only once");
         match state.held.get_mut(&self.client) {
             Some(held) if *held > self.units => *held -= self.units,
             _ => drop(state.held.remove(&self.client)),

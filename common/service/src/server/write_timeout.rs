@@ -37,6 +37,7 @@ impl<S> StallLimited<S> {
             self.stalled = None;
             return written;
         }
+        // A client that does not read must not delay the shutdown, so the timer starts again with a shorter limit.
         if !self.is_shutting_down && self.shutdown.is_cancelled() {
             self.is_shutting_down = true;
             self.stall_max = self.stall_max.min(STALL_AT_SHUTDOWN_MAX);

@@ -94,6 +94,7 @@ impl Logs {
             };
             drop(queue);
             let bytes = line.len();
+            // A full disk has cut off the previous line. Without a line break, this one would be unreadable too.
             if ends_within_line {
                 line.insert(0, b'\n');
             }

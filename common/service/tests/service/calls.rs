@@ -156,7 +156,7 @@ async fn the_error_in_an_answer_is_returned() {
     let error = ApiError::new(ErrorKind::NotLeader, "replica 3 leads").with_leader(Some(3));
     let body = serde_json::to_vec(&ErrorBody { error: error.clone() }).unwrap();
     let (result, _) = Server::start().await.call_answered(&answer(421, "", &body)).await;
-    assert!(matches!(result, Err(CallError::Answered(found)) if found == error));
+    assert!(matches!(result, Err(CallError::Api(found)) if found == error));
 }
 
 #[tokio::test]

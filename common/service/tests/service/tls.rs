@@ -116,7 +116,7 @@ async fn a_certificate_permits_only_the_requests_of_its_process() {
     };
     assert!(publish(&replica).await.is_ok());
     let refused = publish(&frontend).await;
-    assert!(matches!(refused, Err(CallError::Answered(error)) if error.outcome == Some(CommitStatus::NotApplied)));
+    assert!(matches!(refused, Err(CallError::Api(error)) if error.outcome == Some(CommitStatus::NotApplied)));
     for stranger in ["shop.example", "replica-01.bazaar.internal", "replica-1.bazaar.internal.shop.example"] {
         assert!(get_path(&of(stranger), &served, "/look").await.is_err(), "{stranger}");
     }

@@ -242,5 +242,5 @@ fn follower(id: ReplicaId, leads: Option<ReplicaId>) -> Result<Health, CallError
 fn answered(kind: ErrorKind, fate: Option<CommitStatus>, leads: Option<ReplicaId>) -> CallError {
     let mut error = ApiError::new(kind, kind.as_str()).with_leader(leads);
     error.outcome = fate;
-    CallError::Answered(error)
+    CallError::Api(error)
 }

@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 use bazaar_domain::ReplicaId;
 use bazaar_service::{
-    backup::{Nowhere, STANDARD_STREAM, Verified, open_backup, read_archive},
+    backup::{NullSink, STANDARD_STREAM, Verified, open_backup, read_archive},
     storage::data_dir::make_private,
 };
 use clap::{Args, Subcommand};
@@ -164,7 +164,7 @@ async fn stream(context: &Context, replica: Option<ReplicaId>) -> Result<()> {
 
 fn inspect(path: &Path) -> Result<Verified> {
     let file = open_backup(path).with_context(|| format!("cannot read backup {}", path.display()))?;
-    read_archive(BufReader::new(file), &mut Nowhere).with_context(|| format!("invalid backup {}", path.display()))
+    read_archive(BufReader::new(file), &mut NullSink).with_context(|| format!("invalid backup {}", path.display()))
 }
 
 /// Seconds since 1970 as date and time in UTC.

@@ -20,7 +20,7 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     Caller,
-    backup::{ArchiveError, Nowhere, Verified, read_archive},
+    backup::{ArchiveError, NullSink, Verified, read_archive},
 };
 use bytes::{Buf, Bytes};
 use futures::future::join_all;
@@ -164,7 +164,7 @@ impl<R: Read> Read for Tee<'_, R> {
 }
 
 fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
-    read_archive(Tee { input, output }, &mut Nowhere).map_err(|error| match error {
+    read_archive(Tee { input, output }, &mut NullSink).map_err(|error| match error {
         // No file is read here. The error says whether receiving or writing failed.
         ArchiveError::Unreadable(error) => error.into(),
         error => error.into(),

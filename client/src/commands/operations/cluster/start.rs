@@ -76,7 +76,7 @@ pub(super) async fn start(context: &Context, data: &Path, args: &StartArgs) -> R
     if highest > frontends {
         bail!("frontend-{highest} is still running; stop it first, or use --frontends {highest}");
     }
-    folder.name_cluster()?;
+    folder.add_cluster_header()?;
     folder.set_playground(args.playground, running.contains_key(&Name::Frontend(1)))?;
     let names = processes(&config, frontends);
     let mut servers = cluster.check(&names, &config).await?;

@@ -104,6 +104,7 @@ impl Auth {
         let token = match (values.next(), values.next()) {
             (None, _) if wanted == Permission::Read && file.anonymous_reads => return Ok(None),
             (Some(header), None) => header.to_str().ok().and_then(bearer),
+            // With two headers, a proxy could have checked another one than we do.
             _ => None,
         };
         let unauthenticated = |text: &str| ApiError::new(ErrorKind::Unauthenticated, text);

@@ -195,7 +195,7 @@ async fn a_frontend_cannot_change_listings_and_the_catalog_cannot_trade() -> Res
         let caller = Connector::load(cluster.certificate("authority.pem"), Some(files))?.caller();
         for operations in [vec![foreign], vec![own, foreign]] {
             let result = caller.post::<_, Submitted>(&url, &operations, CLOSED_MAX, None).await;
-            let is_forbidden = matches!(&result, Err(CallError::Answered(error)) if error.kind == ErrorKind::Forbidden);
+            let is_forbidden = matches!(&result, Err(CallError::Api(error)) if error.kind == ErrorKind::Forbidden);
             ensure!(is_forbidden, "{sender}: {result:?}");
         }
     }
