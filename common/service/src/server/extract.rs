@@ -182,7 +182,8 @@ impl<S: Sync, T: DeserializeOwned + Send + 'static, const MAX: usize> FromReques
 
 impl<T: Serialize, const MAX: usize> IntoResponse for Postcard<T, MAX> {
     fn into_response(self) -> Response {
-        ([(header::CONTENT_TYPE, codec::RECORD_MEDIA_TYPE)], codec::encode(&self.0)).into_response()
+        let media_type = const { HeaderValue::from_static(codec::RECORD_MEDIA_TYPE) };
+        ([(header::CONTENT_TYPE, media_type)], Body::from(codec::encode(&self.0))).into_response()
     }
 }
 

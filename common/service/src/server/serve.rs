@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::BoxFuture;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
@@ -78,7 +79,27 @@ pub async fn serve(
     limits: HttpLimits,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    let (listener, service) = (listener.into(), service.into());
+    accept_boxed(listener.into(), service.into(), limits, shutdown).await
+}
+
+/// An `async fn` is compiled in each crate that awaits it. Behind this box, hyper and the middleware are compiled once, and
+/// together, so that the compiler can inline the steps of a request.
+#[inline(never)]
+fn accept_boxed(
+    listener: Listener,
+    service: HttpService,
+    limits: HttpLimits,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(accept(listener, service, limits, shutdown))
+}
+
+async fn accept(
+    listener: Listener,
+    service: HttpService,
+    limits: HttpLimits,
+    shutdown: CancellationToken,
+) -> io::Result<()> {
     let slots = Slots::new(limits.connections_max, shutdown.clone());
     let waiting = Pool::new(open_files::percent(5).min(WAITING_MAX));
     let connections = TaskTracker::new();

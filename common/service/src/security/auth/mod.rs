@@ -103,7 +103,7 @@ impl Auth {
         let mut values = headers.get_all(header::AUTHORIZATION).iter();
         let token = match (values.next(), values.next()) {
             (None, _) if wanted == Permission::Read && file.anonymous_reads => return Ok(None),
-            (Some(header), None) => header.to_str().ok().and_then(bearer),
+            (Some(header), None) => bearer(header.as_bytes()),
             // With two headers, a proxy could have checked another one than we do.
             _ => None,
         };
@@ -121,9 +121,9 @@ impl Auth {
 }
 
 /// Parses `Bearer TOKEN` (RFC 6750, section 2.1). The scheme is case-insensitive (RFC 9110, section 11.1).
-fn bearer(header: &str) -> Option<&str> {
-    let (scheme, token) = header.split_once(' ')?;
-    if scheme.eq_ignore_ascii_case("bearer") { Some(token.trim()) } else { None }
+fn bearer(header: &[u8]) -> Option<&[u8]> {
+    let (scheme, token) = header.split_at_checked("bearer ".len())?;
+    if scheme.eq_ignore_ascii_case(b"bearer ") { Some(token.trim_ascii()) } else { None }
 }
 
 fn read(file: &str) -> Result<String> {

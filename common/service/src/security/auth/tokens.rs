@@ -106,10 +106,10 @@ impl Tokens {
     }
 
     /// Finds a valid token by its text.
-    pub(super) fn find(&self, text: &str) -> Option<&Token> {
+    pub(super) fn find(&self, text: &[u8]) -> Option<&Token> {
         // The duration depends only on the hash, so it does not tell an attacker how close a guess is to a token.
         // `blake3::Hash` also compares in constant time.
-        self.0.get(&blake3::hash(text.as_bytes())).filter(|token| token.is_valid())
+        self.0.get(&blake3::hash(text)).filter(|token| token.is_valid())
     }
 }
 
