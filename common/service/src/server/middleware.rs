@@ -9,7 +9,7 @@ use std::{panic::AssertUnwindSafe, pin::pin, sync::Arc, time::Instant};
 use axum::{
     Extension, Router,
     extract::Request,
-    http::{HeaderMap, HeaderName, HeaderValue, Method, header},
+    http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header},
     middleware::{Next, from_fn},
     response::{IntoResponse, Response},
 };
@@ -137,7 +137,8 @@ impl HttpService {
 
         // The bytes after an ambiguous request may be a hidden second one. That includes every chunked request: if it
         // has a `Content-Length` too, hyper removes that header before we can see it (RFC 9112, section 6.1).
-        if framing.is_err() || is_chunked {
+        // After an oversized header hyper closes the connection, so we do the same for those that it lets through.
+        if framing.is_err() || is_chunked || response.status() == StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         if let Some(unread_body) = unread_body {
