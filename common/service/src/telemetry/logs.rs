@@ -1,5 +1,8 @@
 //! Writes log lines to standard error on a separate thread, so that a full disk, a blocked pipe or a stopped terminal does
 //! not block the process. Lines that cannot be written are dropped and counted.
+//!
+//! `tracing-appender` 0.2 cannot replace this module. It does not count the lines that a full disk loses. And if its queue
+//! is full at the end, it prints to standard output, so a process whose two outputs share a blocked pipe never exits.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
