@@ -21,6 +21,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_domain::{StockName, limits::BATCH_TRADES_MAX};
 use bazaar_service::process::open_files;
 use clap::{Args, ValueEnum, builder::RangedU64ValueParser};
+use reqwest::header::{HeaderName, HeaderValue};
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep_until};
@@ -111,6 +112,9 @@ pub struct BenchArgs {
     /// Number of client threads. Use more than one only if the servers run on other processors.
     #[arg(long, default_value_t = 1, value_parser = RangedU64ValueParser::<usize>::from(1..=THREADS_MAX))]
     pub threads: usize,
+    /// Send this header with each request, such as 'X-Forwarded-For: 203.0.113.7'. Can be repeated.
+    #[arg(long = "header", value_name = "HEADER", value_parser = header_line)]
+    pub headers: Vec<String>,
     #[command(flatten)]
     pub stocks: StockArgs,
 }
@@ -172,8 +176,16 @@ async fn load_spec(frontend: &Frontend, target: &Target, args: &BenchArgs, stock
         bail!("there are no orders to read; make some with 'bazaar bench'");
     }
     let token = frontend.access().authorization().map_or(String::new(), |text| format!("authorization: {text}\r\n"));
-    let headers = format!("host: {}\r\n{token}", target.authority);
+    let headers = format!("host: {}\r\n{token}{}", target.authority, args.headers.concat());
     Ok(LoadSpec { kind: args.kind, headers, stocks, orders, batch_size: args.batch_size, run: rand::random() })
+}
+
+/// Checks the value of `--header`, and returns it as a line of a request.
+fn header_line(text: &str) -> Result<String> {
+    let Some((name, value)) = text.split_once(':') else { bail!("expected 'NAME: VALUE'") };
+    HeaderName::try_from(name)?;
+    HeaderValue::try_from(value)?;
+    Ok(format!("{text}\r\n"))
 }
 
 /// CPU time of this process, in user mode and in the kernel.
