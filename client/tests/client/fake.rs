@@ -281,6 +281,7 @@ async fn inventory(State(state): Shared) -> Json<Value> {
     let listed = |stock: &StockView| {
         let mut value = serde_json::to_value(stock).unwrap();
         value["listed"] = LISTED.into();
+        value["removed"] = false.into();
         value
     };
     Json(
@@ -292,7 +293,7 @@ async fn log(State(state): Shared, Query(query): Query<HashMap<String, u64>>) ->
     let state = state.lock();
     let (after, limit) = (query["after"], query["limit"] as usize);
     let entry = |order: &OrderView| {
-        let item = json!({"name": order.name, "side": order.side, "quantity": order.quantity, "key": order.key});
+        let item = json!({"text": format!("{} {} {}", order.side, order.quantity, order.name), "key": order.key});
         json!({"index": order.number, "term": 5, "kind": "trades", "items": [item]})
     };
     let wanted = state.orders.iter().filter(|order| order.number > after).take(limit);
