@@ -10,7 +10,7 @@ use axum::{
 };
 use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, IdempotencyKey, KeyScope, Position,
-    api::{BatchAnswer, Data, OrderView, TradeBatchBody, TradeBody},
+    api::{BatchResult, Data, OrderView, TradeBatchBody, TradeBody},
     internal::headers,
     limits::{BATCH_BODY_BYTES_MAX, BATCH_TRADES_MAX, TRADE_BODY_BYTES_MAX},
     order::Decision,
@@ -236,7 +236,7 @@ pub(super) async fn trade(State(app): State<Arc<App>>, request: Request) -> Resp
         example = json!({"orders": [{"key": "k1", "name": "GameStart", "type": "buy", "quantity": 3}]}),
     ),
     responses((
-        status = 200, description = "The result of each trade.", body = Data<Vec<BatchAnswer>>,
+        status = 200, description = "The result of each trade.", body = Data<Vec<BatchResult>>,
         headers(("X-Cluster-Id")),
         example = json!({"data": [{"transaction_number": 7, "stock_version": 12}]}),
     )),
@@ -274,7 +274,7 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     let results = (0..decided.decisions.len()).map(|position| decided.receipt(position).1);
     let counted =
         results.map(|result| result.inspect_err(|error| FAILURES.counter_of(&[error.kind.as_str()]).increment(1)));
-    let results: Vec<BatchAnswer> = counted.map(BatchAnswer::from).collect();
+    let results: Vec<BatchResult> = counted.map(BatchResult::from).collect();
     let body = memory.until_sent(json_line(&Data { data: results }));
     Ok(add_cluster_header(json_bytes(StatusCode::OK, body), decided.cluster.as_deref()))
 }

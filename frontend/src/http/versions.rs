@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bazaar_domain::{
     ApiError, ErrorKind, Operation, Trade,
-    api::{TradeReceipt, position::is_own, trade_answer},
+    api::{TradeReceipt, position::is_own, trade_result},
     order::Decision,
     query::{NewestOrder, OutcomeByKey},
 };
@@ -28,9 +28,9 @@ pub(super) struct Decided {
 }
 
 impl Decided {
-    /// As [`trade_answer`], for the trade at this position.
+    /// As [`trade_result`], for the trade at this position.
     pub(super) fn receipt(&self, position: usize) -> (bool, Result<TradeReceipt, ApiError>) {
-        let (is_replay, mut result) = trade_answer(&self.decisions[position]);
+        let (is_replay, mut result) = trade_result(&self.decisions[position]);
         if let Err(error) = &mut result
             && error.kind == ErrorKind::StockChanged
             && self.voided.binary_search(&position).is_ok()

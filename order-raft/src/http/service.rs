@@ -11,8 +11,8 @@ use axum::{
 use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, Operation,
     api::{
-        BatchAnswer, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
-        position::is_own, schemas::order_example, trade_answer,
+        BatchResult, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
+        position::is_own, schemas::order_example, trade_result,
     },
     internal::{FROM_FRONTEND, LeaseRequest, OPERATIONS_PATH, QUERIES_PATH, Submitted, headers},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
@@ -142,7 +142,7 @@ enum TradesResponse {
 
 #[derive(Serialize, ToSchema)]
 struct BatchAnswerList {
-    data: Vec<BatchAnswer>,
+    data: Vec<BatchResult>,
 }
 
 /// Submit a trade or a batch of trades
@@ -212,8 +212,8 @@ async fn submit_json(
             check_versions(node, named_cluster(request_headers)?.as_deref())?;
         }
         let submitted = submit(node, id, orders.into_iter().map(Operation::Trade).collect()).await?;
-        let answers: Vec<BatchAnswer> =
-            submitted.decisions.iter().map(|decision| trade_answer(decision).1.into()).collect();
+        let answers: Vec<BatchResult> =
+            submitted.decisions.iter().map(|decision| trade_result(decision).1.into()).collect();
         return Ok(JsonResponse(Data { data: answers }).into_response());
     }
     let trade: TradeBody = parse_object(body)?;
@@ -224,7 +224,7 @@ async fn submit_json(
     let version = version.map(|version| version.number);
     let key = key.ok_or_else(|| ApiFailure::invalid("send an Idempotency-Key header with the trade"))?;
     let submitted = submit(node, id, vec![trade.with_key(key.clone(), version).into()]).await?;
-    let (replayed, answer) = trade_answer(submitted.decisions.first().expect("there is one decision for each trade"));
+    let (replayed, answer) = trade_result(submitted.decisions.first().expect("there is one decision for each trade"));
     let mut response = match answer {
         Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
         Err(error) => ApiFailure(error).into_response(),

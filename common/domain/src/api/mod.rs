@@ -127,13 +127,15 @@ pub struct TradeReceipt {
 /// The result of one trade in a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
-pub enum BatchAnswer {
+// Generated clients use this name.
+#[schema(as = BatchAnswer)]
+pub enum BatchResult {
     Accepted(TradeReceipt),
     /// A rejected trade, or one with an unknown outcome.
     Failed(ErrorBody),
 }
 
-impl From<Result<TradeReceipt, ApiError>> for BatchAnswer {
+impl From<Result<TradeReceipt, ApiError>> for BatchResult {
     fn from(result: Result<TradeReceipt, ApiError>) -> Self {
         match result {
             Ok(receipt) => Self::Accepted(receipt),
@@ -142,8 +144,8 @@ impl From<Result<TradeReceipt, ApiError>> for BatchAnswer {
     }
 }
 
-/// The answer to a trade, and whether it is a replay of an earlier answer.
-pub fn trade_answer(decision: &Decision) -> (bool, Result<TradeReceipt, ApiError>) {
+/// Whether the decision is a replay of an earlier one, and the result for the client.
+pub fn trade_result(decision: &Decision) -> (bool, Result<TradeReceipt, ApiError>) {
     let result = match decision.outcome() {
         Some(Outcome::Accepted { number, stock_version }) => {
             Ok(TradeReceipt { transaction_number: number, stock_version })
@@ -528,8 +530,6 @@ pub struct DigestView {
     pub number: u64,
     /// The digest in hexadecimal.
     pub digest: String,
-    /// The number of orders that the replica stores. Earlier versions omit this in `GET /admin/raft`.
-    #[schema(required)]
-    #[serde(default)]
+    /// The number of orders that the replica stores.
     pub orders: u64,
 }

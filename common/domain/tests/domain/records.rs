@@ -3,7 +3,7 @@
 use bazaar_domain::{
     ApiError, Cents, Command, ErrorKind, IdempotencyKey, Listing, ListingChange, Order, Outcome, Quantity, Reference,
     Rejection, Side, Stock, StockName, Timestamp, Trade,
-    api::{ErrorBody, trade_answer},
+    api::{ErrorBody, trade_result},
     codec::{DecodeError, RECORD_VERSION, decode, encode},
     config::{ClusterConfig, stocks_file::parse_stocks},
     inventory::StockRecord,
@@ -123,11 +123,11 @@ fn error_kinds_have_the_same_name_as_in_json() {
 #[test]
 fn a_replay_gets_the_same_answer() {
     let outcome = Outcome::Accepted { number: 7, stock_version: 12 };
-    let (fresh, first) = trade_answer(&Decision::Fresh(outcome));
-    let (replayed, again) = trade_answer(&Decision::Replayed(outcome));
+    let (fresh, first) = trade_result(&Decision::Fresh(outcome));
+    let (replayed, again) = trade_result(&Decision::Replayed(outcome));
     assert_eq!((fresh, replayed), (false, true));
     assert_eq!(first, again);
-    assert_eq!(trade_answer(&Decision::KeyReused).1.unwrap_err().code, 422);
+    assert_eq!(trade_result(&Decision::KeyReused).1.unwrap_err().code, 422);
 }
 
 const CONFIG: &str = include_str!("../../../../config/cluster.toml");
