@@ -7,11 +7,12 @@ import atexit
 import collections
 import json
 import os
+import re
 import threading
 
 import schemathesis
 
-# Check, operation (None: all) and a part of the answer. The comments say why each is not a bug.
+# Check, operation (None: all) and a pattern for the response. The comments say why each is not a bug.
 IGNORED = [
     # JSON Schema accepts 3.0 as a whole number, but the service does not.
     ("RejectedPositiveData", None, b"expected a whole number, got "),
@@ -19,6 +20,8 @@ IGNORED = [
     ("RejectedPositiveData", "POST /admin/stocks", b"the idempotency keys in the header and in the body differ"),
     # A trade needs its key in the header, a batch in the body. A schema cannot say this.
     ("RejectedPositiveData", "POST /orders", b"send an Idempotency-Key header with the trade"),
+    # In its coverage phase, Schemathesis cannot put quotes into a header. It sends an invalid value and calls it valid.
+    ("RejectedPositiveData", "POST /orders", rb"with its quotes, got [^\\]*$"),
     # Which replicas are voters, and which one leads, is not part of the description.
     ("RejectedPositiveData", "POST /admin/transfer", b"is not a voter"),
     ("RejectedPositiveData", "POST /admin/transfer", b"already leads"),
@@ -34,7 +37,7 @@ failures = collections.Counter()
 def filter_failure(context, failure, case, response):
     """Ignores known false failures."""
     for check, operation, words in IGNORED:
-        matches = type(failure).__name__ == check and words in response.content
+        matches = type(failure).__name__ == check and re.search(words, response.content)
         if matches and operation in (None, case.operation.label):
             with lock:
                 ignored[f"{check}: {words.decode()}"] += 1
