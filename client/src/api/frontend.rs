@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Result, bail};
 use bazaar_domain::{
     ApiError, ErrorKind, IdempotencyKey, StockName,
-    api::{Data, ErrorBody, KeyAnswer, LeaderView, OrderPage, OrderView, StockView, TradeBody},
+    api::{Data, ErrorBody, KeyOutcome, LeaderView, OrderPage, OrderView, StockView, TradeBody},
     internal::headers,
 };
 use bazaar_service::{Caller, dns};
@@ -190,7 +190,7 @@ impl Frontend {
     }
 
     /// `GET /orders/by-key/{key}`.
-    pub async fn by_key(&self, key: &IdempotencyKey) -> Result<KeyAnswer, Failure> {
+    pub async fn by_key(&self, key: &IdempotencyKey) -> Result<KeyOutcome, Failure> {
         let mut url = Url::parse(&self.base).map_err(|error| Failure::Broken(error.to_string()))?;
         // URLs drop these segments. In quotes, they are the same keys.
         let key = if matches!(key.as_str(), "." | "..") { format!("\"{key}\"") } else { key.to_string() };
@@ -200,7 +200,7 @@ impl Frontend {
             "by-key",
             key.as_str(),
         ]);
-        let body: Data<KeyAnswer> = get_json(self.caller(), url.as_str(), READ_TIMEOUT).await?;
+        let body: Data<KeyOutcome> = get_json(self.caller(), url.as_str(), READ_TIMEOUT).await?;
         Ok(body.data)
     }
 

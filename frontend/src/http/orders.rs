@@ -9,7 +9,7 @@ use axum::{
 };
 use bazaar_domain::{
     ErrorKind, IdempotencyKey, KeyScope, Order, StockName,
-    api::{Data, KeyAnswer, OrderPage, OrderView, RejectionView, schemas::order_example},
+    api::{Data, KeyOutcome, OrderPage, OrderView, RejectionView, schemas::order_example},
     internal::headers,
     limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     order::{Outcome, StoredOutcome},
@@ -189,7 +189,7 @@ async fn read_page(
     }
 }
 
-// Generated clients have a type for each form of the whole response, so this describes `Data<KeyAnswer>`.
+// Generated clients have a type for each form of the whole response, so this describes `Data<KeyOutcome>`.
 #[derive(Serialize, ToSchema)]
 #[serde(untagged)]
 #[expect(dead_code, reason = "only a schema")]
@@ -237,13 +237,13 @@ pub(super) async fn by_key(
     Ok(reader.add_cluster_header(json(StatusCode::OK, &Data { data: key_result(found, &sender)? })))
 }
 
-fn key_result((stored, order): (StoredOutcome, Option<Order>), sender: &Sender) -> Result<KeyAnswer, ApiFailure> {
+fn key_result((stored, order): (StoredOutcome, Option<Order>), sender: &Sender) -> Result<KeyOutcome, ApiFailure> {
     match (stored.outcome, order) {
-        (Outcome::Accepted { .. }, Some(order)) => Ok(KeyAnswer::Order(OrderView::seen_by(&order, sender.scope()))),
+        (Outcome::Accepted { .. }, Some(order)) => Ok(KeyOutcome::Order(OrderView::seen_by(&order, sender.scope()))),
         (Outcome::Accepted { number, .. }, None) => {
             Err(ApiFailure::new(ErrorKind::Internal, format!("the leader lacks order {number}; run: bazaar check")))
         }
-        (Outcome::Rejected(rejection), _) => Ok(KeyAnswer::Rejected { rejection: rejection.into() }),
-        (Outcome::Listed { stock_version }, _) => Ok(KeyAnswer::Listed { stock_version }),
+        (Outcome::Rejected(rejection), _) => Ok(KeyOutcome::Rejected { rejection: rejection.into() }),
+        (Outcome::Listed { stock_version }, _) => Ok(KeyOutcome::Listed { stock_version }),
     }
 }

@@ -224,7 +224,7 @@ pub struct OrderPage {
 /// The outcome stored for an idempotency key, as in `GET /orders/by-key/{key}`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
-pub enum KeyAnswer {
+pub enum KeyOutcome {
     Order(OrderView),
     Rejected {
         rejection: RejectionView,

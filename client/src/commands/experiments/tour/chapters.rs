@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use bazaar_domain::{
     IdempotencyKey, Quantity, ReplicaId, Side,
-    api::{KeyAnswer, OrderView, Role, TradeBody},
+    api::{KeyOutcome, OrderView, Role, TradeBody},
     status::raft_view::EntryView,
 };
 use futures::future::join_all;
@@ -175,7 +175,7 @@ impl Tour<'_> {
     pub(super) async fn order_of(&self, key: &IdempotencyKey) -> Result<OrderView> {
         let frontend = &self.context.frontend;
         match frontend.by_key(key).await.map_err(|failure| explained(frontend, &failure))? {
-            KeyAnswer::Order(order) => Ok(order),
+            KeyOutcome::Order(order) => Ok(order),
             other => bail!("the trade with key {key} was rejected: {other:?}"),
         }
     }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use anyhow::{Result, bail};
 use bazaar_domain::{
     IdempotencyKey, Position, StockName,
-    api::{KeyAnswer, OrderView},
+    api::{KeyOutcome, OrderView},
     limits::PAGE_ORDERS_MAX,
 };
 use clap::Args;
@@ -134,16 +134,16 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
         (Some(key), _) => context.wait_for(frontend.by_key(key)).await,
         (None, number) => {
             let Position { number, cluster } = number.expect("the number is required without --key");
-            context.wait_for(frontend.of_cluster(cluster).order(number)).await.map(KeyAnswer::Order)
+            context.wait_for(frontend.of_cluster(cluster).order(number)).await.map(KeyOutcome::Order)
         }
     };
     let no_order = match response.map_err(|failure| explained(frontend, &failure))? {
-        KeyAnswer::Order(order) => {
+        KeyOutcome::Order(order) => {
             context.printer.print(&order);
             return Ok(());
         }
-        KeyAnswer::Rejected { rejection } => format!("the trade with this key was rejected: {}", rejection.message),
-        KeyAnswer::Listed { .. } => "this key belongs to a change of a stock, not to an order".to_owned(),
+        KeyOutcome::Rejected { rejection } => format!("the trade with this key was rejected: {}", rejection.message),
+        KeyOutcome::Listed { .. } => "this key belongs to a change of a stock, not to an order".to_owned(),
     };
     bail!(CliError::new(Exit::Refused, no_order))
 }
