@@ -92,7 +92,7 @@ impl Gateway {
         self.submit(&self.inboxes.operations, operations).await
     }
 
-    /// The leader checks this too, but could only reject the whole call, with the requests of other clients in it.
+    /// The leader could only reject the whole call, with the requests of other clients in it.
     async fn require_version(&self, needed: ClusterVersion) -> Result<(), ApiError> {
         if needed > version::OLDEST && self.cluster().is_none() {
             // This frontend has just started, and does not know the version yet.

@@ -78,20 +78,21 @@ pub(crate) async fn stock(gateway: &Gateway, name: StockName) -> Result<LookupRe
 
 /// All stocks. Each one is current, but with more than one page, not all at the same log index.
 pub(crate) async fn stocks(gateway: &Gateway) -> Result<StockList, ApiError> {
-    let (mut stocks, log_index, cluster) = read(gateway, Bound::Unbounded, PAGE).await?;
+    let (cluster, first) = gateway.query_with_cluster(StocksFrom { from: Bound::Unbounded, limit: PAGE }).await?;
+    let (mut stocks, mut more) = (first.items, first.more);
     if stocks.is_empty() {
         // In a new cluster, the catalog is about to list the initial stocks.
         return Err(no_answer());
     }
-    let mut is_complete = stocks.len() < PAGE;
-    let log_index = if is_complete { Some(log_index.into()) } else { None };
-    while !is_complete && let Some(last) = stocks.last() {
-        let (page, _, answered_by) = read(gateway, Bound::Excluded(last.name), PAGE).await?;
-        if answered_by != cluster {
+    let log_index = if more { None } else { Some(first.log_index.into()) };
+    while more && let Some(last) = stocks.last() {
+        let next = StocksFrom { from: Bound::Excluded(last.name), limit: PAGE };
+        let (page_cluster, page) = gateway.query_with_cluster(next).await?;
+        if page_cluster != cluster {
             return Err(no_answer());
         }
-        is_complete = page.len() < PAGE;
-        stocks.extend(page);
+        more = page.more;
+        stocks.extend(page.items);
     }
     let data: Vec<StockView> = stocks.iter().map(StockView::from).collect();
     let body = json_line(&Data { data }).into();

@@ -162,7 +162,8 @@ impl Draft {
         let state = self.state();
         let db = StateDb::open(&state.path, Faults::new(None))?;
         let last = db.position()?.last_applied.context("the state has no log position")?;
-        let totals = db.totals()?;
+        // Loading also checks that this program supports the version of the data.
+        let totals = db.load()?.totals;
         db.bootstrap_at(&Position { last_applied: Some(last), membership: initial_membership(config, last) })?;
         drop(db);
         let cluster_id = new_cluster_id();

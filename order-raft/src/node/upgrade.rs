@@ -31,8 +31,8 @@ async fn raise_version(node: &Node) {
     if current == version::NEWEST || node.admit().is_err() {
         return;
     }
-    // Learners count too, because they apply the log. One that joins later with an old program stops at the entry, and
-    // so never gets a vote. The leader asks itself like any other member.
+    // Learners count too, because they apply the log. One that joins later with an old program stops at the entry or
+    // the snapshot, and so never gets a vote. The leader asks itself like any other member.
     let supported = join_all(node.state.members().map(|member| async move {
         let url = node.caller.url(&member.service, "/health");
         let health: Data<Health> = node.caller.get_json(&url, HEALTH_TIMEOUT).await.ok()?;

@@ -110,8 +110,8 @@ impl Proposer {
             }
             Event::Released(index) => self.released = index,
             Event::Leading(leading) => {
-                // A release holds for one term only: another leader may have granted leases since. The senders of the
-                // waiting entries retry with their keys, and get the stored outcomes from whoever leads.
+                // Only a leader learns of releases, so the waiting entries could wait forever. Their senders retry with
+                // the same keys, and get the stored outcomes from whoever leads.
                 self.leading = leading;
                 self.released = 0;
                 for (_, entry) in std::mem::take(&mut self.applied) {

@@ -120,7 +120,7 @@ async fn health(State(waiting): Shared) -> JsonResponse<Data<Health>> {
 
 /// The health of a replica that does not run Raft.
 pub(crate) fn empty_health(id: ReplicaId) -> Health {
-    Health { ..Health::new(id, Role::Joining) }
+    Health::new(id, Role::Joining)
 }
 
 async fn not_joined() -> ApiFailure {

@@ -46,7 +46,7 @@ pub struct Totals {
 pub struct AppliedState {
     pub stocks: BTreeMap<StockName, StockRecord>,
     pub totals: Totals,
-    /// The highest version of all applied entries; 0 before the first one.
+    /// The highest version of all applied entries; 0 before the first one, and in files of versions 1 and 2.
     pub version: ClusterVersion,
 }
 
@@ -180,6 +180,7 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
     fn listing(&mut self, listing: &Listing) -> Result<Decision, Rejection> {
         let before = self.state.stocks.get(&listing.name);
         let stock = decide_listing(before.map(|record| &record.stock), self.state.stocks.len(), listing)?;
+        let stock = v1::interpret(self.state.version, stock);
         let (quantity, listed) = before.map_or((0, 0), |record| (record.stock.quantity, record.listed));
         let added = stock.quantity.cast_signed() - quantity.cast_signed();
         // Nothing limits the sum of all restocks, and an overflow would stop every replica at this entry.

@@ -17,6 +17,7 @@ use bazaar_domain::{
     inventory::StockRecord,
     order::StoredOutcome,
     records::{Record, digest::Digest, v1},
+    version::NEWEST,
 };
 use bazaar_service::{process::open_files, telemetry::process::require_room};
 use rocksdb::{
@@ -246,6 +247,12 @@ impl StateDb {
             None if self.read::<()>(META, v1::LAST_VERSION_KEY)?.is_some() => v1::LAST_VERSION,
             None => 0,
         };
+        // A snapshot, a backup or a downgrade can bring a newer state without any record that this program rejects. As
+        // the leader, it would then write entries of a version whose rules it does not know.
+        if version > NEWEST {
+            let advice = format!("it has cluster version {version}, but this program supports {NEWEST}; upgrade it");
+            return Err(self.fault(META, &advice));
+        }
         Ok(AppliedState { stocks, totals: self.totals()?, version })
     }
 
@@ -442,6 +449,9 @@ pub fn put_rows(
         put(META, &digest_key(*number), &codec::encode(digest));
     }
     put(META, VERSION_KEY, &codec::encode(&state.version));
+    if state.version > v1::LAST_VERSION {
+        put(META, v1::LOCKOUT_KEY, &[state.version]);
+    }
     if !changes.orders.is_empty() {
         put(META, TOTALS_KEY, &codec::encode(&state.totals));
     }

@@ -57,7 +57,7 @@ impl Record for StockRecord {
 /// Encodes the content of a log entry. Its first byte is its cluster version, so a replica whose program is too old stops
 /// at the entry, instead of applying it by other rules than the rest.
 pub fn encode_command(command: &Command) -> Vec<u8> {
-    assert!(command.version >= version::OLDEST, "older entries have another layout");
+    assert!((version::OLDEST..=version::NEWEST).contains(&command.version), "a replica can apply its own entries");
     codec::encode_as(command.version, &(command.time, &command.operations))
 }
 
@@ -66,7 +66,7 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
     let (&version, body) = bytes.split_first().ok_or(DecodeError::Empty)?;
     let (time, operations) = match version {
         1..=v1::LAST_VERSION => v1::decode_command(version, body)?,
-        version::OLDEST..=version::NEWEST => codec::decode_body(body)?,
+        4..=version::NEWEST => codec::decode_body(body)?,
         found => return Err(DecodeError::Version { found }),
     };
     Ok(Command { version, time, operations })

@@ -17,6 +17,9 @@ use crate::{
 pub const LAST_VERSION: ClusterVersion = 3;
 /// A state database without a stored cluster version has this key if it has reached [`LAST_VERSION`].
 pub const LAST_VERSION_KEY: &[u8] = b"volume-limit-lifted";
+/// The old programs read this key at their start, but not the cluster version. A newer record under it stops them.
+/// Otherwise they would add old entries after a new one, which replicas would later apply in different ways.
+pub const LOCKOUT_KEY: &[u8] = b"times";
 /// The `max_quantity` of a removed stock.
 const REMOVED: Option<u64> = Some(0);
 
@@ -27,6 +30,11 @@ pub fn check_volume(version: ClusterVersion, stock: &Stock, trade: &Trade) -> Re
         return Err(Rejection::QuantityLimit { max: STOCK_QUANTITY_MAX });
     }
     Ok(())
+}
+
+/// The stock as these versions understood it: one that was listed with a maximum of 0 counted as removed.
+pub fn interpret(version: ClusterVersion, stock: Stock) -> Stock {
+    if version <= LAST_VERSION { StockV1::from(&stock).into() } else { stock }
 }
 
 /// The side of a trade or an order, and in it the fields that version 2 added, unless all of them are `None`.

@@ -61,8 +61,8 @@ fn stored_layouts_never_change() {
 
 #[test]
 fn an_entry_of_a_newer_cluster_version_is_not_decoded() {
-    let newer = Command { version: version::NEWEST + 1, time: None, operations: Vec::new() };
-    assert!(matches!(decode_command(&encode_command(&newer)), Err(DecodeError::Version { .. })));
+    assert!(decode_command(&[version::NEWEST, 0, 0]).is_ok());
+    assert!(matches!(decode_command(&[version::NEWEST + 1, 0, 0]), Err(DecodeError::Version { .. })));
 }
 
 #[test]

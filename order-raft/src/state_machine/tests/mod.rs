@@ -351,3 +351,20 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
     later_term.position.last_applied = Some(crate::raft::log_store::test_entries::log_id(2, 2));
     assert_eq!(differs(&later_term), Some(true));
 }
+
+#[test]
+fn an_old_listing_with_a_maximum_of_0_is_a_removed_stock() {
+    let (_folder, state) = open();
+    apply_bytes(&state, 1, vec![1, 1, 1, 1, b'l', 1, b'A', 0, 9, 0, 1, 0]);
+    assert_eq!(apply_old_buy(&state, 2, 1, "k"), Decision::Fresh(Outcome::Rejected(Rejection::StockNotFound)));
+}
+
+#[test]
+fn the_state_of_a_newer_cluster_version_is_refused_but_not_taken_for_damaged() {
+    let (folder, state) = open();
+    apply(&state, 1, &listed());
+    state.inner.write().state.version = version::NEWEST + 1;
+    drop(state);
+    let error = State::open(folder.path()).unwrap_err().to_string();
+    assert!(error.ends_with("upgrade it") && !crate::raft::disk_errors::is_untrusted(&error), "{error}");
+}
