@@ -32,7 +32,11 @@ async fn a_workload_finds_every_order_again() {
 async fn a_lost_order_is_one_mismatch_and_a_non_zero_exit() {
     let fake = Fake::start().await;
     fake.state().lost = Some(3);
-    assert_eq!(workload(&fake, "--requests 40 --clients 2 --prob 1", 1).await["mismatches"], 1);
+    let output =
+        bazaar(&fake, &["workload", "--requests", "40", "--clients", "2", "--prob", "1", "--output", "json"]).await;
+    assert_eq!(serde_json::from_slice::<Value>(&output.stdout).unwrap()["mismatches"], 1);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(text(&output.stderr).contains("1 lost or changed order"), "{}", text(&output.stderr));
 }
 
 #[tokio::test]

@@ -27,8 +27,9 @@ async fn an_import_changes_nothing_if_the_file_has_a_fault_and_retries_every_cha
     fake.state().unknown_trades = 1;
     let output = bazaar(&fake, &import).await;
     let expected = "added 1 stock (NewCo)\nalready listed and not changed: 1 stock (BoarCo)\n\
-                    another quantity in the file, not applied: 1 stock (BoarCo)\nignored columns: \"colour\"\n";
+                    another quantity in the file, not applied: 1 stock (BoarCo)\n";
     assert_eq!((output.status.code(), text(&output.stdout).as_str()), (Some(0), expected), "{}", text(&output.stderr));
+    assert!(text(&output.stderr).contains("ignored columns: \"colour\""), "{}", text(&output.stderr));
     let keys = fake.state().keys.clone();
     assert!(keys.len() == 3 && keys.iter().all(|key| *key == keys[0]), "{keys:?}");
 }

@@ -1,4 +1,4 @@
-//! A frontend: the real gateway and cache. The code around them follows the real `lookup.rs` and `lease.rs`.
+//! A frontend: the real gateway and cache. The code around them follows the real `lookup/mod.rs` and `lease.rs`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

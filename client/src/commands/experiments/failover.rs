@@ -37,8 +37,6 @@ use crate::{
 const HEALTHY_TIME: Duration = Duration::from_millis(500);
 /// How long the victim stays out of service, at least.
 const DOWNTIME: Duration = Duration::from_secs(2);
-/// The acknowledged orders, in the data directory of the cluster. Kept if the experiment fails.
-const RECORDS_FILE: &str = "failover-acknowledged.jsonl";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Victim {
@@ -165,7 +163,8 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     guard.cluster().must_run_all(&replicas)?;
     ensure!(replicas.len() > 1, "the cluster has only one replica; add others with 'bazaar members add'");
     context.printer.wait_for("a healthy cluster", wait_healthy(&replicas)).await?;
-    let records = guard.cluster().data().join(RECORDS_FILE);
+    // Each run has its own file, so that it does not overwrite the evidence of a failed one.
+    let records = guard.cluster().data().join(format!("failover-{:08x}.jsonl", rand::random::<u32>()));
     let experiment = Experiment { context, args: &args, guard, replicas, records };
     let rounds = async |stocks| experiment.guard.protect(experiment.run(stocks)).await;
     let report = args.stocks.run(context, Policy::Own, None, Duration::ZERO, rounds).await?;
@@ -194,8 +193,6 @@ struct Experiment<'a> {
 impl Experiment<'_> {
     async fn run(&self, stocks: Vec<StockName>) -> Result<FailoverReport> {
         let progress = live_line(self.context.printer.format);
-        // The orders of an earlier run may have been made with another token, whose keys this one cannot see.
-        let _ = std::fs::remove_file(&self.records);
         let mut rounds = Vec::new();
         for number in 1..=self.args.rounds {
             progress.set_message(format!("round {number} of {}", self.args.rounds));

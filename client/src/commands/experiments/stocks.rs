@@ -19,7 +19,7 @@ use crate::{
     context::Context,
     output::{
         counted,
-        exit::{CliError, Exit},
+        exit::{CliError, Exit, Failure},
         terminal::{self, Format, Signals, print_note},
     },
 };
@@ -32,9 +32,10 @@ const QUANTITY: u64 = 1_000_000_000;
 const RETRY_BUDGET: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Args)]
+#[group(multiple = false)]
 pub struct StockArgs {
     /// Use these existing stocks, without asking. Orders are permanent.
-    #[arg(long, value_name = "NAME,...", value_delimiter = ',', conflicts_with = "own_stocks")]
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     stock: Vec<StockName>,
     /// Use all existing stocks, without asking.
     #[arg(long)]
@@ -86,7 +87,7 @@ impl StockArgs {
                     return result;
                 }
                 Err(error) if Exit::of(&error) == Exit::Interrupted => return Err(error),
-                Err(error) if self.own_stocks || policy == Policy::Own => {
+                Err(error) if self.own_stocks || policy == Policy::Own || is_outage(&error) => {
                     let next = "a token needs the scopes admin and trade; to trade an existing stock, use --stock";
                     let message = format!("cannot add a stock for this experiment: {error:#}; {next}");
                     bail!(CliError::new(Exit::of(&error), message));
@@ -102,6 +103,14 @@ impl StockArgs {
         }
         experiment(existing).await
     }
+}
+
+/// Whether the catalog failed for another reason than a missing permission. A moment's outage must not send an experiment
+/// to the user's stocks.
+fn is_outage(error: &anyhow::Error) -> bool {
+    let is_denied =
+        |failure: &Failure| matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
+    error.downcast_ref().is_some_and(|failure| !is_denied(failure))
 }
 
 /// Fails if the user does not agree to trades of the existing stocks.

@@ -17,9 +17,10 @@ use crate::{
     context::Context,
     load::{Load, Plan, report::LoadReport},
     output::{
+        Report,
         exit::{CliError, Exit},
         make_folder,
-        terminal::{Signals, live_line},
+        terminal::{Signals, live_line, print_note},
         write_file, write_json,
     },
 };
@@ -136,6 +137,8 @@ async fn run_load(frontend: &Frontend, cache: Cache, plan: Plan, signals: &mut S
     let (report, signal) = Load::start(frontend, plan).await?.finish(signals).await?;
     ensure!(signal.is_none(), CliError::new(Exit::Interrupted, "interrupted; there are no results"));
     if let Some(complaint) = report.complaint() {
+        // The report has the details, and the keys of undecided trades.
+        print_note(&report.to_text(false));
         bail!(complaint);
     }
     match (cache, report.cache.hit + report.cache.miss) {

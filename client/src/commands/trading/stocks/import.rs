@@ -28,6 +28,7 @@ use crate::{
     output::{
         Report, counted,
         exit::{CliError, Exit, Failure},
+        terminal::print_note,
     },
 };
 
@@ -39,7 +40,8 @@ Examples:
   bazaar stocks import - --output json
 
 A CSV file needs a header with the columns name, price and quantity; max_quantity is optional. Other columns are ignored,
-and named. Numbers can be formatted like 1,234.50 or 1.234,50, but are never rounded. The whole file is checked before
+and named; '--column max_quantity=' also ignores one that looks like a maximum.
+Numbers can be formatted like 1,234.50 or 1.234,50, but are never rounded. The whole file is checked before
 anything changes. After an interruption, run the command again: it continues.";
 
 /// The leader combines changes that arrive together.
@@ -90,7 +92,6 @@ impl Report for ImportReport {
                  {price_in_file}"
             )
         }));
-        lines.extend(self.notes.iter().cloned());
         lines.join("\n")
     }
 }
@@ -118,6 +119,8 @@ pub(super) async fn run(context: &Context, file: &Path, columns: &[(String, Stri
     let Import { stocks, notes } = import_stocks(&bytes, columns).map_err(|faults| {
         CliError::new(Exit::Usage, format!("cannot import {shown}, so nothing was changed: {faults}"))
     })?;
+    // Before the first change, so that the user also sees them if the import ends early.
+    notes.iter().for_each(|note| print_note(note));
     let (caller, catalog) = (context.frontend.caller(), context.cluster()?.catalog.service);
     let work = import(caller, &catalog, stocks);
     let report = context.printer.wait_for("all stocks to be added", work).await?;

@@ -15,6 +15,9 @@ pub(super) fn entries(
     renamed: &[(String, String)],
     faults: &mut Faults,
 ) -> Result<(Vec<Entry>, Vec<String>), ConfigError> {
+    if let Some(field) = FIELDS.iter().find(|field| renamed.iter().filter(|(of, _)| of == *field).count() > 1) {
+        return Err(ConfigError(format!("--column names several columns for {field}; choose one")));
+    }
     let names = FIELDS.map(|field| renamed.iter().find(|(of, _)| of == field).map_or(field, |(_, name)| name));
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let (mut rest, mut line) = (text.as_str(), 1);
@@ -113,6 +116,7 @@ impl Header {
         for (field, name) in FIELDS.into_iter().zip(names) {
             let columns: Vec<usize> = (0..cells.len()).filter(|column| cells[*column] == simplified(name)).collect();
             match columns[..] {
+                _ if field == "max_quantity" && name.is_empty() => {}
                 [column] => fields.push((field, column)),
                 [] if name == "max_quantity" && !cells.iter().any(resembles_maximum) => {}
                 [] => missing.push(name),
@@ -131,7 +135,10 @@ impl Header {
             ignored.splice(COLUMNS_SHOWN_MAX.., ["...".into()]);
         }
         let others = if ignored.is_empty() { "none".into() } else { ignored.join(", ") };
-        let next = "add or rename columns, or import with --column FIELD=COLUMN";
+        let next = match missing[..] {
+            ["max_quantity"] => "import with --column max_quantity=COLUMN, or with --column max_quantity= for none",
+            _ => "add or rename columns, or import with --column FIELD=COLUMN",
+        };
         Err(format!("the header lacks {} (other columns: {others}); {next}", missing.join(" and ")))
     }
 }

@@ -59,6 +59,9 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)]) -> Result<Import
     let has_key = first.split_once('=').is_some_and(|(key, _)| key.trim() == "stock" || FIELDS.contains(&key.trim()));
     let mut faults = Faults::default();
     let (notes, entries) = if first.starts_with('[') || has_key {
+        if !renamed.is_empty() {
+            return Err(ConfigError("this is a TOML file, which has no columns; leave out --column".into()));
+        }
         (Vec::new(), toml_entries(text, &mut faults)?)
     } else {
         let (mut entries, ignored) = csv::entries(text, renamed, &mut faults)?;
