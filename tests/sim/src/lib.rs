@@ -20,21 +20,14 @@
 //! The first failing run is reduced to fewer operations and faults (`shrink.rs`). Delays are drawn during a run, so the
 //! reduced run is a different run that also fails.
 
-pub mod catalog;
 pub mod clock;
 pub mod counters;
-mod faults;
-pub mod frontend;
 pub mod message;
 pub mod oracle;
 pub mod plan;
-pub mod queue;
+pub mod processes;
 pub mod raft;
-mod recovery;
-pub mod replica;
-mod scenarios;
 mod script;
 pub mod shrink;
-pub mod slot;
 pub mod state;
 pub mod world;

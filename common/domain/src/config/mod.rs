@@ -10,8 +10,7 @@ use serde::{Deserialize, de::DeserializeOwned};
 use crate::{
     config::address::Address,
     error::{SOCKET_ADDRESS, explain_serde},
-    monotonic_time::with_margin,
-    values::ReplicaId,
+    values::{ReplicaId, monotonic_time::with_margin},
 };
 
 /// One line that names the wrong setting. Callers add the name of the file.

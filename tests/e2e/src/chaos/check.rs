@@ -4,7 +4,7 @@ use std::fmt;
 
 use anyhow::anyhow;
 
-use crate::history::Violation;
+use crate::traffic::history::Violation;
 
 /// A check that failed. It is attached to the error as context, see [`Check::of`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,8 +14,10 @@ use tokio::time::sleep;
 use super::{Chaos, Check, SMALL_DISK_REPLICA, expect_recovery, happened};
 use crate::{
     Name,
-    disk::{copy_folder, empty_folder, files},
-    shim::Lost,
+    faults::{
+        disk::{copy_folder, empty_folder, files},
+        shim::Lost,
+    },
     wait_until,
 };
 

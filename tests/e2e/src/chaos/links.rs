@@ -9,8 +9,10 @@ use super::{Chaos, Fault, happened};
 use crate::{
     Cluster, Name,
     cluster::REPLICAS,
-    network::{Host, Network, OBSERVER},
-    proxy::{Proxy, ProxyFault},
+    faults::{
+        network::{Host, Network, OBSERVER},
+        proxy::{Proxy, ProxyFault},
+    },
     wait_until,
 };
 

@@ -4,7 +4,7 @@ use anyhow::Result;
 use rand::RngExt;
 
 use super::{Chaos, expect_recovery};
-use crate::{Name, cluster::REPLICAS, disk::empty_folder};
+use crate::{Name, cluster::REPLICAS, faults::disk::empty_folder};
 
 const GUEST: u64 = 4;
 

@@ -31,8 +31,10 @@ use self::{overlap::SecondFault, recovery::Recovery};
 use crate::{
     Cluster, Name,
     cluster::REPLICAS,
-    disk::{SmallDisk, copy_folder},
-    proxy::LateDeliveries,
+    faults::{
+        disk::{SmallDisk, copy_folder},
+        proxy::LateDeliveries,
+    },
     traffic::{AllowedFailures, Traffic},
 };
 

@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::{Cluster, Name};
-use crate::disk::empty_folder;
+use crate::faults::disk::empty_folder;
 
 impl Cluster {
     /// Deletes a replica's data and adds it again as a new member.

@@ -19,10 +19,12 @@ use reqwest::StatusCode;
 use tempfile::TempDir;
 
 use crate::{
-    network::{Host, Network},
+    faults::{
+        network::{Host, Network},
+        shim::Shim,
+    },
     ports::Ports,
     process::Process,
-    shim::Shim,
     wait::{POLL_INTERVAL, WAIT_MAX},
 };
 

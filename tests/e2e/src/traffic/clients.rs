@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::endpoint::{Counter, Endpoint};
 use crate::{
     cluster::LISTED_QUANTITY,
-    recorder::{Failure, Order},
+    traffic::recorder::{Failure, Order},
 };
 
 /// Clients per frontend that trade single stocks. Of the other kinds there is one, unless noted below.

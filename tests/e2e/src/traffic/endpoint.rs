@@ -16,8 +16,10 @@ use reqwest::StatusCode;
 use super::clients::TRADERS;
 use crate::{
     chaos::Check,
-    history::Violation,
-    recorder::{Failure, Operation, Recorder, RequestError},
+    traffic::{
+        history::Violation,
+        recorder::{Failure, Operation, Recorder, RequestError},
+    },
     wait::{POLL_INTERVAL, WAIT_MAX},
     wait_until,
 };

@@ -2,6 +2,9 @@
 
 mod clients;
 mod endpoint;
+pub mod history;
+pub mod quantities;
+pub mod recorder;
 
 use std::{
     fs,
@@ -23,9 +26,7 @@ use crate::{
     Cluster,
     chaos::Check,
     cluster::{LISTED_QUANTITY, STOCKS as LISTED},
-    history::Violation,
-    quantities::{self, LISTED_VERSION},
-    recorder::Recorder,
+    traffic::{history::Violation, quantities::LISTED_VERSION, recorder::Recorder},
     wait::WAIT_MAX,
 };
 

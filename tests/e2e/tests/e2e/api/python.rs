@@ -12,7 +12,7 @@ use bazaar_tests::{
     cluster::wait_success,
     process::{Process, program},
     project,
-    quantities::all_orders,
+    traffic::quantities::all_orders,
     wait_until,
 };
 

@@ -1,7 +1,7 @@
 //! Following the stream of orders across a failover.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_tests::{Cluster, Name, openapi, quantities::all_orders, wait::WAIT_MAX};
+use bazaar_tests::{Cluster, Name, openapi, traffic::quantities::all_orders, wait::WAIT_MAX};
 use serde_json::Value;
 use tokio::{task::JoinSet, time::timeout};
 

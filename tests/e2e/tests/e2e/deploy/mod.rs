@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, fs, net::Ipv4Addr};
 
 use anyhow::{Context as _, Result, ensure};
 use bazaar_tests::{
-    network::{Host, Network},
+    faults::network::{Host, Network},
     wait_until,
 };
 use reqwest::StatusCode;

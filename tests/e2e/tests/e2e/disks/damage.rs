@@ -9,7 +9,7 @@ use bazaar_order_raft::state_machine::{
     snapshot::current_generation,
     store::{Faults, StateDb},
 };
-use bazaar_tests::{Cluster, Name, disk::copy_folder};
+use bazaar_tests::{Cluster, Name, faults::disk::copy_folder};
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, flip, largest, repaired, trade};
 

@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_tests::{Cluster, Name, cluster::REPLICAS, disk::copy_folder, wait_until};
+use bazaar_tests::{Cluster, Name, cluster::REPLICAS, faults::disk::copy_folder, wait_until};
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, refusal, refusal_of, repaired, trade};
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_tests::{Cluster, Name, cluster::wait_success, disk::files, wait_until};
+use bazaar_tests::{Cluster, Name, cluster::wait_success, faults::disk::files, wait_until};
 
 /// Frequent snapshots, with almost no log after them.
 const SMALL_SNAPSHOTS: &str = "raft.snapshot_every_entries = 40\nraft.log_kept_entries = 5";

@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bazaar_tests::{
     Cluster, Name,
-    disk::{copy_folder, files},
+    faults::disk::{copy_folder, files},
     wait_until,
 };
 use regex::Regex;

@@ -1,7 +1,7 @@
 //! Full disks, failing syncs, and systems on which snapshots need a workaround.
 
 use anyhow::{Context, Result, ensure};
-use bazaar_tests::{Cluster, Name, cluster::REPLICAS, disk::SmallDisk, wait_until};
+use bazaar_tests::{Cluster, Name, cluster::REPLICAS, faults::disk::SmallDisk, wait_until};
 
 use super::{SMALL_SNAPSHOTS, check_the_rest, trade, trade_until_exit};
 

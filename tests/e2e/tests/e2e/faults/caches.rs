@@ -11,7 +11,7 @@ use bazaar_catalog::{
 use bazaar_tests::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS},
-    disk::copy_folder,
+    faults::disk::copy_folder,
     traffic::{AllowedFailures, Endpoint, Traffic},
     wait_until,
 };

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use bazaar_tests::{
     Cluster, Name,
     cluster::REPLICAS,
-    network::Host,
+    faults::network::Host,
     traffic::{AllowedFailures, Endpoint, Traffic},
     wait_until,
 };

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bazaar_tests::{
     Name,
-    shim::{Lost, Shim},
+    faults::shim::{Lost, Shim},
 };
 use rand::{SeedableRng, rngs::StdRng};
 use tempfile::TempDir;

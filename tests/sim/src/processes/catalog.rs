@@ -20,8 +20,8 @@ use rand::{RngExt, rngs::SmallRng};
 use crate::{
     counters::{Counter, Counters},
     message::{CallId, CallIds, Effect, Effects, Message, Process, Request, Response, StockReply, Timer},
+    processes::slot::StartContext,
     raft::REPLICAS,
-    slot::StartContext,
 };
 
 /// Publishes that may wait at a time.

@@ -7,7 +7,7 @@ use bazaar_service::process::output::print_line;
 use reqwest::StatusCode;
 use serde_json::Value;
 
-use crate::{Cluster, cluster::LISTED_QUANTITY, history::History, wait_until};
+use crate::{Cluster, cluster::LISTED_QUANTITY, traffic::history::History, wait_until};
 
 const PAGE_ORDERS: u64 = 1_000;
 /// The version of a stock that was never traded.

@@ -1,5 +1,7 @@
 //! Generates plans: network conditions, clients and faults, some random and some from `scenarios`.
 
+pub(crate) mod scenarios;
+
 use std::ops::{Bound, Range};
 
 use bazaar_domain::{

@@ -19,9 +19,8 @@ use crate::{
     counters::Counter,
     message::{CallId, CallIds, Effects, Message, Process, Reply, Request, Response, StockReply, Timer},
     plan::{Action, OpId},
+    processes::{replica::id_of, slot::StartContext},
     raft::REPLICAS,
-    replica::id_of,
-    slot::StartContext,
 };
 
 /// Smaller than the number of stocks, so that entries are evicted.

@@ -4,12 +4,15 @@ use bazaar_domain::{MonotonicTime, config::LeaseConfig};
 use rand::rngs::SmallRng;
 
 use crate::{
-    catalog::{self, Catalog},
     clock::{Clock, Micros},
     counters::Counters,
-    frontend::Frontend,
     message::{Effects, Message, Process, Timer},
-    replica::{Disk, Replica},
+    processes::{
+        catalog,
+        catalog::Catalog,
+        frontend::Frontend,
+        replica::{Disk, Replica},
+    },
 };
 
 #[derive(Debug, Clone, Copy)]

@@ -1,5 +1,9 @@
 //! Runs a plan: virtual time, network, processes and clients. A seed always gives the same run.
 
+pub(crate) mod faults;
+pub mod queue;
+pub(crate) mod recovery;
+
 use std::rc::Rc;
 
 use bazaar_domain::config::LeaseConfig;
@@ -7,18 +11,22 @@ use bazaar_service::CallError;
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::{
-    catalog,
     clock::{Clock, MILLI, Micros, SECOND},
     counters::{Counter, Counters},
-    faults::{Disruption, MessageFault},
     message::{CallId, Effect, Effects, Message, Process, Reply, Timer},
     oracle::{Before, Oracle, Violation},
     plan::{Network, Op, OpId, PROCESSES, Plan, listings},
-    queue::Queue,
+    processes::{
+        catalog,
+        replica::Disk,
+        slot::{Running, Slot, StartContext, Storage},
+    },
     raft::{Position, QUORUM, REPLICAS},
-    replica::Disk,
-    slot::{Running, Slot, StartContext, Storage},
     state::Applied,
+    world::{
+        faults::{Disruption, MessageFault},
+        queue::Queue,
+    },
 };
 
 /// Longest delay of a repeated message.

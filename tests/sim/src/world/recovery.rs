@@ -8,7 +8,7 @@ use crate::{
     message::{Process, Reply},
     oracle::{Before, Violation},
     plan::{Action, FRONTENDS, Op, PROCESSES, stocks, trade},
-    slot::{Running, Slot},
+    processes::slot::{Running, Slot},
     world::{Event, Verdict, World},
 };
 

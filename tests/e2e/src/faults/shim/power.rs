@@ -13,7 +13,7 @@ use std::{
 use anyhow::{Context, Result};
 use rand::{RngExt, rngs::StdRng};
 
-use crate::disk::files;
+use crate::faults::disk::files;
 
 /// Recorded instead of a size when a sync fails.
 pub(super) const FAILED: &str = "failed";

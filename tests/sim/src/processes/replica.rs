@@ -29,8 +29,8 @@ use crate::{
     clock::Micros,
     counters::{Counter, Counters},
     message::{CallId, CallIds, Effects, Message, Process, Request, Response, Timer},
+    processes::slot::StartContext,
     raft::{ELECTION_MIN_MICROS, ELECTION_SPREAD_MICROS, Outgoing, Position, Raft, Role},
-    slot::StartContext,
     state::{Applied, CLUSTER},
 };
 

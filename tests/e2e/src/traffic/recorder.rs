@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use crate::{
     cluster::STOCKS,
-    history::{Claim, History, LISTING, ORDERS, Observation, Violation},
     openapi,
+    traffic::history::{Claim, History, LISTING, ORDERS, Observation, Violation},
 };
 
 /// Longer than the service holds any request, even after the longest freeze.

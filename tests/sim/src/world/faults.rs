@@ -7,9 +7,11 @@ use crate::{
     counters::Counter,
     message::{Message, Process, Request},
     plan::{Fault, FaultKind, Network, Others, PROCESSES, Target},
+    processes::{
+        replica::Replica,
+        slot::{Slot, Storage},
+    },
     raft::REPLICAS,
-    replica::Replica,
-    slot::{Slot, Storage},
     world::{Event, World},
 };
 

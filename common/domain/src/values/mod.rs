@@ -1,5 +1,7 @@
 //! Small value types that validate themselves.
 
+pub mod monotonic_time;
+
 use std::{
     fmt,
     str::FromStr,

@@ -1,0 +1,6 @@
+//! Ways to disturb disks, clocks and networks.
+
+pub mod disk;
+pub mod network;
+pub mod proxy;
+pub mod shim;
