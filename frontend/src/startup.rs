@@ -48,7 +48,7 @@ pub struct Options {
     pub pages_max: usize,
     /// An idle order stream sends a comment this often. The reader's permission is checked at the same interval.
     pub keep_alive_every: Duration,
-    /// Close a public connection if the client reads nothing of its answer for this long.
+    /// Close a public connection if the client reads nothing of its response for this long.
     pub write_stall_max: Duration,
 }
 

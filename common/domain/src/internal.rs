@@ -83,7 +83,7 @@ pub struct JoinRequest {
     pub cluster_id: String,
 }
 
-/// The replica's answer to [`JoinRequest`]. The replica has stored the cluster's id and accepts Raft messages.
+/// The replica's response to [`JoinRequest`]. The replica has stored the cluster's id and accepts Raft messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinReply {
     pub id: ReplicaId,
@@ -106,7 +106,7 @@ impl RejoinRequest {
     }
 }
 
-/// The leader's answer to [`RejoinRequest`]. The replica may have lost the cluster's id with its files.
+/// The leader's response to [`RejoinRequest`]. The replica may have lost the cluster's id with its files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejoinReply {
     pub cluster_id: String,
@@ -206,18 +206,18 @@ pub const FROM_FRONTEND: &str = "from=frontend";
 
 /// Header names.
 pub mod headers {
-    /// On the catalog's answers: the log index at which the answer was current.
+    /// On the catalog's responses: the log index at which the response was current.
     pub const LOG_INDEX: &str = "x-log-index";
-    /// On the catalog's answers: `yes` if a frontend may cache the answer, `no` if the stock is about to change.
+    /// On the catalog's responses: `yes` if a frontend may cache the response, `no` if the stock is about to change.
     pub const CACHEABLE: &str = "x-cacheable";
-    /// `stale` on answers that may be outdated.
+    /// `stale` on responses that may be outdated.
     pub const CONSISTENCY: &str = "x-consistency";
-    /// On requests: the cluster that they are meant for. On answers with orders: the cluster that the orders belong to.
+    /// On requests: the cluster that they are meant for. On responses with orders: the cluster that the orders belong to.
     pub const CLUSTER_ID: &str = "x-cluster-id";
     /// Identifies a request in all processes that it reaches.
     pub const REQUEST_ID: &str = "x-request-id";
     pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
-    /// `true` if the answer repeats the outcome of an earlier request with the same key.
+    /// `true` if the response repeats the outcome of an earlier request with the same key.
     pub const IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
     /// `hit`, `miss` or `bypass`.
     pub const CACHE: &str = "x-cache";

@@ -188,7 +188,7 @@ impl Collector {
         }
     }
 
-    /// Asks the leader, because the catalog can only list all stocks. `None` if there is no answer in time.
+    /// Asks the leader, because the catalog can only list all stocks. `None` if there is no response in time.
     async fn fetch_stocks(&self) -> Option<Vec<Stock>> {
         let stocks = fallback::read(&self.gateway, Bound::Unbounded, STOCKS_SHOWN + 1);
         Some(timeout(HEALTH_TIMEOUT, stocks).await.ok()?.ok()?.0)

@@ -155,7 +155,7 @@ mod tests {
              bazaar_frontend_gateway_sent_trades_total {trades}\n\
              bazaar_frontend_cache_hits_total {hits}\n\
              bazaar_frontend_failures_total{{kind=\"no_leader\"}} 2\n\
-             bazaar_express_requests_total 7\n\
+             bazaar_unknown_total 7\n\
              bazaar_frontend_request_seconds_bucket{{type=\"trade\",le=\"0.001\"}} {fast}\n\
              bazaar_frontend_request_seconds_bucket{{type=\"trade\",le=\"0.002\"}} {}\n\
              bazaar_frontend_request_seconds_bucket{{type=\"trade\",le=\"+Inf\"}} {}\n",

@@ -34,7 +34,7 @@ pub struct Route {
 }
 
 impl Route {
-    /// The answer to clients. The driver adds the address and the cluster.
+    /// The response to clients. The driver adds the address and the cluster.
     pub fn view(&self) -> LeaderView {
         LeaderView {
             leader: self.replica,
@@ -185,7 +185,10 @@ impl LeaderProbe {
     /// Asks the other replicas whether one of them leads, because the leader is slow. If it is paused or has lost its
     /// network, its connections stay open, and only timeouts would show the failure.
     pub fn probe_others(&mut self, now: MonotonicTime, effects: &mut Vec<Effect>) {
-        let Some(route) = self.route.filter(|_| now >= self.next_probe_of_others) else { return };
+        let Some(route) = self.route else { return };
+        if now < self.next_probe_of_others {
+            return;
+        }
         self.next_probe_of_others = now.plus(PROBE_OTHERS_EVERY);
         let asked = |id: &ReplicaId| self.probes.values().any(|probe| probe.replica == *id);
         let others = self.replicas.iter().copied().filter(|id| *id != route.replica && !asked(id));
@@ -250,7 +253,9 @@ impl LeaderProbe {
         if self.search_at(has_waiting_requests).is_some_and(|at| now >= at) {
             self.start_search(None, now, effects);
         }
-        if let Some(route) = self.route.filter(|_| self.check_at().is_some_and(|at| now >= at)) {
+        if let Some(route) = self.route
+            && self.check_at().is_some_and(|at| now >= at)
+        {
             self.next_check = now.plus(self.check_every);
             self.probe(route.replica, Purpose::Check, now, effects);
         }
@@ -310,10 +315,10 @@ impl LeaderProbe {
         let cluster = health.cluster_id.as_deref().filter(|id| is_cluster_id(id));
         let is_other = self.cluster.is_some() && self.cluster.as_deref() != cluster;
         // A leader that is busy with other clients answers after the end of each search. It would never be found again
-        // unless a late answer counted, provided that the question was asked after the leader was lost.
+        // unless a late response counted, provided that the question was asked after the leader was lost.
         let is_after_loss = matches!(probe.purpose, Purpose::Search(number) if number > self.searches_before_loss);
         let still_leads = self.route.is_none() && is_after_loss && health.term == self.known_term;
-        // The replica may have failed since any other question, so such an answer counts only if its term is higher.
+        // The replica may have failed since any other question, so such a response counts only if its term is higher.
         // Terms of different clusters cannot be compared.
         if is_current || (!is_other && (still_leads || health.term > self.known_term)) {
             self.known_term = health.term;
@@ -447,7 +452,7 @@ impl LeaderProbe {
 
     fn check_at(&self) -> Option<MonotonicTime> {
         let is_checking = self.probes.values().any(|probe| probe.purpose == Purpose::Check);
-        (self.route.is_some() && !is_checking).then_some(self.next_check)
+        if self.route.is_some() && !is_checking { Some(self.next_check) } else { None }
     }
 }
 

@@ -18,7 +18,7 @@ pub struct TradeCounts {
     pub replayed: u64,
     /// Trades that failed at their deadline.
     pub expired: u64,
-    /// The highest order number in an answer.
+    /// The highest order number in a response.
     pub newest_order: u64,
 }
 
@@ -105,7 +105,9 @@ impl Outages {
         counts: TradeCounts,
     ) -> bool {
         let is_change = leader != self.leader;
-        if let Some(lost) = self.leader.filter(|_| is_change) {
+        if let Some(lost) = self.leader
+            && is_change
+        {
             self.begin(lost, now);
         }
         let before = self.counts;
@@ -160,7 +162,7 @@ fn update(
     if signal == Signal::Answer {
         match outage.found {
             Some(_) => outage.first_answer = outage.first_answer.or(Some(now)),
-            // A late answer of the old leader.
+            // A late response of the old leader.
             None => outage.last_answer = Some(now),
         }
     }

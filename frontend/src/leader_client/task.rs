@@ -97,7 +97,7 @@ pub(super) struct PendingResponse<I: Item> {
     /// The number of calls that have contained this request.
     attempts: u32,
     reply: Reply<Vec<I::Response>>,
-    /// Held until there is an answer, even if the client has disconnected.
+    /// Held until there is a response, even if the client has disconnected.
     _places: Share,
 }
 
@@ -417,7 +417,7 @@ impl Driver {
 
     fn signal(&self, event: &Event) -> Signal {
         match event {
-            // A late answer of an old leader says nothing about the current one.
+            // A late response of an old leader says nothing about the current one.
             Event::Operations(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => {
                 Signal::Answer
             }

@@ -1,4 +1,4 @@
-//! Lookups while the catalog is down or cut off. The order leader has all stocks, too, and confirms its answers with a
+//! Lookups while the catalog is down or cut off. The order leader has all stocks, too, and confirms its responses with a
 //! quorum, like order reads.
 
 use std::{future::Future, ops::Bound, pin::pin, sync::Arc, time::Duration};
@@ -17,7 +17,7 @@ use crate::{
     lookup::{CacheStatus, LookupResult, cache::StockResponse, catalog_client::StockList},
 };
 
-/// After this time without an answer from the catalog, the leader is asked for the stock, too. A healthy catalog needs a
+/// After this time without a response from the catalog, the leader is asked for the stock, too. A healthy catalog needs a
 /// few milliseconds.
 pub(crate) const STOCK_PATIENCE: Duration = Duration::from_millis(250);
 /// A long list takes a healthy catalog longer, and must not burden the leader as well.
@@ -26,7 +26,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How many stocks to read from the leader at a time.
 const PAGE: usize = 1_000;
 
-/// Returns the answer of the catalog, or that of the leader if the catalog cannot answer.
+/// Returns the response of the catalog, or that of the leader if the catalog cannot answer.
 ///
 /// # Errors
 /// The catalog's error if neither can answer.

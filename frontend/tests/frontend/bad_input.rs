@@ -130,7 +130,7 @@ async fn unknown_paths_and_methods_are_4xx() {
     assert_eq!((wrong.status, wrong.kind().as_str()), (405, "method_not_allowed"));
 }
 
-/// Sends raw bytes, and reads the answer's header or until the connection is closed.
+/// Sends raw bytes, and reads the response's header or until the connection is closed.
 async fn raw(bazaar: &Bazaar, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
     // The frontend may close before it has read everything.

@@ -238,7 +238,7 @@ impl Bazaar {
         send(request.header("idempotency-key", key).body(body)).await
     }
 
-    /// Posts until the answer has this status.
+    /// Posts until the response has this status.
     pub(crate) async fn until_answer(&self, path: &str, body: &'static str, status: u16) {
         let wait = async { while self.post(path, body).await.status != status {} };
         tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("no answer with status {status} in time"));

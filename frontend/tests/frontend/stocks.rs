@@ -118,7 +118,7 @@ async fn with_stale_ok_lookups_return_old_values_while_the_catalog_has_no_lease(
     assert_eq!((stale.status, stale.header("x-consistency")), (200, "stale"));
     let legacy = bazaar.get("/stocks?stock_name=BoarCo").await;
     assert_eq!((legacy.status, legacy.header("x-consistency")), (200, "stale"));
-    // An old copy can lack a listed stock, so this is the leader's answer.
+    // An old copy can lack a listed stock, so this is the leader's response.
     let unknown = bazaar.get("/stocks/NotInAnOldCopy").await;
     assert_eq!(
         (unknown.status, unknown.kind().as_str(), unknown.header("x-consistency")),

@@ -340,7 +340,7 @@ async fn rejoin(
 
 /// The bootstrap state of this replica
 #[utoipa::path(
-    get, path = "/admin/bootstrap", operation_id = "founding", tag = "operations",
+    get, path = "/admin/bootstrap", operation_id = "bootstrap", tag = "operations",
     responses((status = 200, description = "The bootstrap state.", body = Data<BootstrapView>)),
 )]
 async fn bootstrap_view(State(admin): Shared) -> JsonResponse<Data<BootstrapView>> {
@@ -361,7 +361,7 @@ enum BootstrapRequest {
 /// One step of the bootstrap of a cluster (`bazaar init`)
 // `bazaar init` repeats a step if the first answer was lost.
 #[utoipa::path(
-    post, path = "/admin/bootstrap", operation_id = "founding_step", tag = "operations",
+    post, path = "/admin/bootstrap", operation_id = "bootstrap_step", tag = "operations",
     request_body(
         content = inline(BootstrapRequest),
         example = json!({"step": "prepare", "cluster_id": "bazaar-1", "founders": [{

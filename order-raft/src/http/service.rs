@@ -118,7 +118,7 @@ async fn ready(State(node): Shared) -> Response {
         return (StatusCode::OK, "ready\n").into_response();
     }
     // A leader reports why it is not ready. Other replicas report why they do not follow one.
-    let reason = node.admit().err().filter(|_| node.status().role == Role::Leader);
+    let reason = if node.status().role == Role::Leader { node.admit().err() } else { None };
     let reason = reason.map(|error| ApiError { outcome: None, ..error });
     let why = || node.why_not_following().unwrap_or_else(|| node.why_no_leader());
     ApiFailure(reason.unwrap_or_else(|| ApiError::new(ErrorKind::NoLeader, why()))).into_response()

@@ -47,7 +47,7 @@ pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request:
     while let Some(reply) = replies.next().await {
         match reply {
             Ok(reply) => return Ok(reply),
-            // Only a leader's answer explains more. A replica without data does not have this route.
+            // Only a leader's response explains more. A replica without data does not have this route.
             Err(CallError::Api(error))
                 if !matches!(
                     error.kind,

@@ -129,7 +129,7 @@ async fn a_commit_index_waits_for_the_next_entries_but_not_forever() {
     assert_eq!(peer.wait_for_started(4).await, [0, 1, 2, 0]);
 }
 
-/// Raft expects an answer to each of its requests or a later one.
+/// Raft expects a response to each of its requests or a later one.
 #[tokio::test]
 async fn raft_continues_without_answers_to_dropped_appends() {
     const WRITES: usize = 200;

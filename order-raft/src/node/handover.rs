@@ -16,7 +16,7 @@ use crate::raft::types::{RaftId, RaftMetrics};
 const LAG_ENTRIES_MAX: u64 = 1_000;
 /// How long the successor may take to receive the rest of the log.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long the successor may take to answer a heartbeat. Without an answer the transfer does not start.
+/// How long the successor may take to answer a heartbeat. Without a response the transfer does not start.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the leader may take to answer an offer.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -166,7 +166,7 @@ impl Node {
         if member == self.raft_id {
             return true;
         }
-        // This fails only when Raft has stopped, and then no answer arrives either.
+        // This fails only when Raft has stopped, and then no response arrives either.
         let _ = self.raft.trigger().heartbeat().await;
         // Raft records when the acknowledged message was sent, so a delayed reply to an earlier one does not count.
         let answered = |report: &RaftMetrics| heard_ago(report, member).is_some_and(|ago| ago <= asked.elapsed());

@@ -182,7 +182,7 @@ impl Node {
     }
 
     /// Executes queries (R5): takes the commit index, confirms the leadership with a quorum round that starts after
-    /// the read arrived, and waits until everything in the answers is released.
+    /// the read arrived, and waits until everything in the responses is released.
     ///
     /// # Errors
     /// As [`Self::submit`], without an outcome; `internal` if the store fails.
@@ -273,7 +273,7 @@ impl Node {
         })
     }
 
-    /// The answer of `GET /health`.
+    /// The response of `GET /health`.
     pub fn health(&self) -> Health {
         let status = self.status();
         let now = Instant::now();
@@ -347,7 +347,7 @@ impl Node {
         let mut before = self.status();
         loop {
             let status = self.status();
-            let leads = (status.role == Role::Leader).then_some(status.term);
+            let leads = if status.role == Role::Leader { Some(status.term) } else { None };
             if self.gate.term() != leads {
                 self.gate.set_term(leads);
             }

@@ -17,7 +17,7 @@ const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
 const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
 /// Too few for small requests alone to reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
 const SMALL_REQUEST_ITEMS_MAX: usize = 256;
-/// Most items (operations) that wait for an entry or an answer.
+/// Most items (operations) that wait for an entry or a response.
 const PENDING_ITEMS_MAX: usize = 262_144;
 
 /// Identifies a request within one process.

@@ -104,7 +104,7 @@ fn clone_listener(listener: &TcpListener) -> Result<TcpListener> {
     TcpListener::from_std(net::TcpListener::from(socket)).context("cannot clone a listener")
 }
 
-/// Closes connections at once, so that peers that expect an earlier incarnation do not wait for an answer.
+/// Closes connections at once, so that peers that expect an earlier incarnation do not wait for a response.
 async fn close_peer_connections(peers: &TcpListener) {
     loop {
         if peers.accept().await.is_err() {

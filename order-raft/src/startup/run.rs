@@ -94,7 +94,7 @@ pub async fn run(
             repair::stop_after_fault(data.path(), &fault, &shutdown);
         }
     };
-    // Stop the listeners first and the work behind them last, so that open requests get their answers.
+    // Stop the listeners first and the work behind them last, so that open requests get their responses.
     let (listen, work) = (CancellationToken::new(), CancellationToken::new());
     let (state, log) = (Arc::clone(&stores.state), stores.log.clone());
     let Started { node, mut tasks, raft, gate, events } =

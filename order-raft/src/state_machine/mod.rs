@@ -280,7 +280,7 @@ impl State {
         }
     }
 
-    /// Applies committed entries in order. Returns the answer for the proposer of each entry. Errors are fatal.
+    /// Applies committed entries in order. Returns the response for the proposer of each entry. Errors are fatal.
     pub fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, StoreFault> {
         let db = self.current_db();
         let mut answers = Vec::with_capacity(entries.len());

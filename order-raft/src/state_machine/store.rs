@@ -325,7 +325,7 @@ impl StateDb {
             digest = digest.extended_by_record(&record?);
             hashed += 1;
         }
-        Ok((hashed == missing).then_some(digest))
+        if hashed == missing { Ok(Some(digest)) } else { Ok(None) }
     }
 
     /// Creates a checkpoint, with hard links where possible, at `path`, which must not exist.

@@ -28,7 +28,7 @@ pub enum Verdict<State> {
 /// limit. Operations are given by their index in the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation<State> {
-    /// Number of answers in the prefix.
+    /// Number of responses in the prefix.
     pub answers: usize,
     /// Number of leading answers that an order explains.
     pub explained: usize,
@@ -54,13 +54,13 @@ impl<State> Violation<State> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unknown {
     pub limit: Limit,
-    /// The longest run of answers from the start, by time, that an order explained.
+    /// The longest run of responses from the start, by time, that an order explained.
     pub explained: usize,
-    /// Number of answers in the history.
+    /// Number of responses in the history.
     pub answers: usize,
 }
 
-/// Searches for an order of `operations` that starts in the state `start` and explains every answer.
+/// Searches for an order of `operations` that starts in the state `start` and explains every response.
 pub fn check<S: Specification>(
     start: &S::State,
     operations: &[Operation<S::Input, S::Output>],

@@ -8,7 +8,7 @@ pub struct Operation<I, O> {
     pub input: I,
     /// Taken before the client sends its first request.
     pub called: u64,
-    /// When the answer arrived, and the answer. An operation without an answer may take effect at any time after its
+    /// When the response arrived, and the response. An operation without a response may take effect at any time after its
     /// call, or never.
     pub answer: Option<(u64, O)>,
 }

@@ -1,8 +1,8 @@
-//! Checks whether a service that executes one operation at a time could have given the answers that clients saw.
+//! Checks whether a service that executes one operation at a time could have given the responses that clients saw.
 //!
 //! A history is *linearizable* (Herlihy and Wing 1990) if its operations can be put into one order that explains every
 //! answer and in which no operation comes before another that was answered before it was called. An operation without
-//! an answer may be anywhere in that order after its call, or missing.
+//! a response may be anywhere in that order after its call, or missing.
 //!
 //! # The search
 //!
@@ -41,7 +41,7 @@
 //! {"op":"sell","stock":"S0","client":"c","call_us":44,"return_us":null,"quantity":5,"key":"k3"}
 //! ```
 //!
-//! Each stock has one `listed` record: its state before all operations. An answer shows the stock right after the
+//! Each stock has one `listed` record: its state before all operations. A response shows the stock right after the
 //! operation: its quantity, its version, both or neither. A call and a return in the same microsecond overlap. A sell
 //! has the same fields as a buy. Several records can share a key if they are attempts at the same trade: it takes
 //! effect once, and all attempts get the same answer.

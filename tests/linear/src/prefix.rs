@@ -16,7 +16,7 @@ pub(crate) struct Span {
     pub(crate) returned: Option<usize>,
 }
 
-/// An operation without an answer within the prefix.
+/// An operation without a response within the prefix.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Unanswered {
     pub(crate) operation: usize,
@@ -30,9 +30,9 @@ pub(crate) struct Prefix<'a, S: Specification> {
     events: &'a [Event],
     /// One per operation. Not meaningful for operations called after the prefix.
     pub(crate) spans: Vec<Span>,
-    /// For each operation, the progress values at which its answer is possible.
+    /// For each operation, the progress values at which its response is possible.
     pub(crate) accepted_at: Vec<RangeInclusive<u64>>,
-    /// For each event, the highest progress that still allows the answers of all operations called at this event or
+    /// For each event, the highest progress that still allows the responses of all operations called at this event or
     /// later.
     pub(crate) latest_from: Vec<u64>,
     /// Ordered by call time.
@@ -93,7 +93,7 @@ impl<'a, S: Specification> Prefix<'a, S> {
         }
     }
 
-    /// The lowest progress at which this event's operation can get its answer.
+    /// The lowest progress at which this event's operation can get its response.
     pub(crate) fn needed_for(&self, number: usize) -> u64 {
         let (Event::Call(operation) | Event::Return(operation)) = self.events[number - 1];
         *self.accepted_at[operation].start()
@@ -115,7 +115,7 @@ impl<'a, S: Specification> Prefix<'a, S> {
         S::step(state, input, output)
     }
 
-    /// Whether an answer after the prefix shows that the operation could take effect in this state.
+    /// Whether a response after the prefix shows that the operation could take effect in this state.
     pub(crate) fn is_likely(&self, state: &S::State, operation: usize) -> bool {
         let Operation { input, answer, .. } = &self.operations[operation];
         answer.as_ref().is_some_and(|(_, output)| S::step(state, input, Some(output)).is_some())

@@ -23,7 +23,7 @@ pub enum Op {
 /// One operation on one stock, or the stock's initial state; in a file, one line of JSON.
 ///
 /// All attempts of one client at one trade can be one record, from the first request to the final answer, or one record
-/// each with the same key. A client that got no answer must continue under a new name, because the operation may still
+/// each with the same key. A client that got no response must continue under a new name, because the operation may still
 /// be in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -36,7 +36,7 @@ pub struct Recorded {
     /// When the client sent the first request, in microseconds of a clock that all records share.
     #[serde(default)]
     pub call_us: u64,
-    /// When the answer arrived; `None` if there was no answer, or one that leaves the outcome open.
+    /// When the response arrived; `None` if there was no response, or one that leaves the outcome open.
     #[serde(default)]
     pub return_us: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -35,7 +35,7 @@ pub enum Limit {
     Entries,
 }
 
-/// An order of operations that explains every answer, and the state after it.
+/// An order of operations that explains every response, and the state after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Explanation<State> {
     pub(crate) order: Vec<usize>,
@@ -66,7 +66,7 @@ struct Window {
     first_return: usize,
     /// Number of unplaced, answered operations called before `first_return`.
     answered: usize,
-    /// The highest progress that still allows the answers of all unplaced operations.
+    /// The highest progress that still allows the responses of all unplaced operations.
     ceiling: u64,
 }
 

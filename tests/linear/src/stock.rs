@@ -29,7 +29,7 @@ pub enum Input {
 /// keeps states small, and makes trades that differ only in their key equal.
 pub type Key = Option<u32>;
 
-/// What an answer shows of a stock. A missing field may have had any value.
+/// What a response shows of a stock. A missing field may have had any value.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Shown {

@@ -46,7 +46,7 @@ pub enum Action {
     Lookup { frontend: usize, stock: usize },
     /// The catalog answers a fetch.
     AnswerFetch { frontend: usize, flight: usize },
-    /// The answer to a fetch reaches the frontend.
+    /// The response to a fetch reaches the frontend.
     ReceiveFetch { frontend: usize, flight: usize },
     /// A lookup that waited for another lookup's fetch continues.
     ResumeLookup { frontend: usize, waiter: usize },

@@ -11,7 +11,7 @@
 //! | `Node::read`, answers of the proposer | `properties.rs` |
 //! | `catalog/src/catalog/mod.rs`, `frontend/src/lookup/mod.rs`, both `lease.rs` | `step.rs` |
 //!
-//! After each event, the model gives every answer that is possible at that moment and compares it with all earlier
+//! After each event, the model gives every response that is possible at that moment and compares it with all earlier
 //! ones. A model in which nothing happens would pass, so each scenario lists goals that the search must reach
 //! (`goals.rs`).
 //!

@@ -1,7 +1,7 @@
 //! Gives answers and checks them.
 //!
 //! The model gives every possible answer at once, and remembers it. This makes the requirements on all later answers as
-//! strict as any client could make them. It loses no case, because an answer does not change a process.
+//! strict as any client could make them. It loses no case, because a response does not change a process.
 
 use std::fmt;
 
@@ -82,7 +82,7 @@ impl Record {
     }
 }
 
-/// Gives and checks every answer that is possible after a step. `before` is the state before the step.
+/// Gives and checks every response that is possible after a step. `before` is the state before the step.
 pub fn observe(state: &mut State, before: &State, record: &mut Record) {
     check_exposure(state, before, record);
     learn_exposure(state, record);
@@ -153,7 +153,7 @@ fn answer_trades_and_reads(state: &mut State, replica: usize, record: &mut Recor
     }
 }
 
-/// An answer shows the trade at an index, or the last one before it.
+/// A response shows the trade at an index, or the last one before it.
 fn show_order(state: &mut State, replica: usize, index: u64, by_ack: u64, record: &mut Record) {
     let trade = |(index, entry): (u64, crate::log::Entry)| match entry.content {
         Content::Trade(stock) => Some((index, stock)),
@@ -222,7 +222,7 @@ fn show_stock(state: &mut State, by: &str, stock: usize, version: u64, record: &
     }
 }
 
-/// Checks the answer to a lookup that waited or fetched. The version must be at least `must_see`.
+/// Checks the response to a lookup that waited or fetched. The version must be at least `must_see`.
 pub fn end_lookup(state: &mut State, by: &str, stock: usize, must_see: u64, version: u64, record: &mut Record) {
     if version < must_see {
         record.fail(Violation::StaleLookup { by: by.to_owned(), stock, version, shown: must_see });

@@ -55,7 +55,7 @@ pub struct InFlightFetch {
     pub ticket: Ticket,
     /// The lowest version that the lookup may return.
     pub must_see: u64,
-    /// The catalog's answer, and whether it may be cached.
+    /// The catalog's response, and whether it may be cached.
     pub answer: Option<(Arc<StockResponse>, bool)>,
 }
 
@@ -73,7 +73,7 @@ pub struct Waiter {
     pub stock: usize,
     /// The lowest version that it may return.
     pub must_see: u64,
-    /// Whether it may share another lookup's answer.
+    /// Whether it may share another lookup's response.
     pub sharing: Sharing,
     /// Whether it still waits for the fetch in flight.
     pub is_waiting: bool,
@@ -90,7 +90,7 @@ pub struct Frontend {
 /// What clients have seen. No later answer may be older.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Shown {
-    /// The highest version of each stock, seen in a trade's answer, an order or a lookup.
+    /// The highest version of each stock, seen in a trade's response, an order or a lookup.
     pub versions: [u64; STOCKS_MAX],
     /// Log index of the newest order.
     pub order_index: u64,

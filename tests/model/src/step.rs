@@ -313,7 +313,7 @@ impl State {
         let answer = StockResponse::new(StockView::from(&read), reading.index, None);
         let flight = &mut self.frontend(frontend).flights[flight];
         if read.version >= flight.must_see {
-            // The answer satisfies the lookup that sent the fetch.
+            // The response satisfies the lookup that sent the fetch.
             flight.must_see = 0;
         }
         flight.answer = Some((Arc::new(answer), reading.cacheable));

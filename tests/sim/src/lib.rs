@@ -14,7 +14,7 @@
 //! | openraft and the log store | `raft.rs`, an abstract Raft |
 //!
 //! `script.rs` draws a run from its seed: clients, network conditions and faults. `faults.rs` carries the faults out,
-//! and `scenarios.rs` combines those that chance alone would rarely combine. `oracle.rs` checks every answer. `counters.rs`
+//! and `scenarios.rs` combines those that chance alone would rarely combine. `oracle.rs` checks every response. `counters.rs`
 //! counts what happened, because a fault that never happens tests nothing; count every new fault there.
 //!
 //! The first failing run is reduced to fewer operations and faults (`shrink.rs`). Delays are drawn during a run, so the

@@ -11,7 +11,7 @@ use sim::{
     world::{self, Tracer},
 };
 
-/// Simulate the service under faults, and check every answer.
+/// Simulate the service under faults, and check every response.
 #[derive(Debug, Parser)]
 #[command(name = "sim")]
 struct Args {

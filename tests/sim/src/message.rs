@@ -94,7 +94,7 @@ pub enum Response {
     Acknowledged(InvalidationAck),
 }
 
-/// The catalog's answer to a lookup.
+/// The catalog's response to a lookup.
 #[derive(Debug, Clone)]
 pub struct StockReply {
     /// The stock, if it is listed.

@@ -1,4 +1,4 @@
-//! Checks every answer against the entries as first applied and against what clients have seen.
+//! Checks every response against the entries as first applied and against what clients have seen.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -139,7 +139,7 @@ impl Oracle {
         }
     }
 
-    /// Checks an answer. Returns the position of the entry that it shows, which must be durable.
+    /// Checks a response. Returns the position of the entry that it shows, which must be durable.
     pub fn answered(&mut self, action: &Action, before: Before, reply: &Reply) -> Result<Option<Position>, Violation> {
         match (action, reply) {
             (_, Reply::Failed(_)) => Ok(None),

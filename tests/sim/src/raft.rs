@@ -64,7 +64,7 @@ pub enum RaftMessage {
         /// When it was sent, by the leader's clock.
         sent: MonotonicTime,
     },
-    /// The answer, once the entries are on disk.
+    /// The response, once the entries are on disk.
     Appended {
         /// The answering replica's term.
         term: u64,
@@ -81,7 +81,7 @@ pub enum Role {
     Leader,
 }
 
-/// An answer that waits until the log is on disk up to `index`.
+/// A response that waits until the log is on disk up to `index`.
 #[derive(Debug)]
 struct PendingAnswer {
     to: usize,
@@ -427,7 +427,7 @@ impl Raft {
         out.push(Outgoing::Message(follower, message));
     }
 
-    /// Requests a heartbeat at `at` at the latest. Its answer proves that this replica still leads.
+    /// Requests a heartbeat at `at` at the latest. Its response proves that this replica still leads.
     pub fn heartbeat_now(&mut self, at: MonotonicTime) {
         self.heartbeat_at = self.heartbeat_at.min(at);
     }
@@ -482,7 +482,7 @@ impl Raft {
         true
     }
 
-    /// The answer to an installed snapshot.
+    /// The response to an installed snapshot.
     pub fn restored_answer(&self, sent: MonotonicTime) -> RaftMessage {
         RaftMessage::Appended { term: self.term, result: Ok(self.purged.index), sent }
     }

@@ -99,7 +99,7 @@ impl Applied {
         self.state.totals
     }
 
-    /// Answers an order read like the real state machine. Also returns the highest log index that the answer shows.
+    /// Answers an order read like the real state machine. Also returns the highest log index that the response shows.
     pub fn read(&self, read: &Query) -> (QueryResult, u64) {
         let shown = |number| self.order(number).map_or(0, |order| order.log_index);
         let (newest, index) = (self.state.totals.orders, self.last.index);

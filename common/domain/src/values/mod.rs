@@ -125,7 +125,7 @@ impl IdempotencyKey {
         while let Some(inner) = unquote(&key).filter(|inner| !inner.trim().is_empty()) {
             inner.trim().clone_into(&mut key);
         }
-        (!key.is_empty() && key != sent).then(|| Self(format!("{scope}{key}").into()))
+        if key.is_empty() || key == sent { None } else { Some(Self(format!("{scope}{key}").into())) }
     }
 
     /// Parses the value of a header. Quotes and escapes do not count towards the length of the key.

@@ -16,9 +16,9 @@ pub struct RecordedAnswer {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recorded {
-    /// The answer to `GET /stocks`, the first request of the load generator.
+    /// The response to `GET /stocks`, the first request of the load generator.
     pub list: RecordedAnswer,
-    /// The answer to `GET /stocks/{name}`.
+    /// The response to `GET /stocks/{name}`.
     pub stock: RecordedAnswer,
 }
 

@@ -9,11 +9,11 @@ use crate::traffic::history::Violation;
 /// A check that failed. It is attached to the error as context, see [`Check::of`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
-    /// An answer contradicts an earlier one.
+    /// A response contradicts an earlier one.
     History,
-    /// A client got an answer that no fault explains.
+    /// A client got a response that no fault explains.
     Answers,
-    /// No order of the operations explains the answers.
+    /// No order of the operations explains the responses.
     Linearizability,
     /// A quantity does not match the orders.
     Quantities,

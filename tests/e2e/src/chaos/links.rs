@@ -105,7 +105,7 @@ impl Chaos {
         let (mut frontends, mut others): (Vec<Name>, Vec<Name>) =
             self.cluster.names().filter(|name| *name != minority).partition(|name| matches!(name, Name::Frontend(_)));
         frontends.shuffle(&mut self.rng);
-        // One frontend on each side: the answers of both must not contradict each other.
+        // One frontend on each side: the responses of both must not contradict each other.
         one.extend(frontends.pop());
         other.extend(frontends.pop());
         others.extend(frontends);

@@ -34,7 +34,7 @@ impl Chaos {
         }
         let victim = Name::Replica(self.pick(&REPLICAS));
         self.cluster.kill(victim);
-        // Let the answers arrive that were under way.
+        // Let the responses arrive that were under way.
         sleep(STATUS_EVERY).await;
         let before = self.traffic.last_order()?;
         let traded =

@@ -108,7 +108,7 @@ impl Cluster {
         REPLICAS.into_iter().find(|id| *id != leader).context("there is no follower")
     }
 
-    /// Gets a URL and parses the answer as JSON.
+    /// Gets a URL and parses the response as JSON.
     pub async fn get(&self, url: &str) -> Result<(StatusCode, Value)> {
         read(self.client.get(url)).await
     }

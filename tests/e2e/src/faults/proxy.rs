@@ -25,7 +25,7 @@ const STORED_MAX: usize = 256 * 1024;
 const CHUNK_BYTES: usize = 16 * 1024;
 /// Capacity of a delayed connection, in chunks per direction.
 const DELAYED_CHUNKS_MAX: usize = 256;
-/// After this pause the client is assumed to have sent a complete request and to wait for the answer.
+/// After this pause the client is assumed to have sent a complete request and to wait for the response.
 const REQUEST_END_PAUSE: Duration = Duration::from_millis(20);
 /// How long answers to requests that are delivered late are read and discarded.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -255,7 +255,7 @@ impl Forwarder {
         Ok(())
     }
 
-    /// Forwards both directions until the server has sent something: a greeting that the client waits for, or the answer to
+    /// Forwards both directions until the server has sent something: a greeting that the client waits for, or the response to
     /// the first request.
     async fn pass_until_answered(&self, client: &mut TcpStream, server: &mut TcpStream) -> Result<()> {
         let (mut sent, mut answered) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
@@ -273,7 +273,7 @@ impl Forwarder {
         }
     }
 
-    /// Delivers stored requests, and discards the answers.
+    /// Delivers stored requests, and discards the responses.
     async fn send(&self, mut server: TcpStream, stored: &[u8]) -> Result<()> {
         if stored.is_empty() {
             return Ok(());

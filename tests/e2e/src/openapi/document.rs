@@ -13,7 +13,7 @@ const STANDARD_HEADERS: [&str; 6] =
     ["content-type", "content-length", "date", "connection", "transfer-encoding", "x-content-type-options"];
 /// HTML pages are not documented.
 const PAGES: [&str; 2] = ["/docs", "/ui"];
-/// Legacy forms are not documented. Their own tests compare the answers literally.
+/// Legacy forms are not documented. Their own tests compare the responses literally.
 const LEGACY_PATHS: [&str; 4] = ["/lookup", "/order", "/query", "/ping"];
 const LEGACY_PARAMETERS: [&str; 2] = ["stock_name", "order_no"];
 const LEGACY_FIELD: &str = r#""order_no":"#;
@@ -192,7 +192,7 @@ fn check_error(method: &str, response: &Value, answer: &Answer<'_>) -> Result<()
     Ok(())
 }
 
-/// Checks the answer to a request for an undocumented path or method.
+/// Checks the response to a request for an undocumented path or method.
 fn check_rejection(answer: &Answer<'_>, status: u16, kind: &str) -> Result<()> {
     if answer.status != status {
         bail!("the path or method is not documented, so {status} {kind} was expected");

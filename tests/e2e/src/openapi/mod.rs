@@ -1,4 +1,4 @@
-//! Checks that every answer matches the OpenAPI description of its listener (`GET /openapi.json`).
+//! Checks that every response matches the OpenAPI description of its listener (`GET /openapi.json`).
 //!
 //! Tests send their requests through [`send`]. It fails for an undocumented status, body, field or header.
 
@@ -27,7 +27,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The descriptions read so far, by listener; `None` if a listener has none.
 static DOCUMENTS: Mutex<BTreeMap<String, Option<Arc<Document>>>> = Mutex::new(BTreeMap::new());
 
-/// Sends a request and checks the answer against the description. If there is no answer, the error is a [`reqwest::Error`].
+/// Sends a request and checks the response against the description. If there is no response, the error is a [`reqwest::Error`].
 pub async fn send(request: RequestBuilder) -> Result<Response> {
     let (request, response) = SentRequest::send(request).await?;
     let (status, headers) = (response.status(), response.headers().clone());

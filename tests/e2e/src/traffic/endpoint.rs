@@ -1,4 +1,4 @@
-//! A frontend or the catalog under load: counts its answers and decides which failures are errors.
+//! A frontend or the catalog under load: counts its responses and decides which failures are errors.
 
 use std::{
     future::Future,
@@ -208,7 +208,7 @@ impl Endpoint {
         self.counts[counter as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts an answer. Returns `None` for a failure that is allowed here.
+    /// Counts a response. Returns `None` for a failure that is allowed here.
     pub(super) fn record_result<T>(&self, counter: Counter, answer: Result<T, RequestError>) -> Result<Option<T>> {
         let error = match answer {
             Ok(shown) => {

@@ -1,6 +1,6 @@
 //! Records what clients saw, and checks that nothing went back in time.
 //!
-//! The version of a stock only grows. So a stale read can be found without a search: an answer must show at least the
+//! The version of a stock only grows. So a stale read can be found without a search: a response must show at least the
 //! highest version that any answer had shown before the request was sent, and a trade must create a higher one. This check is
 //! necessary, not sufficient, and takes O(n log n). Order numbers and the log indexes of listings only grow too, and are
 //! checked like stocks.
@@ -32,7 +32,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What an answer claims about the version that it shows.
+/// What a response claims about the version that it shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Claim {
     /// The operation created it, so no earlier answer can have shown it or a later one.
@@ -53,14 +53,14 @@ pub struct Observation {
     pub claim: Claim,
     /// When the first request was sent.
     pub began: Duration,
-    /// When the answer arrived.
+    /// When the response arrived.
     pub ended: Duration,
     /// What was requested and where, for messages.
     pub operation: Arc<str>,
 }
 
 impl Observation {
-    /// Whether this is wrong, given an answer that had arrived before this operation began.
+    /// Whether this is wrong, given a response that had arrived before this operation began.
     fn contradicts(&self, earlier: &Self) -> bool {
         match self.claim {
             Claim::Created => self.version <= earlier.version,
@@ -112,7 +112,7 @@ impl History {
         self.observations.lock()
     }
 
-    /// Checks that no answer was older than an earlier one, and that each version had one quantity.
+    /// Checks that no response was older than an earlier one, and that each version had one quantity.
     pub fn check(&self) -> Result<(), Violation> {
         let observations = self.locked();
         if let Some((earlier, later)) = first_contradiction(&observations) {
@@ -222,7 +222,7 @@ mod tests {
         assert!(first_contradiction(&[exists(2, 0, 1), current(1, 2, 3)]).is_some());
     }
 
-    /// Compares every pair of answers.
+    /// Compares every pair of responses.
     fn by_brute_force(history: &[Observation]) -> bool {
         let wrong = |earlier: &Observation, later: &Observation| match later.claim {
             Claim::Created => earlier.version >= later.version,

@@ -1,4 +1,4 @@
-//! Load on a cluster: clients that trade and read without a pause, and checks of every answer they get.
+//! Load on a cluster: clients that trade and read without a pause, and checks of every response they get.
 
 mod clients;
 mod endpoint;
@@ -113,7 +113,7 @@ impl Traffic {
         &self.shared.recorder
     }
 
-    /// Checks that no answer so far was older than an earlier one. Clients wait meanwhile.
+    /// Checks that no response so far was older than an earlier one. Clients wait meanwhile.
     pub fn check_history(&self) -> Result<()> {
         Ok(self.shared.recorder.history().check()?)
     }

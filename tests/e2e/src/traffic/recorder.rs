@@ -1,4 +1,4 @@
-//! Sends requests of clients, and records what the answers show in a [`History`].
+//! Sends requests of clients, and records what the responses show in a [`History`].
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -100,7 +100,7 @@ struct OperationLog {
     in_flight: HashMap<(String, Duration), Recorded>,
 }
 
-/// Sends requests to one frontend or the catalog and records the answers.
+/// Sends requests to one frontend or the catalog and records the responses.
 #[derive(Debug, Clone)]
 pub struct Recorder {
     client: reqwest::Client,
@@ -136,7 +136,7 @@ impl Recorder {
         self.accepted.lock()
     }
 
-    /// Answered trades and lookups, and trades without an answer, for the linearizability check.
+    /// Answered trades and lookups, and trades without a response, for the linearizability check.
     pub fn operations(&self) -> Vec<Recorded> {
         let operations = self.operations_mut();
         operations.answered.iter().chain(operations.in_flight.values()).cloned().collect()

@@ -18,7 +18,7 @@ pub(crate) struct Plan {
     pub(crate) listed: u64,
     /// The quantity of each trade is between 1 and this.
     pub(crate) quantity_max: u64,
-    /// One in this many operations never gets an answer.
+    /// One in this many operations never gets a response.
     pub(crate) unanswered_one_in: u32,
     /// One in this many shown numbers is hidden. The quantity of an accepted trade is always hidden.
     pub(crate) hidden_one_in: u32,
@@ -202,7 +202,7 @@ pub(crate) fn by_brute_force<S: Specification>(
     any_order::<S>(start, operations, &mut Vec::new())
 }
 
-/// Whether this order contains every answered operation, respects the times, and explains the answers.
+/// Whether this order contains every answered operation, respects the times, and explains the responses.
 pub(crate) fn explains<S: Specification>(
     start: &S::State,
     operations: &[Operation<S::Input, S::Output>],
@@ -224,7 +224,7 @@ pub(crate) fn explains<S: Specification>(
         })
 }
 
-/// Removes the answers after the n-th one. Also returns the time of that answer.
+/// Removes the responses after the n-th one. Also returns the time of that answer.
 pub(crate) fn up_to<I: Clone, O: Clone>(operations: &[Operation<I, O>], answers: usize) -> (Vec<Operation<I, O>>, u64) {
     let ends = |(index, operation): (usize, &Operation<I, O>)| operation.answer.as_ref().map(|(end, _)| (*end, index));
     let mut all: Vec<_> = operations.iter().enumerate().filter_map(ends).collect();
@@ -244,7 +244,7 @@ pub(crate) fn cut<I: Clone, O: Clone>(operations: &[Operation<I, O>], answers: u
     known
 }
 
-/// Number of answers in the shortest violation, if there is one.
+/// Number of responses in the shortest violation, if there is one.
 pub(crate) fn shortest_by_brute_force<S: Specification>(
     start: &S::State,
     operations: &[Operation<S::Input, S::Output>],
@@ -265,7 +265,7 @@ pub(crate) fn verdict(records: &[Recorded]) -> Verdict<State> {
     Report::on(history, &Bounds::default()).verdict
 }
 
-/// Number of answers in the shortest violation, if there is one.
+/// Number of responses in the shortest violation, if there is one.
 pub(crate) fn shortest<State>(verdict: &Verdict<State>) -> Option<usize> {
     match verdict {
         Verdict::Ok => None,
@@ -294,7 +294,7 @@ pub(crate) fn mutate(random: &mut StdRng, records: &mut [Recorded]) {
     }
 }
 
-/// The position of each operation's answer among all answers, from 1.
+/// The position of each operation's response among all answers, from 1.
 pub(crate) fn ranks(records: &[Recorded]) -> Vec<Option<usize>> {
     let mut ends: Vec<_> =
         zip(&records[1..], 1..).filter_map(|(record, index)| Some((record.return_us?, index))).collect();

@@ -35,7 +35,7 @@ fn a_hundred_thousand_operations_of_an_atomic_stock_are_linearizable() {
     assert_eq!(shortest(&timed("good", &simulated(&mut StdRng::seed_from_u64(1), plan))), None);
 }
 
-/// A name, and a function that changes an answer and returns whether it could.
+/// A name, and a function that changes a response and returns whether it could.
 type Fault = (&'static str, fn(&mut Recorded) -> bool);
 
 fn shown(record: &mut Recorded) -> Option<&mut Shown> {

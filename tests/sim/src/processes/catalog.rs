@@ -291,7 +291,7 @@ impl Catalog {
             let duration = Duration::from_micros(grant.duration_micros);
             self.ledger.lease_granted(&grant.cluster_id, asked_at, duration, grant.floor, now);
             self.known_leader = Some(replica);
-            // Ignore the answers of the other replicas.
+            // Ignore the responses of the other replicas.
             self.asked.clear();
             out.wake(asked_at.plus(self.leases.renew_every()), Timer::Renew);
         } else if self.asked.is_empty() {

@@ -135,7 +135,7 @@ fn replicas_without_recent_entries(script: &mut Script, at: Micros) {
     script.add_traffic(at + 300 * MILLI..at + 900 * MILLI, 14);
 }
 
-/// The catalog's answers reach a frontend after its lease has ended.
+/// The catalog's responses reach a frontend after its lease has ended.
 fn held_answers(script: &mut Script, at: Micros) {
     let frontend = Process::Frontend(script.frontend());
     let held = script.fault(at, 950..1_250, FaultKind::Hold(Process::Catalog, frontend));

@@ -21,7 +21,7 @@ fn address(cluster: &Cluster, name: Name) -> String {
     cluster.url_of(name).trim_start_matches("http://").to_owned()
 }
 
-/// Sends bytes and reads until the head of the answer is complete or the connection closes.
+/// Sends bytes and reads until the head of the response is complete or the connection closes.
 async fn send_raw(address: &str, bytes: &[u8]) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     // The service may answer and close the connection before it has read everything.
@@ -231,7 +231,7 @@ async fn an_empty_page_of_the_log_matches_the_api_description() -> Result<()> {
     let cluster = Cluster::start().await?;
     for brief in [false, true] {
         let url = format!("{}/admin/log?after={}&brief={brief}", cluster.admin_url(1), u64::MAX);
-        // `get` compares the answer with the description.
+        // `get` compares the response with the description.
         let (status, page) = cluster.get(&url).await?;
         ensure!(status == 200 && page["data"].as_array().is_some_and(Vec::is_empty), "{status} {page}");
     }

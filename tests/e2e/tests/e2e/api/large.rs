@@ -11,7 +11,7 @@ use serde_json::json;
 /// Simultaneous readers of each listener.
 const READERS: usize = 4;
 
-/// Leadership and leases have deadlines below a second, but an answer with all stocks may take longer.
+/// Leadership and leases have deadlines below a second, but a response with all stocks may take longer.
 #[tokio::test]
 async fn reading_all_stocks_causes_no_election() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;

@@ -23,7 +23,7 @@ fn replace(text: &str, old: &str, new: &str) -> Result<String> {
     Ok(text.replace(old, new))
 }
 
-/// A complete configuration that caches every answer for as long as the frontend allows.
+/// A complete configuration that caches every response for as long as the frontend allows.
 fn configuration(folder: &Path, guide: &str) -> String {
     let folder = folder.display();
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
@@ -69,7 +69,7 @@ async fn behind_nginx_no_answer_is_stale_and_events_arrive_at_once() -> Result<(
     let trade = client.post(format!("{url}/orders")).header("Idempotency-Key", "first");
     let trade = trade.json(&json!({"name": "S1", "type": "buy", "quantity": 1})).send().await?;
     ensure!(trade.status() == 200, "{}", trade.text().await?);
-    // By default nginx buffers events. The frontend's answer turns that off.
+    // By default nginx buffers events. The frontend's response turns that off.
     ensure!(stream.until("first").await? == ["first"]);
     ensure!(quantity().await? == LISTED_QUANTITY - 1, "nginx returned the quantity from before the trade");
     ensure!(get("/orders/by-key/first").await?.0 == 200, "nginx returned the answer from before the trade");

@@ -1,4 +1,4 @@
-//! Clients at three frontends record what they see while processes are killed and frozen. No answer may be older than an
+//! Clients at three frontends record what they see while processes are killed and frozen. No response may be older than an
 //! earlier one.
 
 use anyhow::Result;

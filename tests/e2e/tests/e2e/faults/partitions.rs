@@ -1,5 +1,5 @@
 //! Network partitions. Clients trade and read without a pause while links between processes are cut. Trades must succeed where
-//! that is possible, and no answer may be stale.
+//! that is possible, and no response may be stale.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use bazaar_tests::{
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::{Value, json};
 
-/// How long a test waits for an answer that must not come.
+/// How long a test waits for a response that must not come.
 const NO_ANSWER_AFTER: Duration = Duration::from_secs(3);
 /// For tests that allow no election: the limits are longer than any pause of a busy machine.
 const PATIENT: &str = "[raft]\nelection_min_ms = 1000\nelection_max_ms = 1500\nleader_silence_ms = 1000\n";
@@ -105,7 +105,7 @@ impl Fixture {
         self.traffic.finish(&self.cluster).await
     }
 
-    /// Sends an order read and a trade to an isolated replica, which must reject both or not answer. Returns its answer to the
+    /// Sends an order read and a trade to an isolated replica, which must reject both or not answer. Returns its response to the
     /// trade, if any.
     async fn check_refusals(&self, id: u64, key: &str) -> Result<Option<Value>> {
         let url = self.cluster.url_of(Name::Replica(id));
@@ -117,7 +117,7 @@ impl Fixture {
     }
 }
 
-/// Sends a request that must be rejected or get no answer. Anything else, such as a 404, is an error.
+/// Sends a request that must be rejected or get no response. Anything else, such as a 404, is an error.
 async fn refused(request: RequestBuilder) -> Result<Option<Value>> {
     let Ok(answer) = request.timeout(NO_ANSWER_AFTER).send().await else { return Ok(None) };
     let status = answer.status();

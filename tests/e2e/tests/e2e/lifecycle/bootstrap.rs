@@ -11,7 +11,7 @@ use bazaar_tests::{
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-/// How long a test waits for an answer that must not come.
+/// How long a test waits for a response that must not come.
 const NO_ANSWER_AFTER: Duration = Duration::from_secs(3);
 
 /// Starts three replicas without data.

@@ -238,7 +238,7 @@ async fn the_page_shows_what_the_token_permits() -> Result<()> {
 #[tokio::test]
 async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
     const BUY: &str = "[data-trade=buy][data-stock=S0]";
-    /// The next trade happens, but the page does not get the answer.
+    /// The next trade happens, but the page does not get the response.
     const LOSE_ANSWER: &str = "((real) => { window.fetch = async (path, options) => {
         const answer = await real(path, options);
         if (path !== '/orders') return answer;

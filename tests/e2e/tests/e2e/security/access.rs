@@ -288,7 +288,7 @@ fn request(route: &str, address: &str, token: Option<&str>, way: Way) -> String 
     }
 }
 
-/// Sends bytes on a new connection. Returns the start of the answer, which is empty if the listener disconnects.
+/// Sends bytes on a new connection. Returns the start of the response, which is empty if the listener disconnects.
 async fn exchange(connector: &Connector, address: &str, bytes: &[u8]) -> Result<Vec<u8>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
