@@ -10,12 +10,15 @@ use std::{
 
 use futures::future::BoxFuture;
 use hyper::{server::conn::http1, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{
+    sync::CancellationToken,
+    task::{AbortOnDropHandle, TaskTracker},
+};
 
 use crate::{
     process::open_files,
@@ -206,9 +209,13 @@ async fn serve_tls(stream: TcpStream, acceptor: TlsAcceptor, server: Server) {
 }
 
 impl Server {
-    async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin, peer: Option<Peer>) {
+    async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin + 'static, peer: Option<Peer>) {
         let mut stream = StallLimited::new(stream, self.limits.write_stall_max, self.shutdown.clone());
-        let result = self.serve_http(&mut stream, peer).await;
+        // A separate task waits for the reasons to close, so that requests do not pay for them. hyper's own header timeout
+        // would start and cancel a timer for each one.
+        let idle = stream.idle_for(self.limits.header_read_timeout);
+        let must_close = AbortOnDropHandle::new(tokio::spawn(self.closing.clone().run_until_cancelled_owned(idle)));
+        let result = self.serve_http(&mut stream, peer, must_close).await;
         let Err(error) = result else { return };
         tracing::debug!(%error, "connection closed early");
         if error.is_parse() {
@@ -217,7 +224,12 @@ impl Server {
         }
     }
 
-    async fn serve_http(&self, stream: impl AsyncRead + AsyncWrite + Unpin, peer: Option<Peer>) -> hyper::Result<()> {
+    async fn serve_http(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Unpin,
+        peer: Option<Peer>,
+        must_close: impl Future,
+    ) -> hyper::Result<()> {
         let has_request = AtomicBool::new(false);
         let has_had_turn = AtomicBool::new(false);
         let service = service_fn(|request| {
@@ -233,8 +245,7 @@ impl Server {
             }
         });
         let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(self.limits.header_read_timeout)
+            .header_read_timeout(None)
             .max_buf_size(self.limits.header_bytes_max)
             .half_close(true)
             .serve_connection(TokioIo::new(stream), service);
@@ -247,11 +258,12 @@ impl Server {
             // Checked first, so that a request that has already arrived gets a response.
             biased;
             result = serving => result,
-            () = self.closing.cancelled() => {
+            _ = must_close => {
                 // hyper would wait for the rest of a first header, which a client may never send.
                 if !has_request.load(Ordering::Relaxed) {
                     return Ok(());
                 }
+                // Between requests, this closes at once. A response in flight, such as a quiet stream, is finished first.
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }

@@ -1,8 +1,12 @@
-//! Closes connections whose peer does not read.
+//! Closes connections whose peer does not read, and detects idle ones.
 
 use std::{
     io,
     pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -15,6 +19,8 @@ use tokio_util::sync::CancellationToken;
 
 /// The limit during a shutdown. Shorter than the time that the shutdown waits for connections.
 const STALL_AT_SHUTDOWN_MAX: Duration = Duration::from_secs(1);
+/// How often an idle timeout looks for writes. It can be late by one such interval.
+const CHECKS_PER_TIMEOUT: u32 = 16;
 
 /// A stream whose writes fail if the peer reads nothing for `stall_max`.
 pub(crate) struct StallLimited<S> {
@@ -24,11 +30,26 @@ pub(crate) struct StallLimited<S> {
     is_shutting_down: bool,
     /// The timer of a write that waits for the peer.
     stalled: Option<Pin<Box<Sleep>>>,
+    /// Whether there was a write since [`Self::idle_for`] last looked.
+    has_written: Arc<AtomicBool>,
 }
 
 impl<S> StallLimited<S> {
     pub(crate) fn new(stream: S, stall_max: Duration, shutdown: CancellationToken) -> Self {
-        Self { stream, stall_max, shutdown, is_shutting_down: false, stalled: None }
+        Self { stream, stall_max, shutdown, is_shutting_down: false, stalled: None, has_written: Arc::default() }
+    }
+
+    /// Completes when nothing was written for `timeout`. Reads do not count, or a client could keep its connection by
+    /// sending a header byte by byte.
+    pub(crate) fn idle_for(&self, timeout: Duration) -> impl Future<Output = ()> + Send + use<S> {
+        let has_written = Arc::clone(&self.has_written);
+        async move {
+            let mut idle_checks = 0;
+            while idle_checks < CHECKS_PER_TIMEOUT {
+                sleep(timeout / CHECKS_PER_TIMEOUT).await;
+                idle_checks = if has_written.swap(false, Ordering::Relaxed) { 0 } else { idle_checks + 1 };
+            }
+        }
     }
 
     /// Returns the result of a write, or an error if the write has waited for too long.
@@ -61,6 +82,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for StallLimited<S> {
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for StallLimited<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.has_written.store(true, Ordering::Relaxed);
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
         self.limited(context, written)
     }
@@ -70,6 +92,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for StallLimited<S> {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.has_written.store(true, Ordering::Relaxed);
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, parts);
         self.limited(context, written)
     }

@@ -34,6 +34,7 @@ async fn listening(limits: HttpLimits) -> Listening {
         .route("/take", post(async |Payload(body): Payload<BODY_BYTES_MAX>| body.len().to_string()))
         .route("/routed", get(|| async { "routed" }))
         .route("/panic", post(async || -> String { panic!("for the test") }))
+        .route("/slow", get(|| tokio::time::sleep(SHORT * 2)))
         .route("/tagged", get(|| async { ([("etag", "\"1\"")], "tagged") }))
         .route("/events", get(|| async { ([("content-type", "text/event-stream")], ": \n\n") }));
     let stop = CancellationToken::new();
@@ -75,6 +76,12 @@ async fn clients_that_send_an_incomplete_header_are_disconnected() {
         let answer = until_closed(&listening, start.as_bytes()).await;
         assert!(matches!(statuses(&answer)[..], [] | ["408"]), "{start}: {answer}");
     }
+    for next in ["GET /rou", "\r\n"] {
+        let requests = format!("POST /take HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\n\r\nx{next}");
+        assert_eq!(statuses(&until_closed(&listening, requests.as_bytes()).await), ["200"], "{next}");
+    }
+    // A request in flight is not idle.
+    assert_eq!(statuses(&until_closed(&listening, b"GET /slow HTTP/1.1\r\nhost: x\r\n\r\n").await), ["200"]);
     // Idle after a request.
     assert_eq!(statuses(&until_closed(&listening, b"GET /routed HTTP/1.1\r\nhost: x\r\n\r\n").await), ["200"]);
 }
