@@ -38,7 +38,7 @@ struct Arguments {
     frontends: u16,
 }
 
-// One thread for the clients, like in the tests (`tests/e2e/chaos.rs`).
+// One thread for the clients, like in the tests (`tests/e2e/tests/e2e/chaos.rs`).
 #[tokio::main(worker_threads = 1)]
 async fn main() -> ExitCode {
     exit_code(run(output::arguments()).await)
