@@ -222,7 +222,12 @@ async fn handshake(address: &str, hello: &Hello, connector: &Connector) -> io::R
     let stream = connector.to_process(stream, Identity::Replica(hello.to.replica)).await?;
     let mut frames = frame::framed(stream);
     frames.send(frame::encode(hello)).await?;
-    let reply = frames.next().await.ok_or_else(|| io::Error::other("it closed the connection"))??;
+    let reply = match frames.next().await {
+        Some(Ok(reply)) => reply,
+        Some(Err(error)) if error.kind() != io::ErrorKind::UnexpectedEof => return Err(error),
+        // A program from before cluster version 4 cannot read the hello, and hangs up without a reason.
+        _ => return Err(io::Error::other("it closed the connection; it may be stopping, or need an upgrade")),
+    };
     match frame::decode(&reply)? {
         HelloReply::Welcome => {
             frame::allow_large(&mut frames);

@@ -20,7 +20,7 @@ use crate::{
     output::{
         counted,
         exit::{CliError, Exit, Failure},
-        terminal::{self, Format, Signals, print_note},
+        terminal::{self, Signals, print_note},
     },
 };
 
@@ -88,8 +88,13 @@ impl StockArgs {
                 }
                 Err(error) if Exit::of(&error) == Exit::Interrupted => return Err(error),
                 Err(error) if self.own_stocks || policy == Policy::Own || is_outage(&error) => {
-                    let next = "a token needs the scopes admin and trade; to trade an existing stock, use --stock";
-                    let message = format!("cannot add a stock for this experiment: {error:#}; {next}");
+                    let next = if is_outage(&error) {
+                        "see 'bazaar status'"
+                    } else {
+                        "a token needs the scopes admin and trade"
+                    };
+                    let message =
+                        format!("cannot add a stock for this experiment: {error:#}; {next}; or use --stock NAME");
                     bail!(CliError::new(Exit::of(&error), message));
                 }
                 Err(error) => print_note(&format!("using the existing stocks, because none can be added: {error:#}")),
@@ -121,7 +126,7 @@ async fn ask(context: &Context, count: usize) -> Result<()> {
     if terminal::is_interactive() {
         let agrees = terminal::confirm(&format!("This command {what}. Continue?")).await?;
         ensure!(agrees, CliError::new(Exit::Usage, format!("nothing was traded; {choices}")));
-    } else if context.printer.format == Format::Table {
+    } else {
         // Scripts cannot reply, and rely on these commands to run without further flags.
         print_note(&format!("warning: this command {what}; {choices}"));
     }

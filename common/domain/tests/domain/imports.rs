@@ -81,3 +81,12 @@ fn a_column_that_looks_like_a_maximum_can_be_ignored() {
     assert_eq!(import.notes, ["ignored columns: \"Max Order Qty\""]);
     import_stocks(file, &[none.clone(), none]).unwrap_err();
 }
+
+#[test]
+fn rows_of_an_export_that_are_no_articles_are_skipped_and_named() {
+    let file = b"# of item,name,price,quantity,image\n1,tee,,,\n2,tee-s,5,9,a.jpg\n2,,,,b.jpg";
+    let import = import_stocks(file, &[]).unwrap();
+    assert_eq!(import.stocks.len(), 1);
+    assert_eq!(import.notes[1], "skipped lines with neither a price nor a quantity: 2, 4");
+    import_stocks(b"name,price,quantity\nA,1,1\nB,,", &[]).unwrap_err();
+}

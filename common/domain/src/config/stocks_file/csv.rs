@@ -25,7 +25,9 @@ pub(super) fn entries(
     // name of a column with row numbers.
     while let Some((first, others)) = rest.split_once('\n') {
         let is_blank = first.bytes().all(|byte| DELIMITERS.contains(&byte));
-        let is_header = matches!(first.as_bytes(), [b'#', next, ..] if DELIMITERS.contains(next));
+        let cells = first.split(DELIMITERS.map(char::from)).map(simplified);
+        let is_header = matches!(first.as_bytes(), [b'#', next, ..] if DELIMITERS.contains(next))
+            || cells.filter(|cell| names.map(simplified)[..3].contains(cell)).count() == 3;
         if is_header || !(is_blank || is_comment(first) || first.trim_start_matches('"').starts_with("sep=")) {
             break;
         }

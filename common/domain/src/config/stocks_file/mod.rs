@@ -68,6 +68,12 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)]) -> Result<Import
         let mut notes = numbers::normalize(&mut entries, &mut faults);
         if !ignored.is_empty() {
             notes.push(format!("ignored columns: {}", ignored.join(", ")));
+            // Shops export rows that are no articles: further pictures, or the parent of several variants.
+            let others = entries.extract_if(.., |entry| entry.fields.iter().all(|field| field.name == "name"));
+            let lines: Vec<String> = others.map(|entry| entry.line.to_string()).collect();
+            if !lines.is_empty() {
+                notes.push(format!("skipped lines with neither a price nor a quantity: {}", lines.join(", ")));
+            }
         }
         (notes, entries)
     };
