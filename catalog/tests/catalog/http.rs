@@ -66,13 +66,15 @@ async fn invalid_requests_get_an_error() {
         ("/stocks/%ff", 400),
         ("/stocks/GameStart?consistency=maybe", 400),
         ("/query", 400),
-        ("/orders", 405),
         ("/nothing", 404),
     ];
     for (path, status) in cases {
         assert_eq!(catalog.get(path).await.status(), status, "{path}");
     }
-    assert_eq!(catalog.post_json("/orders", "{}").await.status(), 415);
+    // The leader's binary route has no description against which its responses could be checked.
+    let (caller, url) = (bazaar_service::Caller::new(), format!("{}/orders", catalog.url));
+    assert_eq!(caller.http().get(&url).send().await.unwrap().status(), 405);
+    assert_eq!(caller.http().post(&url).json(&()).send().await.unwrap().status(), 415);
 
     let gap = PublishBatch { cluster_id: "c1".into(), previous: 50, through: 51, changes: Vec::new() };
     let reply = cluster.leader.send(&gap).await.unwrap();

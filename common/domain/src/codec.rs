@@ -15,7 +15,7 @@ pub const RECORD_MEDIA_TYPE: &str = "application/vnd.bazaar.record.v4";
 pub enum DecodeError {
     #[error("corrupt record: no data")]
     Empty,
-    #[error("unsupported record version {found}; a newer program may have written it")]
+    #[error("unsupported record version {found}; a newer program may have written it, so upgrade this one")]
     Version { found: u8 },
     #[error("corrupt record: {0}")]
     Damaged(#[from] postcard::Error),

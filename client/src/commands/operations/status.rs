@@ -276,7 +276,8 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
     replicas.extend(unconfigured.into_values());
     join_all(healths.iter_mut().flatten().map(|health| check_links(context, &frontends, health))).await;
     let members = members(&replicas, &healths).await;
-    let problems = replicas.iter().zip(&healths).map(|(replica, health)| problem(replica, health, &members));
+    let newest = healths.iter().flatten().map(|health| health.program_version).max().unwrap_or_default();
+    let problems = replicas.iter().zip(&healths).map(|(replica, health)| problem(replica, health, &members, newest));
     let problems = join_all(problems).await;
     let replica_outages: Vec<Option<Outage>> = healths
         .iter()
@@ -412,8 +413,17 @@ async fn members(replicas: &[Replica], healths: &[Result<Health, Failure>]) -> V
 }
 
 /// What is wrong with a replica that answers, according to the leader or the replica itself.
-async fn problem(replica: &Replica, health: &Result<Health, Failure>, members: &[MemberView]) -> Option<String> {
+async fn problem(
+    replica: &Replica,
+    health: &Result<Health, Failure>,
+    members: &[MemberView],
+    newest_program: u8,
+) -> Option<String> {
     let health = health.as_ref().ok()?;
+    // First, because it can be the reason why the leader does not reach the replica.
+    if health.program_version < newest_program {
+        return Some(format!("replica {} runs an older program than others; upgrade it", replica.id));
+    }
     let member = members.iter().rfind(|member| member.id == replica.id);
     // Of a damaged replica, the leader knows only that it does not answer.
     if !health.is_damaged()

@@ -39,11 +39,11 @@ impl Tour<'_> {
         );
         self.console.chapter("1 of 6: Make a trade", &introduction).await?;
         let (key, quantity) = (self.key("first")?, QUANTITY.to_string());
-        let trade = ["trade", "buy", stock.as_str(), quantity.as_str(), "--key", key.as_str()];
-        self.bazaar(&["query", &stock]).await?;
+        let trade = ["buy", stock.as_str(), quantity.as_str(), "--key", key.as_str()];
+        self.bazaar(&["lookup", &stock]).await?;
         self.successful_bazaar(&trade).await?;
         self.successful_bazaar(&trade).await?;
-        self.bazaar(&["query", &stock]).await?;
+        self.bazaar(&["lookup", &stock]).await?;
 
         let order = self.order_of(&key).await?;
         let frontend = &self.context.frontend;

@@ -29,7 +29,7 @@ impl Tour<'_> {
             self.kill(*id).await?;
         }
         let (stock, key) = (self.stock.to_string(), self.key("quorum")?);
-        let trade = ["trade", "buy", stock.as_str(), QUANTITY, "--key", key.as_str()];
+        let trade = ["buy", stock.as_str(), QUANTITY, "--key", key.as_str()];
         let code = self.bazaar(&trade).await?;
         self.bazaar(&["status"]).await?;
         self.promise(

@@ -98,7 +98,11 @@ impl OrderAudit {
         let mut rows = vec![
             Row::of("order numbers have no gaps", &gaps, format!("1..{}", self.last_number)),
             Row::of("keys are unique", &self.doubles, format!("{} keys", self.count)),
-            Row::of("versions grow with every order", &self.versions, format!("{} stocks", self.sums.len())),
+            Row::of(
+                "versions grow with every order",
+                &self.versions,
+                crate::output::counted(self.sums.len() as u64, "stock"),
+            ),
         ];
         if self.records_count > 0 {
             let missing = self.records.values().map(|record| format!("missing: {record}"));

@@ -43,7 +43,11 @@ fn conservation(copies: &StockCopies, sums: &BTreeMap<StockName, Sums>) -> Row {
     }
     let inventory = copies.replicas.iter().find_map(|(_, inventory)| inventory.as_ref().ok());
     let stocks = inventory.map_or(0, |inventory| inventory.listed().count());
-    Row::of(NAME, &problems, format!("{stocks} stocks on {} replicas", copies.replicas.len()))
+    Row::of(
+        NAME,
+        &problems,
+        format!("{} on {} replicas", crate::output::counted(stocks as u64, "stock"), copies.replicas.len()),
+    )
 }
 
 /// The stocks of a replica that do not match the orders.

@@ -41,6 +41,7 @@ Examples:
   bazaar log --follow --output json          one JSON object per line
   bazaar log --data data/replica-1           read the log of a stopped replica
 
+The log holds all requests, also retries and rejected ones; only 'bazaar orders' shows what was traded.
 --follow shows only committed entries. If a replica stops answering, it continues with another, unless --node is given.
 --data also shows the vote and the applied index. If entries are unreadable, it lists them and exits with code 1.";
 
@@ -126,7 +127,8 @@ async fn show_stopped(context: &Context, data: &Path, args: &LogArgs) -> Result<
     let unreadable = log.unreadable();
     ensure!(
         unreadable == 0,
-        "cannot read {unreadable} of the entries; replace this replica, see 'bazaar members replace --help'"
+        "cannot read {unreadable} of the entries; if a newer program wrote them, use that; otherwise replace this \
+         replica, see 'bazaar members replace --help'"
     );
     Ok(())
 }

@@ -54,7 +54,7 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
         "6 of 6",
         "killed replica-",
         "restarted replica-",
-        "$ bazaar trade buy",
+        "$ bazaar buy",
         "(used before; this is the order from then)",
         "acknowledged orders",
     ] {
