@@ -72,7 +72,7 @@ async fn invalid_requests_get_an_error() {
         assert_eq!(catalog.get(path).await.status(), status, "{path}");
     }
     // The leader's binary route has no description against which its responses could be checked.
-    let (caller, url) = (bazaar_service::Caller::new(), format!("{}/orders", catalog.url));
+    let (caller, url) = (Caller::new(), format!("{}/orders", catalog.url));
     assert_eq!(caller.http().get(&url).send().await.unwrap().status(), 405);
     assert_eq!(caller.http().post(&url).json(&()).send().await.unwrap().status(), 415);
 

@@ -153,7 +153,10 @@ mod tests {
         assert_eq!((log.cluster_id.as_deref(), log.replica, log.incarnation), (Some("c"), Some(1), Some(0)));
         let StoppedEntry::Entry(entry) = &log.entries[0] else { panic!("{log:?}") };
         assert_eq!(entry.kind, "trades");
-        assert_eq!(entry.items, [json!({ "key": "k7", "name": "BoarCo", "side": "buy", "quantity": 3 })]);
+        assert_eq!(
+            entry.items,
+            [json!({ "key": "k7", "name": "BoarCo", "side": "buy", "quantity": 3, "text": "buy 3 BoarCo" })]
+        );
         assert_eq!(indexes(&read(folder.path(), Some(0), 2).unwrap()), [4, 5], "the log begins after the purge");
         assert_eq!(indexes(&read(folder.path(), Some(9), 2).unwrap()), [0_u64; 0]);
         assert!(before == content(folder.path()), "a file was changed");

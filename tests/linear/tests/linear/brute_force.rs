@@ -5,10 +5,10 @@ use bazaar_linear::{
     stock::{Answer, Shown},
 };
 use proptest::prelude::*;
-use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::common::{
-    Plain, Plan, STOCK, explains, mutate, plain, ranks, shortest, shortest_by_brute_force, simulated, up_to, verdict,
+    Plain, Plan, Random, STOCK, explains, mutate, plain, ranks, shortest, shortest_by_brute_force, simulated, up_to,
+    verdict,
 };
 
 const SMALL: Plan = Plan {
@@ -43,10 +43,10 @@ fn violations(histories: u64, mut history: impl FnMut(u64) -> Vec<Recorded>) -> 
 #[test]
 fn verdicts_match_brute_force_on_mutated_histories() {
     let found = violations(8_000, |seed| {
-        let mut random = StdRng::seed_from_u64(seed);
-        let operations = random.random_range(2..7);
+        let mut random = Random::new(seed);
+        let operations = 2 + random.below(5) as usize;
         let mut records = simulated(&mut random, Plan { operations, ..SMALL });
-        (0..random.random_range(0..3)).for_each(|_| mutate(&mut random, &mut records));
+        (0..random.below(3)).for_each(|_| mutate(&mut random, &mut records));
         records
     });
     assert!((1_500..6_000).contains(&found), "too few or too many violations to test both verdicts: {found}");
@@ -55,7 +55,7 @@ fn verdicts_match_brute_force_on_mutated_histories() {
 #[test]
 fn verdicts_match_brute_force_on_seven_operations() {
     let found = violations(400, |seed| {
-        let mut random = StdRng::seed_from_u64(seed);
+        let mut random = Random::new(seed);
         let mut records = simulated(&mut random, Plan { operations: 7, unanswered_one_in: 3, ..SMALL });
         mutate(&mut random, &mut records);
         records
@@ -66,8 +66,8 @@ fn verdicts_match_brute_force_on_seven_operations() {
 #[test]
 fn verdicts_match_brute_force_on_random_answers() {
     let found = violations(8_000, |seed| {
-        let mut random = StdRng::seed_from_u64(seed);
-        let operations = random.random_range(2..6);
+        let mut random = Random::new(seed);
+        let operations = 2 + random.below(4);
         let mut records = vec![Recorded::listed(STOCK, 2, 1)];
         records.extend((0..operations).map(|_| any_record(&mut random)));
         records
@@ -76,16 +76,16 @@ fn verdicts_match_brute_force_on_random_answers() {
 }
 
 /// Uses few values and keys, and times that often coincide.
-fn any_record(random: &mut StdRng) -> Recorded {
-    let called = random.random_range(0..12);
-    let shown = |random: &mut StdRng| Shown {
-        quantity: random.random_bool(0.5).then(|| random.random_range(0..4)),
-        version: random.random_bool(0.5).then(|| random.random_range(1..5)),
+fn any_record(random: &mut Random) -> Recorded {
+    let called = random.below(12);
+    let shown = |random: &mut Random| Shown {
+        quantity: random.one_in(2).then(|| random.below(4)),
+        version: random.one_in(2).then(|| 1 + random.below(4)),
     };
     // The key's name contains side and quantity, so no other trade uses it.
-    let (side, key) = (random.random_range(0..2), random.random_range(0..3));
-    let answered = !random.random_ratio(1, 4);
-    let (asked, answer) = match (random.random_range(0..3), side) {
+    let (side, key) = (random.below(2), random.below(3));
+    let answered = !random.one_in(4);
+    let (asked, answer) = match (random.below(3), side) {
         (0, _) => (Recorded::lookup(STOCK, "", called), Answer::Shown(shown(random))),
         (what, side) => {
             let key_name = format!("{side}/{key}");
@@ -97,7 +97,7 @@ fn any_record(random: &mut StdRng) -> Recorded {
             (asked, answer)
         }
     };
-    let returned = called + random.random_range(0..6);
+    let returned = called + random.below(6);
     if answered { asked.answered(returned, answer) } else { asked }
 }
 
@@ -132,9 +132,8 @@ impl Specification for Register {
 fn verdicts_match_brute_force_on_a_register() {
     let mut found = 0;
     for seed in 0..8_000 {
-        let mut random = StdRng::seed_from_u64(seed);
-        let operations: Vec<_> =
-            (0..2 + random.random_range(0..5)).map(|_| any_register_operation(&mut random)).collect();
+        let mut random = Random::new(seed);
+        let operations: Vec<_> = (0..2 + random.below(5)).map(|_| any_register_operation(&mut random)).collect();
         let expected = shortest_by_brute_force::<Register>(&0, &operations);
         let verdict = check::<Register>(&0, &operations, &Bounds::default());
         assert_eq!(shortest(&verdict), expected, "{operations:#?}");
@@ -143,14 +142,14 @@ fn verdicts_match_brute_force_on_a_register() {
     assert!((2_000..7_500).contains(&found), "too few or too many violations to test both verdicts: {found}");
 }
 
-fn any_register_operation(random: &mut StdRng) -> Operation<RegisterInput, Option<u64>> {
-    let called = random.random_range(0..12);
-    let (input, output) = match random.random_range(0..2) {
-        0 => (RegisterInput::Read, Some(random.random_range(0..3))),
-        _ => (RegisterInput::Write(random.random_range(0..3)), None),
+fn any_register_operation(random: &mut Random) -> Operation<RegisterInput, Option<u64>> {
+    let called = random.below(12);
+    let (input, output) = match random.below(2) {
+        0 => (RegisterInput::Read, Some(random.below(3))),
+        _ => (RegisterInput::Write(random.below(3)), None),
     };
-    let returned = called + random.random_range(0..8);
-    Operation { input, called, answer: (!random.random_ratio(1, 4)).then_some((returned, output)) }
+    let returned = called + random.below(8);
+    Operation { input, called, answer: (!random.one_in(4)).then_some((returned, output)) }
 }
 
 /// These histories are too long for brute force. The stock's search hints, and leaving unshared keys out of the state,
@@ -159,9 +158,9 @@ fn any_register_operation(random: &mut StdRng) -> Operation<RegisterInput, Optio
 fn the_plain_specification_gives_the_same_verdicts() {
     let mut found = 0;
     for seed in 0..3_000 {
-        let mut random = StdRng::seed_from_u64(seed);
+        let mut random = Random::new(seed);
         let mut records = simulated(&mut random, Plan { clients: 5, operations: 25, unanswered_one_in: 8, ..SMALL });
-        (0..random.random_range(0..3)).for_each(|_| mutate(&mut random, &mut records));
+        (0..random.below(3)).for_each(|_| mutate(&mut random, &mut records));
         let (start, operations) = plain(&records);
         let expected = shortest(&check::<Plain>(&start, &operations, &Bounds::default()));
         assert_eq!(shortest(&verdict(&records)), expected, "{records:#?}");
@@ -172,7 +171,7 @@ fn the_plain_specification_gives_the_same_verdicts() {
 
 fn any_history(operations: usize, faults: u64) -> impl Strategy<Value = Vec<Recorded>> {
     (any::<u64>(), 1..=operations, 0..=faults).prop_map(|(seed, operations, faults)| {
-        let mut random = StdRng::seed_from_u64(seed);
+        let mut random = Random::new(seed);
         let mut records = simulated(&mut random, Plan { operations, ..SMALL });
         (0..faults).for_each(|_| mutate(&mut random, &mut records));
         records

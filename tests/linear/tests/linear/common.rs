@@ -6,9 +6,29 @@ use bazaar_linear::{
     Bounds, Op, Operation, Recorded, Report, Specification, Verdict, by_stock,
     stock::{Answer, Shown, State},
 };
-use rand::{RngExt, rngs::StdRng};
 
 pub(crate) const STOCK: &str = "S0";
+
+/// A seeded random number generator (xorshift).
+#[derive(Debug)]
+pub(crate) struct Random(u64);
+
+impl Random {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self(seed.wrapping_mul(0x2545_f491_4f6c_dd1d) | 1)
+    }
+
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
+        self.0 ^= self.0 << 13;
+        self.0 ^= self.0 >> 7;
+        self.0 ^= self.0 << 17;
+        (self.0 >> 11) % bound
+    }
+
+    pub(crate) fn one_in(&mut self, bound: u64) -> bool {
+        self.below(bound) == 0
+    }
+}
 
 /// Parameters of a generated history.
 #[derive(Debug, Clone, Copy)]
@@ -18,10 +38,10 @@ pub(crate) struct Plan {
     pub(crate) listed: u64,
     /// The quantity of each trade is between 1 and this.
     pub(crate) quantity_max: u64,
-    /// One in this many operations never gets a response.
-    pub(crate) unanswered_one_in: u32,
+    /// One in this many operations never gets an answer.
+    pub(crate) unanswered_one_in: u64,
     /// One in this many shown numbers is hidden. The quantity of an accepted trade is always hidden.
-    pub(crate) hidden_one_in: u32,
+    pub(crate) hidden_one_in: u64,
     /// Longest time between a call, its effect and its return.
     pub(crate) delay_max_us: u64,
 }
@@ -32,31 +52,31 @@ pub(crate) const LONG: Plan = Plan {
     listed: 500,
     quantity_max: 20,
     unanswered_one_in: 100,
-    hidden_one_in: u32::MAX,
+    hidden_one_in: u64::MAX,
     delay_max_us: 1_000,
 };
 
 /// Simulates clients of an atomic stock, so the history is linearizable by construction.
-pub(crate) fn simulated(random: &mut StdRng, plan: Plan) -> Vec<Recorded> {
+pub(crate) fn simulated(random: &mut Random, plan: Plan) -> Vec<Recorded> {
     let mut made: Vec<(Option<u64>, Recorded)> = Vec::new();
     let each = plan.operations.div_ceil(plan.clients as usize);
     for client in 0..plan.clients {
-        let mut now = random.random_range(0..plan.delay_max_us);
+        let mut now = random.below(plan.delay_max_us);
         let mut again: Option<Recorded> = None;
         for number in 0..each.min(plan.operations - made.len()) {
             let name = format!("client {client}/{number}");
             let asked = again.take().unwrap_or_else(|| any_operation(random, plan, &name, now));
             let asked = Recorded { call_us: now, client: name, ..asked };
-            let effect = now + random.random_range(0..plan.delay_max_us);
-            now = effect + random.random_range(0..plan.delay_max_us);
-            if random.random_ratio(1, plan.unanswered_one_in) {
-                let late = effect + random.random_range(0..30 * plan.delay_max_us);
-                again = (asked.op != Op::Lookup && random.random_ratio(1, 3)).then(|| asked.clone());
-                made.push((random.random_bool(0.5).then_some(late), asked));
+            let effect = now + random.below(plan.delay_max_us);
+            now = effect + random.below(plan.delay_max_us);
+            if random.one_in(plan.unanswered_one_in) {
+                let late = effect + random.below(30 * plan.delay_max_us);
+                again = (asked.op != Op::Lookup && random.one_in(3)).then(|| asked.clone());
+                made.push((random.one_in(2).then_some(late), asked));
             } else {
                 made.push((Some(effect), Recorded { return_us: Some(now), ..asked }));
             }
-            now += random.random_range(0..plan.delay_max_us);
+            now += random.below(plan.delay_max_us);
         }
     }
     made.sort_by_key(|(effect, _)| *effect);
@@ -72,17 +92,17 @@ pub(crate) fn simulated(random: &mut StdRng, plan: Plan) -> Vec<Recorded> {
     records
 }
 
-fn any_operation(random: &mut StdRng, plan: Plan, key: &str, now: u64) -> Recorded {
-    let quantity = random.random_range(1..=plan.quantity_max);
-    match random.random_range(0..4) {
+fn any_operation(random: &mut Random, plan: Plan, key: &str, now: u64) -> Recorded {
+    let quantity = 1 + random.below(plan.quantity_max);
+    match random.below(4) {
         0 => Recorded::buy(STOCK, "", now, quantity, key),
         1 => Recorded::sell(STOCK, "", now, quantity, key),
         _ => Recorded::lookup(STOCK, "", now),
     }
 }
 
-fn hidden(random: &mut StdRng, plan: Plan, answer: Answer) -> Answer {
-    let mut hidden = |number: Option<u64>| number.filter(|_| !random.random_ratio(1, plan.hidden_one_in));
+fn hidden(random: &mut Random, plan: Plan, answer: Answer) -> Answer {
+    let mut hidden = |number: Option<u64>| number.filter(|_| !random.one_in(plan.hidden_one_in));
     let mut part = |shown: Shown| Shown { quantity: hidden(shown.quantity), version: hidden(shown.version) };
     match answer {
         Answer::Accepted(shown) => Answer::Accepted(Shown { quantity: None, ..part(shown) }),
@@ -202,7 +222,7 @@ pub(crate) fn by_brute_force<S: Specification>(
     any_order::<S>(start, operations, &mut Vec::new())
 }
 
-/// Whether this order contains every answered operation, respects the times, and explains the responses.
+/// Whether this order contains every answered operation, respects the times, and explains the answers.
 pub(crate) fn explains<S: Specification>(
     start: &S::State,
     operations: &[Operation<S::Input, S::Output>],
@@ -224,7 +244,7 @@ pub(crate) fn explains<S: Specification>(
         })
 }
 
-/// Removes the responses after the n-th one. Also returns the time of that answer.
+/// Removes the answers after the n-th one. Also returns the time of that answer.
 pub(crate) fn up_to<I: Clone, O: Clone>(operations: &[Operation<I, O>], answers: usize) -> (Vec<Operation<I, O>>, u64) {
     let ends = |(index, operation): (usize, &Operation<I, O>)| operation.answer.as_ref().map(|(end, _)| (*end, index));
     let mut all: Vec<_> = operations.iter().enumerate().filter_map(ends).collect();
@@ -244,7 +264,7 @@ pub(crate) fn cut<I: Clone, O: Clone>(operations: &[Operation<I, O>], answers: u
     known
 }
 
-/// Number of responses in the shortest violation, if there is one.
+/// Number of answers in the shortest violation, if there is one.
 pub(crate) fn shortest_by_brute_force<S: Specification>(
     start: &S::State,
     operations: &[Operation<S::Input, S::Output>],
@@ -265,7 +285,7 @@ pub(crate) fn verdict(records: &[Recorded]) -> Verdict<State> {
     Report::on(history, &Bounds::default()).verdict
 }
 
-/// Number of responses in the shortest violation, if there is one.
+/// Number of answers in the shortest violation, if there is one.
 pub(crate) fn shortest<State>(verdict: &Verdict<State>) -> Option<usize> {
     match verdict {
         Verdict::Ok => None,
@@ -275,15 +295,15 @@ pub(crate) fn shortest<State>(verdict: &Verdict<State>) -> Option<usize> {
 }
 
 /// Changes one answer, as a bug might.
-pub(crate) fn mutate(random: &mut StdRng, records: &mut [Recorded]) {
+pub(crate) fn mutate(random: &mut Random, records: &mut [Recorded]) {
     let answered: Vec<usize> = (1..records.len()).filter(|index| records[*index].answer.is_some()).collect();
-    let Some(index) = answered.get(random.random_range(0..answered.len().max(1))) else { return };
+    let Some(index) = answered.get(random.below(answered.len().max(1) as u64) as usize) else { return };
     let answer = records[*index].answer.as_mut().unwrap();
     let (Answer::Accepted(shown) | Answer::Rejected(shown) | Answer::Shown(shown)) = answer;
     let changed = |number: u64, up: bool| if up { number + 1 } else { number.saturating_sub(1) };
-    match random.random_range(0..3) {
-        0 => shown.version = shown.version.map(|version| changed(version, random.random_bool(0.5))),
-        1 => shown.quantity = shown.quantity.map(|quantity| changed(quantity, random.random_bool(0.5))),
+    match random.below(3) {
+        0 => shown.version = shown.version.map(|version| changed(version, random.one_in(2))),
+        1 => shown.quantity = shown.quantity.map(|quantity| changed(quantity, random.one_in(2))),
         _ => {
             *answer = match *answer {
                 Answer::Accepted(shown) => Answer::Rejected(shown),
@@ -294,7 +314,7 @@ pub(crate) fn mutate(random: &mut StdRng, records: &mut [Recorded]) {
     }
 }
 
-/// The position of each operation's response among all answers, from 1.
+/// The position of each operation's answer among all answers, from 1.
 pub(crate) fn ranks(records: &[Recorded]) -> Vec<Option<usize>> {
     let mut ends: Vec<_> =
         zip(&records[1..], 1..).filter_map(|(record, index)| Some((record.return_us?, index))).collect();

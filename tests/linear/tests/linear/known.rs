@@ -28,7 +28,7 @@ fn accepted(version: u64) -> Answer {
 
 const REJECTED: Answer = Answer::Rejected(Shown { quantity: None, version: None });
 
-/// Number of responses in the shortest violation of a history that starts with quantity 10, version 1.
+/// Number of answers in the shortest violation of a history that starts with quantity 10, version 1.
 fn violation<const N: usize>(operations: [Recorded; N]) -> Option<usize> {
     let mut records = vec![Recorded::listed(STOCK, LISTED, 1)];
     records.extend(operations);

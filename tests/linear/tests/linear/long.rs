@@ -6,9 +6,8 @@ use bazaar_linear::{
     Op, Recorded, Verdict,
     stock::{Answer, Shown},
 };
-use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use crate::common::{LONG, Plan, ranks, shortest, simulated, verdict};
+use crate::common::{LONG, Plan, Random, ranks, shortest, simulated, verdict};
 
 /// A wrong answer may only become a contradiction once the operations in progress beside it are answered.
 const ANSWERS_LATER_MAX: usize = 2 * LONG.clients as usize;
@@ -24,7 +23,7 @@ fn timed(what: &str, records: &[Recorded]) -> Verdict<bazaar_linear::stock::Stat
 #[test]
 fn twenty_thousand_operations_of_an_atomic_stock_are_linearizable() {
     for seed in 0..5 {
-        let records = simulated(&mut StdRng::seed_from_u64(seed), LONG);
+        let records = simulated(&mut Random::new(seed), LONG);
         assert_eq!(shortest(&timed("good", &records)), None);
     }
 }
@@ -32,10 +31,10 @@ fn twenty_thousand_operations_of_an_atomic_stock_are_linearizable() {
 #[test]
 fn a_hundred_thousand_operations_of_an_atomic_stock_are_linearizable() {
     let plan = Plan { operations: 100_000, clients: 50, ..LONG };
-    assert_eq!(shortest(&timed("good", &simulated(&mut StdRng::seed_from_u64(1), plan))), None);
+    assert_eq!(shortest(&timed("good", &simulated(&mut Random::new(1), plan))), None);
 }
 
-/// A name, and a function that changes a response and returns whether it could.
+/// A name, and a function that changes an answer and returns whether it could.
 type Fault = (&'static str, fn(&mut Recorded) -> bool);
 
 fn shown(record: &mut Recorded) -> Option<&mut Shown> {
@@ -78,10 +77,10 @@ const FAULTS: [Fault; 6] = [
 #[test]
 fn one_wrong_answer_among_twenty_thousand_is_found_where_it_is() {
     for ((name, fault), seed) in zip(FAULTS, 10..) {
-        let mut random = StdRng::seed_from_u64(seed);
+        let mut random = Random::new(seed);
         // A small stock, so that some buys are rejected.
         let mut records = simulated(&mut random, Plan { listed: 50, ..LONG });
-        let from = records.len() / 4 + random.random_range(0..records.len() / 2);
+        let from = records.len() / 4 + random.below(records.len() as u64 / 2) as usize;
         let wrong =
             (from..records.len()).find(|index| fault(&mut records[*index])).expect("no answer can be changed this way");
         let found = shortest(&timed(name, &records)).unwrap_or_else(|| panic!("{name}: no violation found"));

@@ -155,7 +155,8 @@ async fn requests_need_a_token_in_addition_to_a_certificate() -> Result<()> {
     // Keys are visible only with the token that sent them.
     cluster.run_bazaar("check", &["check", "--records", path, "--token", "till"]).await?;
     cluster.run_bazaar("check", &["check", "--token", "shop"]).await?;
-    let bench = ["bench", "--duration-s", "1", "--warm-up-s", "0", "--connections", "4", "--token", "shop"];
+    let bench =
+        ["bench", "--duration-s", "1", "--warm-up-s", "0", "--connections", "4", "--stock", "New", "--token", "shop"];
     cluster.run_bazaar("bench", &bench).await?;
     // The tour adds a stock of its own, which only an admin may do.
     ensure!(cluster.run_bazaar("denied", &["tour", "--yes", "--token", "till"]).await.is_err(), "the tour has traded");
