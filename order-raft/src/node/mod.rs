@@ -295,6 +295,7 @@ impl Node {
             orders: self.state.totals().orders,
             cluster_version: self.state.cluster_version(),
             program_version: version::NEWEST,
+            catalog: None,
             cluster_id: Some(self.cluster_id.clone()),
             voters: status.voters,
             problems: self.problems(),

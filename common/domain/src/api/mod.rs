@@ -1,6 +1,7 @@
 //! The JSON bodies of the HTTP interfaces. Comments on types with a schema appear in the API descriptions.
 
 pub mod admin;
+pub mod leases;
 pub mod position;
 pub mod schemas;
 
@@ -296,6 +297,9 @@ pub struct Health {
     /// The newest cluster version that the replica's program supports.
     #[serde(default)]
     pub program_version: u8,
+    /// On the leader: the catalog's connection and lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catalog: Option<leases::HolderStatus>,
     /// The id of the cluster. Order numbers, versions and log indexes are only comparable within one cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
@@ -326,6 +330,7 @@ impl Health {
             orders: 0,
             cluster_version: crate::version::OLDEST,
             program_version: crate::version::NEWEST,
+            catalog: None,
             cluster_id: None,
             voters: Vec::new(),
             problems: Vec::new(),

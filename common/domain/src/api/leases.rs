@@ -1,0 +1,23 @@
+//! What the granter of a lease reports about its holders.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The catalog as the leader sees it, or a frontend as the catalog sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HolderStatus {
+    /// The round trip of its connection in microseconds, or null if it has none.
+    #[schema(required)]
+    pub round_trip_micros: Option<u64>,
+    /// What is wrong with it, for people, or null if nothing is.
+    #[schema(required)]
+    pub problem: Option<String>,
+}
+
+/// A frontend in the catalog's `GET /frontends`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FrontendStatus {
+    /// Its public listener, as `ip:port`. If that listens on all addresses, the IP address that it connects from.
+    pub public: String,
+    pub link: HolderStatus,
+}
