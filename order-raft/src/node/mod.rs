@@ -300,6 +300,7 @@ impl Node {
             voters: status.voters,
             problems: self.problems(),
             damaged_copies: data_dir::copies(&self.data),
+            ..Health::new(self.id(), status.role)
         }
     }
 

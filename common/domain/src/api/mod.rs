@@ -5,6 +5,8 @@ pub mod leases;
 pub mod position;
 pub mod schemas;
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -264,7 +266,7 @@ pub enum Role {
 }
 
 /// The health of a replica.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Health {
     /// The id of the replica.
     #[schema(value_type = u64, minimum = 1)]
@@ -312,6 +314,10 @@ pub struct Health {
     /// The number of folders with the files of earlier repairs, which an operator should look at and delete.
     #[serde(default)]
     pub damaged_copies: usize,
+    /// The measured round trip to each other replica, by its id, in milliseconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schema(value_type = BTreeMap<String, f64>)]
+    pub round_trips_ms: BTreeMap<ReplicaId, f64>,
 }
 
 impl Health {
@@ -335,6 +341,7 @@ impl Health {
             voters: Vec::new(),
             problems: Vec::new(),
             damaged_copies: 0,
+            round_trips_ms: BTreeMap::new(),
         }
     }
 
