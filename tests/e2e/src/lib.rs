@@ -6,13 +6,20 @@ pub mod browser;
 pub mod chaos;
 pub mod cluster;
 pub mod faults;
+pub mod networks;
 pub mod openapi;
 pub mod ports;
 pub mod process;
 pub mod traffic;
 pub mod wait;
 
-use std::path::Path;
+use std::{
+    fmt::Display,
+    path::Path,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use bazaar_service::process::output::print_line;
 
 pub use cluster::{Cluster, Name};
 pub use wait::wait_until;
@@ -20,4 +27,18 @@ pub use wait::wait_until;
 /// The root folder of the repository.
 pub fn project() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+}
+
+static SHOWS_DETAILS: AtomicBool = AtomicBool::new(true);
+
+/// Prints what a successful check has covered.
+fn print_detail(text: impl Display) {
+    if SHOWS_DETAILS.load(Ordering::Relaxed) {
+        print_line(text);
+    }
+}
+
+/// Turns [`print_detail`] off, for runs with many clusters.
+fn hide_details() {
+    SHOWS_DETAILS.store(false, Ordering::Relaxed);
 }

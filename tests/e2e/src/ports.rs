@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 /// Ports of one cluster.
 pub const PORTS_EACH: u16 = 30;
 /// Below the range from which the system takes ports for outgoing connections.
-const ALL_PORTS: Range<u16> = 20_000..30_000;
+pub(crate) const ALL_PORTS: Range<u16> = 20_000..30_000;
 
 /// A block of ports, reserved until this is dropped.
 #[derive(Debug)]

@@ -8,8 +8,10 @@ use std::{
 use anyhow::{Result, bail, ensure};
 use bazaar_service::process::{output, output::print_line, start::exit_code};
 use bazaar_tests::{
+    Cluster,
     chaos::{Chaos, Fault, Report, prepare_cluster},
     cluster::FRONTENDS_MAX,
+    networks::{self, Options},
     process::interrupted,
 };
 use clap::Parser;
@@ -18,6 +20,7 @@ use clap::Parser;
 const ROUND_MAX: Duration = Duration::from_secs(180);
 /// No new round starts if less time than this is left.
 const ROUND_MIN: Duration = Duration::from_secs(20);
+const RANDOM_ONLY: [&str; 4] = ["minutes", "seed", "faults", "frontends"];
 
 /// Injects random faults into a cluster under load, and checks everything that its clients saw.
 ///
@@ -36,6 +39,14 @@ struct Arguments {
     /// Number of frontends.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=i64::from(FRONTENDS_MAX)))]
     frontends: u16,
+    /// Instead of random faults, give every link every fault in every direction.
+    #[arg(long, group = "mode", conflicts_with_all = RANDOM_ONLY)]
+    matrix: bool,
+    /// Instead of random faults, measure distance, slow parts and failovers, also of etcd.
+    #[arg(long, group = "mode", conflicts_with_all = RANDOM_ONLY)]
+    table: bool,
+    #[command(flatten)]
+    options: Options,
 }
 
 // One thread for the clients, like in the tests (`tests/e2e/tests/e2e/chaos.rs`).
@@ -45,7 +56,13 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments) -> Result<()> {
-    let Arguments { minutes, seed, faults, frontends } = arguments;
+    let Arguments { minutes, seed, faults, frontends, matrix, table, options } = arguments;
+    if matrix {
+        return networks::matrix::run(&options);
+    }
+    if table {
+        return networks::table::run(&options);
+    }
     ensure!(
         minutes > 0.0 && minutes < 100_000.0,
         "--minutes: expected a number above 0 and below 100000, got {minutes}"
@@ -56,7 +73,9 @@ async fn run(arguments: Arguments) -> Result<()> {
     for seed in seed.. {
         let end_of_round = end.min(Instant::now() + ROUND_MAX);
         print_line(format_args!("seed {seed}: {frontends} frontends, {} kinds of faults", faults.len()));
-        let round = run_round(seed, &faults, frontends, end_of_round);
+        let mut cluster = prepare_cluster(frontends)?;
+        cluster.programs.clone_from(&options.programs);
+        let round = run_round(cluster, seed, &faults, end_of_round);
         tokio::select! {
             report = round => all.merge(report?),
             result = interrupted() => return result,
@@ -69,10 +88,11 @@ async fn run(arguments: Arguments) -> Result<()> {
     Ok(())
 }
 
-async fn run_round(seed: u64, faults: &[Fault], frontends: u16, end: Instant) -> Result<Report> {
-    let Some(mut chaos) = Chaos::start_with_all_faults(prepare_cluster(frontends)?, seed).await? else {
+async fn run_round(cluster: Cluster, seed: u64, faults: &[Fault], end: Instant) -> Result<Report> {
+    let Some(mut chaos) = Chaos::start_with_all_faults(cluster, seed).await? else {
         bail!("this machine does not support all faults; the line above names the reason");
     };
+    chaos.judge_speed().await?;
     if let Err(error) = chaos.inject_until(faults, end).await {
         print_line(format_args!("{}\n{error:#}", chaos.report()));
         bail!("the round with seed {seed} failed, see above; {}", chaos.keep_folder());

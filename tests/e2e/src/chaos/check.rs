@@ -21,6 +21,8 @@ pub enum Check {
     Orders,
     /// The cluster did not recover from a fault in time.
     Recovery,
+    /// Clients of healthy parts lost more than half of their rate.
+    Speed,
     /// Trades stopped without a replica, although the status said that the cluster could lose one.
     Status,
     /// A replica kept running after a failed sync.
@@ -57,6 +59,7 @@ impl fmt::Display for Check {
             Self::Quantities => "quantities",
             Self::Orders => "orders on the replicas",
             Self::Recovery => "recovery",
+            Self::Speed => "speed",
             Self::Status => "promise of the status",
             Self::FailedSync => "exit after a failed sync",
             Self::Exits => "exit of processes",

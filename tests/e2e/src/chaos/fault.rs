@@ -48,6 +48,16 @@ faults! {
     LeaderCatalog = "leader-catalog",
     /// Cuts the link between a frontend and the catalog.
     FrontendCatalog = "frontend-catalog",
+    /// Drops all packets that a process sends, receives, or both.
+    Silent = "silent",
+    /// Delays the packets of a process.
+    Distance = "distance",
+    /// Limits the bandwidth of a process.
+    Narrow = "narrow",
+    /// Drops the large packets of a process.
+    SmallMtu = "small-mtu",
+    /// Drops the packets of a process in every other second.
+    Flapping = "flapping",
     /// Drops some of the packets that a host sends or receives.
     Loss = "loss",
     /// Delays connections.

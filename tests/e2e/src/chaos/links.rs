@@ -2,16 +2,17 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, net::IpAddr, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rand::{RngExt, seq::SliceRandom};
 
-use super::{Chaos, Fault, happened};
+use super::{Chaos, Check, Fault, happened};
 use crate::{
     Cluster, Name,
     cluster::REPLICAS,
     faults::{
-        network::{Host, Network, OBSERVER},
+        network::{Direction, Host, Network, OBSERVER},
         proxy::{Proxy, ProxyFault},
+        shaper::LinkFault,
     },
     wait_until,
 };
@@ -150,6 +151,33 @@ impl Chaos {
     pub(super) async fn cut_frontend_from_catalog(&mut self) -> Result<String> {
         let frontend = self.pick_frontend();
         self.partition(&[frontend], &[Name::Catalog]).await
+    }
+
+    /// Gives all links of one process a fault. If it is the only fault, the clients of the others must keep their speed.
+    pub(super) async fn disturb_links(&mut self, fault: LinkFault) -> Result<String> {
+        let victim = self.pick_process().await?;
+        let (direction, time) = (self.pick(&[Direction::Out, Direction::In, Direction::Both]), self.time());
+        let is_judged = self.healthy_rates.is_some() && self.second_fault.is_none();
+        let before = if is_judged { Some(self.traffic.rates().await) } else { None };
+        let all: Vec<Host> = self.cluster.names().map(Cluster::host).collect();
+        self.network()?.disturb(&[Cluster::host(victim)], direction, &all, fault)?;
+        let mut evidence = format!("{victim}, {direction:?}").to_lowercase();
+        if let Some(before) = before {
+            let speed = self.traffic.speed_during_fault(&before, &[victim]).await?;
+            write!(evidence, ", {speed}")?;
+            ensure!(speed.is_enough(), Check::Speed.failed(evidence));
+        } else if self.second_fault.is_some() {
+            self.sustain(time).await?;
+        } else {
+            // The promise of the status is not tested: some of these faults show only once an idle link is needed.
+            tokio::time::sleep(time).await;
+        }
+        let counts = wait_until(format!("a packet takes a faulty link of {victim}"), || async {
+            Some(self.network().ok()?.link_counts()).filter(|counts| counts.bytes > 0)
+        });
+        let counts = self.traffic.fail_fast(counts).await?;
+        self.network()?.heal()?;
+        Ok(format!("{evidence}, {} packets affected", counts.affected))
     }
 
     pub(super) async fn lose_packets(&mut self) -> Result<String> {

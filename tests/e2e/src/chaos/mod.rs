@@ -34,8 +34,10 @@ use crate::{
     faults::{
         disk::{SmallDisk, copy_folder},
         proxy::LateDeliveries,
+        shaper::LinkFault,
     },
-    traffic::{AllowedFailures, Traffic},
+    networks::cell,
+    traffic::{AllowedFailures, Traffic, speed::Rates},
 };
 
 pub use check::Check;
@@ -68,7 +70,7 @@ fn prepare_cluster_with(frontends: u16, extra_config: &str) -> Result<Cluster> {
 pub struct Chaos {
     // Dropped before the cluster, in whose folder it is mounted.
     small_disk: Option<SmallDisk>,
-    cluster: Cluster,
+    pub(crate) cluster: Cluster,
     pub traffic: Traffic,
     rng: StdRng,
     report: Report,
@@ -85,6 +87,8 @@ pub struct Chaos {
     recovery: Recovery,
     /// Requests that may arrive after their fault has ended.
     late_deliveries: LateDeliveries,
+    /// The rates before the first fault, if speed is judged.
+    healthy_rates: Option<Rates>,
 }
 
 impl Chaos {
@@ -96,7 +100,11 @@ impl Chaos {
                 traffic.add_frontend(format!("frontend {number}"), cluster.url_of(name), AllowedFailures::Lost);
             }
         }
-        Ok(Self {
+        Ok(Self::with_traffic(cluster, traffic, seed))
+    }
+
+    pub(crate) fn with_traffic(cluster: Cluster, traffic: Traffic, seed: u64) -> Self {
+        Self {
             small_disk: None,
             cluster,
             traffic,
@@ -109,13 +117,18 @@ impl Chaos {
             restored_links: Vec::new(),
             recovery: Recovery::default(),
             late_deliveries: LateDeliveries::default(),
-        })
+            healthy_rates: None,
+        }
     }
 
     /// Starts a cluster that supports all faults: each process has its own network namespace and the shim, and one replica has
     /// a small disk. Prints the reason and returns `None` if this machine does not allow that.
     pub async fn start_with_all_faults(mut cluster: Cluster, seed: u64) -> Result<Option<Self>> {
-        if !cluster.create_network()? || !cluster.network()?.can_filter() || !cluster.load_shim()? {
+        if !cluster.create_network()?
+            || !cluster.network()?.can_filter()
+            || !cluster.network()?.can_disturb()
+            || !cluster.load_shim()?
+        {
             return Ok(None);
         }
         let small = cluster.data(Name::Replica(SMALL_DISK_REPLICA));
@@ -161,6 +174,7 @@ impl Chaos {
         self.wait_started().await?;
         self.traffic.wait_trades().await?;
         self.check_all_running()?;
+        self.check_speed_recovers().await?;
         self.traffic.check_history()
     }
 
@@ -185,6 +199,11 @@ impl Chaos {
             Fault::Bridge => self.cut_two_replicas().await,
             Fault::LeaderCatalog => self.cut_leader_from_catalog().await,
             Fault::FrontendCatalog => self.cut_frontend_from_catalog().await,
+            Fault::Silent => self.disturb_links(LinkFault::Silent).await,
+            Fault::Distance => self.disturb_links(cell::DELAYED).await,
+            Fault::Narrow => self.disturb_links(cell::NARROW).await,
+            Fault::SmallMtu => self.disturb_links(cell::SMALL_MTU).await,
+            Fault::Flapping => self.disturb_links(cell::FLAPPING).await,
             Fault::Loss => self.lose_packets().await,
             Fault::Delay | Fault::Reset | Fault::HalfClose | Fault::Replay | Fault::Hold => {
                 self.disturb_connections(fault).await

@@ -44,6 +44,21 @@ impl Chaos {
         Ok(())
     }
 
+    /// Measures the rates of the healthy cluster, and from now on fails if clients lose more than half of them. Tests do not
+    /// call this, since they may share the machine with other work.
+    pub async fn judge_speed(&mut self) -> Result<()> {
+        self.traffic.wait_trades_and_lookups().await?;
+        self.healthy_rates = Some(self.traffic.rates().await);
+        Ok(())
+    }
+
+    pub(super) async fn check_speed_recovers(&self) -> Result<()> {
+        let Some(healthy) = &self.healthy_rates else { return Ok(()) };
+        let speed = self.traffic.speed_after_fault(healthy).await?;
+        ensure!(speed.is_enough(), Check::Speed.failed(format!("only {speed} after the fault")));
+        Ok(())
+    }
+
     /// Starts a process without waiting. It must be ready before the next fault.
     pub(super) fn launch(&mut self, name: Name) -> Result<()> {
         self.starting.insert(name);
@@ -58,7 +73,7 @@ impl Chaos {
         Ok(())
     }
 
-    pub(super) fn check_all_running(&mut self) -> Result<()> {
+    pub(crate) fn check_all_running(&mut self) -> Result<()> {
         for name in self.cluster.names() {
             let is_gone = self.cluster.has_exited(name)?;
             ensure!(!is_gone, Check::Exits.failed(format!("{name} exited by itself")));

@@ -5,10 +5,9 @@ use bazaar_order_raft::state_machine::{
     snapshot::current_generation,
     store::{Row, StateDb},
 };
-use bazaar_service::process::output::print_line;
 
 use super::{Cluster, Name, REPLICAS};
-use crate::wait_until;
+use crate::{print_detail, wait_until};
 
 impl Cluster {
     /// Waits until all replicas have applied the same log entries, kills all processes, and compares the databases row by row:
@@ -39,7 +38,7 @@ impl Cluster {
                 difference(first, &stored)
             );
         }
-        print_line(format_args!(
+        print_detail(format_args!(
             "all replicas store the same {} rows at log index {applied}",
             rows.map_or(0, |rows| rows.len())
         ));

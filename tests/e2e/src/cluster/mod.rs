@@ -84,6 +84,8 @@ pub struct Cluster {
     frontends: u16,
     /// Certificates are in the folder `certs`.
     uses_tls: bool,
+    /// The token that all requests and commands of the test carry.
+    token: Option<&'static str>,
     /// The rule of `tests/mutants.patch` that all processes break.
     mutant: Option<&'static str>,
     /// Preloaded into each process to inject disk and clock faults.
@@ -212,6 +214,7 @@ impl Cluster {
             extra_config,
             frontends: 1,
             uses_tls: false,
+            token: None,
             mutant: None,
             shim: None,
             programs: None,

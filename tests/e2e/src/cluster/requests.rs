@@ -134,7 +134,8 @@ impl Cluster {
     pub fn start_bazaar(&self, output: &str, arguments: &[&str]) -> Result<Process> {
         let config = self.config();
         let url = self.url();
-        let common = ["--url", &url, "--config", config.to_str().context("the path is not UTF-8")?];
+        let mut common = vec!["--url", &url, "--config", config.to_str().context("the path is not UTF-8")?];
+        common.extend(self.token.into_iter().flat_map(|token| ["--token", token]));
         Process::start(&self.program("bazaar"), common.iter().chain(arguments), &self.folder().join(output))
     }
 

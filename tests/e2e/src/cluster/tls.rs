@@ -1,11 +1,12 @@
 //! Clusters with TLS on all listeners.
 
-use std::{fmt::Write as _, process::Command};
+use std::{fmt::Write as _, fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::security::tls::Connector;
+use bazaar_service::security::{auth::tokens::hash, tls::Connector};
+use reqwest::header::{AUTHORIZATION, HeaderMap};
 
-use super::{Cluster, REPLICAS, REQUEST_TIMEOUT};
+use super::{Cluster, Name, REPLICAS, REQUEST_TIMEOUT};
 use crate::process::binary;
 
 impl Cluster {
@@ -30,8 +31,21 @@ impl Cluster {
         self.uses_tls = true;
         let operator = (self.certificate("operator.pem"), self.certificate("operator.key"));
         let connector = Connector::load(self.certificate("authority.pem"), Some(operator))?;
-        self.client = connector.client_builder().timeout(REQUEST_TIMEOUT).build()?;
+        let mut headers = HeaderMap::new();
+        if let Some(token) = self.token {
+            headers.insert(AUTHORIZATION, format!("Bearer {token}").parse()?);
+        }
+        self.client = connector.client_builder().default_headers(headers).timeout(REQUEST_TIMEOUT).build()?;
         Ok(())
+    }
+
+    /// Like [`Self::enable_tls`], and requires tokens. The test uses one that may trade and administer.
+    pub fn enable_tls_and_tokens(&mut self) -> Result<()> {
+        let hash = hash(self.token.insert("test"));
+        let entry = format!("[[token]]\nname = \"test\"\nhash = \"{hash}\"\nscopes = [\"trade\", \"admin\"]\n");
+        fs::write(self.folder().join("tokens.toml"), entry)?;
+        self.extra_config.push_str("\n[auth]\ntokens = \"tokens.toml\"");
+        self.enable_tls()
     }
 
     /// Path of a file in the folder `certs`.
@@ -42,11 +56,16 @@ impl Cluster {
     /// Runs `bazaar certs init` or `renew`.
     pub fn make_certificates(&self, action: &str) -> Result<()> {
         let (config, dir) = (self.config(), self.folder().join("certs"));
-        let command = Command::new(binary("bazaar"))
+        // The configuration names only the first frontend.
+        let hosts = self.network.iter().flat_map(|network| {
+            (2..=self.frontends).map(|number| format!("--host={}", network.address(Self::host(Name::Frontend(number)))))
+        });
+        let command = Command::new(binary(&self.program("bazaar")))
             .args(["certs", action, "--config"])
             .arg(config)
             .arg("--dir")
             .arg(dir)
+            .args(hosts)
             .output();
         let output = command.context("cannot start bazaar")?;
         ensure!(output.status.success(), "bazaar certs {action} failed: {}", String::from_utf8_lossy(&output.stderr));

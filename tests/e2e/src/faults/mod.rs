@@ -3,4 +3,5 @@
 pub mod disk;
 pub mod network;
 pub mod proxy;
+pub mod shaper;
 pub mod shim;

@@ -1,5 +1,5 @@
-//! A virtual network: one network namespace per host, joined by a bridge. Links between hosts can be cut in one or both
-//! directions. This needs Linux, root and `ip` (iproute2).
+//! A virtual network: one network namespace per host, joined by a bridge. Links between hosts can be cut or disturbed in
+//! one or both directions. This needs Linux, root and `ip` (iproute2).
 
 use std::{
     fmt::Write as _,
@@ -9,16 +9,22 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::Path,
     process::{Command, Stdio, id},
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use anyhow::{Context, Result, ensure};
 use bazaar_service::process::output::print_line;
+use parking_lot::Mutex;
+
+use super::shaper::{self, LinkCounts, LinkFault, Shaper};
 
 /// Followed by the process id of the test.
 const NAMESPACE_PREFIX: &str = "bazaar-";
 const NAMESPACES: &str = "/run/netns";
-/// The test itself. Its links are never cut.
+/// The test itself. Its links are disturbed only if it is named.
 pub const OBSERVER: Host = Host(254);
 /// A hardware address that no host has: the bridge sends such a frame to all hosts, and each discards it.
 const NOBODY: u8 = 255;
@@ -37,6 +43,14 @@ static CREATED: AtomicUsize = AtomicUsize::new(0);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Host(pub u8);
 
+/// Which packets a fault affects, seen from the hosts that are named first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    Out,
+    In,
+    Both,
+}
+
 /// Hosts that reach each other and the test. Dropping it removes them.
 ///
 /// To cut a link, the sender gets a wrong hardware address for the receiver, so packets disappear silently, as in a real
@@ -49,6 +63,8 @@ pub struct Network {
     hosts: Vec<Host>,
     /// Whether the link of the test exists.
     has_own_link: bool,
+    /// Started when the first link is disturbed.
+    shaper: OnceLock<Arc<Mutex<Shaper>>>,
 }
 
 impl Network {
@@ -61,7 +77,7 @@ impl Network {
         let number = CREATED.fetch_add(1, Ordering::Relaxed);
         let (subnet, name) = (free_subnet(number)?, format!("{NAMESPACE_PREFIX}{}-{number}", id()));
         // From here on, dropping the network removes what exists of it.
-        let mut network = Self { name, subnet, hosts: hosts.to_vec(), has_own_link: false };
+        let mut network = Self { name, subnet, hosts: hosts.to_vec(), has_own_link: false, shaper: OnceLock::new() };
         if let Err(error) = network.create_first_link() {
             let message = format!("{error:#}");
             return if NOT_PERMITTED.iter().any(|text| message.contains(text)) {
@@ -154,7 +170,7 @@ impl Network {
 
     /// Drops all packets from one host to another. The other direction keeps working.
     pub fn cut(&self, from: Host, to: Host) -> Result<()> {
-        self.configure(from, &self.neighbour("eth0", to, NOBODY))
+        self.route(from, &[to], |_| NOBODY)
     }
 
     /// Cuts all links between two groups of hosts, in both directions.
@@ -173,14 +189,59 @@ impl Network {
         self.partition(&[host], &self.hosts)
     }
 
-    /// Restores all links.
-    pub fn heal(&self) -> Result<()> {
-        for from in &self.hosts {
-            let others = self.hosts.iter().filter(|to| *to != from);
-            let lines: Vec<String> = others.map(|to| self.neighbour("eth0", *to, to.0)).collect();
-            self.configure(*from, &lines.join("\n"))?;
+    /// Whether [`Self::disturb`] works on this machine. Prints the reason if not.
+    pub fn can_disturb(&self) -> bool {
+        let opened = fs::File::open("/dev/net/tun");
+        if let Err(error) = &opened {
+            print_line(format_args!("skipped: cannot open /dev/net/tun: {error}"));
+        }
+        opened.is_ok()
+    }
+
+    /// Gives each link between two groups of hosts a fault, in place of the one it had. Open connections are affected too.
+    pub fn disturb(&self, these: &[Host], direction: Direction, those: &[Host], fault: LinkFault) -> Result<()> {
+        let mut links: Vec<(Host, &[Host])> = Vec::new();
+        if direction != Direction::In {
+            links.extend(these.iter().map(|from| (*from, those)));
+        }
+        if direction != Direction::Out {
+            links.extend(those.iter().map(|from| (*from, these)));
+        }
+        let shaper = self.shaper()?;
+        for (from, receivers) in &links {
+            self.route(*from, receivers, |_| shaper::ADDRESS)?;
+        }
+        // Only now, so that the fault begins on all links at the same moment.
+        let mut shaper = shaper.lock();
+        for (from, receivers) in links {
+            receivers.iter().for_each(|to| shaper.set(from.0, to.0, fault));
         }
         Ok(())
+    }
+
+    fn shaper(&self) -> Result<&Mutex<Shaper>> {
+        if let Some(shaper) = self.shaper.get() {
+            return Ok(shaper);
+        }
+        let (device, shaper) = (format!("{}s", self.own_link()), Arc::default());
+        shaper::start(&device, Arc::clone(&shaper))?;
+        ip(&["link", "set", &device, "netns", &self.bridge()], "")?;
+        ip(&["-n", &self.bridge(), "link", "set", &device, "txqueuelen", "10000", "master", "bridge", "up"], "")?;
+        Ok(self.shaper.get_or_init(|| shaper))
+    }
+
+    /// What was sent over disturbed links since the last [`Self::heal`].
+    pub fn link_counts(&self) -> LinkCounts {
+        self.shaper.get().map(|shaper| shaper.lock().counts).unwrap_or_default()
+    }
+
+    /// Restores all links.
+    pub fn heal(&self) -> Result<()> {
+        if let Some(shaper) = self.shaper.get() {
+            *shaper.lock() = Shaper::default();
+        }
+        let all = [&self.hosts[..], &[OBSERVER]].concat();
+        all.iter().try_for_each(|from| self.route(*from, &all, |to| to.0))
     }
 
     /// Whether packet filters can be set. Prints the reason if not.
@@ -220,8 +281,17 @@ impl Network {
         self.command_prefix(host).into_iter().chain(command.iter().map(|word| (*word).to_owned())).collect()
     }
 
-    fn configure(&self, host: Host, lines: &str) -> Result<()> {
-        ip(&["-n", &self.namespace(host), "-batch", "-"], &format!("{lines}\n"))
+    /// Sets the hardware address to which a host sends its packets for each of these receivers.
+    fn route(&self, from: Host, receivers: &[Host], hardware_address: impl Fn(Host) -> u8) -> Result<()> {
+        let lines = |link: &str| -> String {
+            let others = receivers.iter().filter(|to| **to != from);
+            others.map(|to| self.neighbour(link, *to, hardware_address(*to)) + "\n").collect()
+        };
+        if from == OBSERVER {
+            ip(&["-batch", "-"], &lines(&self.own_link()))
+        } else {
+            ip(&["-n", &self.namespace(from), "-batch", "-"], &lines("eth0"))
+        }
     }
 }
 

@@ -33,6 +33,11 @@ const SCARCE_TRADERS: u64 = 2;
 const TRADE_PAUSE: Duration = Duration::from_millis(4);
 const LOOKUP_PAUSE: Duration = Duration::from_millis(4);
 const PAUSE: Duration = Duration::from_millis(25);
+/// Pauses of the steady load: for trades and lookups, and for all other requests.
+const STEADY_PAUSE: Duration = Duration::from_millis(20);
+const RARE_PAUSE: Duration = Duration::from_millis(500);
+/// Orders of a batch that needs large packets on its way.
+const LARGE_BATCH: u64 = 20;
 /// One of this many trades is sent a second time.
 const RESEND_EVERY: u64 = 7;
 /// Distance between the first numbers of two clients, so that their keys differ.
@@ -58,6 +63,17 @@ pub(super) fn spawn_readers(endpoint: &Arc<Endpoint>, clients: &mut JoinSet<()>)
         clients.spawn(repeat(Arc::clone(endpoint), 0, LOOKUP_PAUSE, move |endpoint, _| look_up(endpoint, stock)));
     }
     clients.spawn(repeat(Arc::clone(endpoint), 0, PAUSE, list));
+}
+
+/// Starts one client that trades, one that looks up, and some that rarely send or receive larger messages.
+pub(super) fn spawn_steady(endpoint: &Arc<Endpoint>, clients: &mut JoinSet<()>) {
+    let look_up_next = |endpoint, number| look_up(endpoint, STOCKS[number as usize % STOCKS.len()]);
+    clients.spawn(repeat(Arc::clone(endpoint), 0, STEADY_PAUSE, trade));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, STEADY_PAUSE, look_up_next));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, trade_batch));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, list));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, page));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, read_order));
 }
 
 /// Repeats an action with increasing numbers until the traffic stops or the action fails.
@@ -117,6 +133,14 @@ async fn trade_pair(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
     send_until_answered(&endpoint, &PAIR.map(|stock| Order { key: key(stock), stock, side: "buy", quantity: 1 }))
         .await
         .map(drop)
+}
+
+/// Buys both stocks of the pair several times in one batch.
+async fn trade_batch(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
+    let key = |item| format!("{}/batch/{number}/{item}", endpoint.recorder.name());
+    let items = (0..LARGE_BATCH).zip(PAIR.into_iter().cycle());
+    let orders: Vec<_> = items.map(|(item, stock)| Order { key: key(item), stock, side: "buy", quantity: 1 }).collect();
+    send_until_answered(&endpoint, &orders).await.map(drop)
 }
 
 /// Buys most of the scarce stock and sells it again. Sends some of the purchases a second time, accepted or not.

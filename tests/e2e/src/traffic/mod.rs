@@ -5,6 +5,7 @@ mod endpoint;
 pub mod history;
 pub mod quantities;
 pub mod recorder;
+pub mod speed;
 
 use std::{
     fs,
@@ -17,15 +18,15 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use bazaar_linear::{Bounds, Recorded, Report, Verdict, by_stock};
-use bazaar_service::process::output::print_line;
 use tokio::{task::JoinSet, time::timeout};
 
 pub use self::endpoint::{AllowedFailures, Endpoint};
 use self::endpoint::{ClientErrors, Counter, PROGRESS_MIN, Shared};
 use crate::{
-    Cluster,
+    Cluster, Name,
     chaos::Check,
     cluster::{LISTED_QUANTITY, STOCKS as LISTED},
+    print_detail,
     traffic::{history::Violation, quantities::LISTED_VERSION, recorder::Recorder},
     wait::WAIT_MAX,
 };
@@ -43,21 +44,38 @@ pub struct Traffic {
 
 impl Traffic {
     pub fn new() -> Result<Self> {
-        let shared =
-            Shared { recorder: Recorder::new()?, errors: ClientErrors::default(), stopped: AtomicBool::new(false) };
-        Ok(Self { shared: Arc::new(shared), endpoints: Vec::new(), clients: JoinSet::new() })
+        Ok(Self::with_recorder(Recorder::new()?))
+    }
+
+    fn with_recorder(recorder: Recorder) -> Self {
+        let shared = Shared { recorder, errors: ClientErrors::default(), stopped: AtomicBool::new(false) };
+        Self { shared: Arc::new(shared), endpoints: Vec::new(), clients: JoinSet::new() }
+    }
+
+    /// Starts a light load at every frontend. Its rates depend on the cluster's latency, and little on free processor time.
+    pub fn steady(cluster: &Cluster) -> Self {
+        let mut traffic = Self::with_recorder(Recorder::with_client(cluster.client().clone()));
+        for name in cluster.names().filter(|name| matches!(name, Name::Frontend(_))) {
+            let required = &[Counter::Trades, Counter::Lookups, Counter::Hits];
+            let endpoint = traffic.open(name.to_string(), cluster.url_of(name), AllowedFailures::Lost, required);
+            clients::spawn_steady(&endpoint, &mut traffic.clients);
+        }
+        traffic
     }
 
     /// Starts clients of all kinds at a frontend.
     pub fn add_frontend(&mut self, name: impl Into<String>, url: String, allowed: AllowedFailures) -> Arc<Endpoint> {
         let endpoint = self.open(name.into(), url, allowed, Counter::FRONTEND);
+        clients::spawn_readers(&endpoint, &mut self.clients);
         clients::spawn_traders(&endpoint, &mut self.clients);
         endpoint
     }
 
     /// Starts clients that look up and list stocks at the catalog.
     pub fn add_catalog(&mut self, name: impl Into<String>, url: String, allowed: AllowedFailures) -> Arc<Endpoint> {
-        self.open(name.into(), url, allowed, Counter::CATALOG)
+        let endpoint = self.open(name.into(), url, allowed, Counter::CATALOG);
+        clients::spawn_readers(&endpoint, &mut self.clients);
+        endpoint
     }
 
     fn open(
@@ -69,7 +87,6 @@ impl Traffic {
     ) -> Arc<Endpoint> {
         let recorder = self.shared.recorder.for_endpoint(name, url);
         let endpoint = Arc::new(Endpoint::new(recorder, allowed, required, Arc::clone(&self.shared)));
-        clients::spawn_readers(&endpoint, &mut self.clients);
         self.endpoints.push(Arc::clone(&endpoint));
         endpoint
     }
@@ -130,7 +147,7 @@ impl Traffic {
             let report = Report::on(history, &Bounds::default());
             match report.verdict {
                 Verdict::Ok => {
-                    print_line(&report);
+                    print_detail(&report);
                 }
                 Verdict::Violation(_) => {
                     return Err(anyhow::Error::from(Violation(report.to_string())).context(Check::Linearizability));
@@ -166,7 +183,7 @@ impl Traffic {
         self.shared.fail_fast(async { all_ended.await.context("a client did not stop in time")? }).await?;
         self.check_history()?;
         for endpoint in &self.endpoints {
-            print_line(endpoint.summary());
+            print_detail(endpoint.summary());
         }
         quantities::check(self.shared.recorder.history(), cluster).await.context(Check::Quantities)?;
         let records = cluster.folder().join("accepted");

@@ -3,11 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::process::output::print_line;
 use reqwest::StatusCode;
 use serde_json::Value;
 
-use crate::{Cluster, cluster::LISTED_QUANTITY, traffic::history::History, wait_until};
+use crate::{Cluster, cluster::LISTED_QUANTITY, print_detail, traffic::history::History, wait_until};
 
 const PAGE_ORDERS: u64 = 1_000;
 /// The version of a stock that was never traded.
@@ -30,7 +29,7 @@ pub async fn check(history: &History, cluster: &Cluster) -> Result<()> {
             "{stock} at version {version}: clients saw the quantity {quantity}, but the orders give {known:?}"
         );
     }
-    print_line(format_args!(
+    print_detail(format_args!(
         "{} observations, {} orders and {} quantities match",
         history.len(),
         orders.len(),

@@ -114,9 +114,13 @@ pub struct Recorder {
 impl Recorder {
     /// Creates a recorder with an empty history and no endpoint.
     pub fn new() -> Result<Self> {
-        let client = bazaar_service::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
+        Ok(Self::with_client(bazaar_service::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?))
+    }
+
+    /// Like [`Self::new`], with a client that has certificates or a token.
+    pub fn with_client(client: reqwest::Client) -> Self {
         let (history, operations, accepted) = Default::default();
-        Ok(Self { client, history, operations, accepted, name: String::new(), url: String::new() })
+        Self { client, history, operations, accepted, name: String::new(), url: String::new() }
     }
 
     /// A recorder for an endpoint, with the same history.

@@ -5,6 +5,7 @@ mod crashes;
 mod failover;
 mod histories;
 mod limits;
+mod networks;
 mod partitions;
 mod quorum;
 mod shim;
