@@ -85,7 +85,8 @@ pub async fn run(
         None => None,
     };
     let lookups = Arc::new(Lookups::new(config.frontend.cache_size, clock, catalog.clone(), log));
-    let (gateway, mut gateway_task) = Gateway::start(&config, tls.caller(), clock);
+    let public_address = listeners.public.local_addr().context("cannot read the address of the public listener")?;
+    let (gateway, contact, mut gateway_task) = Gateway::start(&config, tls.caller(), clock);
     let internal = listeners.internal.local_addr().context("cannot read the address of the internal listener")?;
     let internal_address = advertised(internal, config.frontend.internal_advertised.as_deref())?;
     let lease = LeaseRenewer::new(Arc::clone(&lookups), tls.caller(), Arc::clone(&config), internal_address);
@@ -133,7 +134,9 @@ pub async fn run(
     let internal = serve(listener, routes, limits, shutdown.clone());
     let admin = serve(tls.internal(listeners.admin), http::admin_routes(app), limits, shutdown.clone());
     let serving = async {
-        let (public, internal, admin, ()) = tokio::join!(public, internal, admin, lease.run(shutdown.clone()));
+        let contact = contact.run(public_address, shutdown.clone());
+        let (public, internal, admin, (), ()) =
+            tokio::join!(public, internal, admin, contact, lease.run(shutdown.clone()));
         public.and(internal).and(admin).context("a listener failed")
     };
     let result = tokio::select! {

@@ -8,6 +8,7 @@ use bazaar_domain::{
     api::{
         BootstrapStep, BootstrapView, Data, DigestView, Health, MemberChange, Members, Role, ServiceAddress, StockView,
         admin::{Inventory, ListingReceipt, ListingRequest, Transfer},
+        leases::FrontendStatus,
     },
     config::{ClusterConfig, ReplicaConfig},
     internal::headers,
@@ -29,7 +30,7 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 const CONTENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a backup: the replica reads its whole state before it answers.
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
-/// For a change of the members or of a stock: longer than the server's own timeout.
+/// For a change of the leader, the members or a stock: longer than the server's own timeout.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long to wait until all replicas are running and up to date.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -90,7 +91,7 @@ impl Replica {
 
     /// `POST /admin/transfer`: makes this leader hand its leadership to another replica.
     pub async fn transfer(&self, to: ReplicaId) -> Result<(), Failure> {
-        self.post::<Transfer>("/admin/transfer", &Transfer { to }, LOOK_TIMEOUT).await.map(drop)
+        self.post::<Transfer>("/admin/transfer", &Transfer { to }, CHANGE_TIMEOUT).await.map(drop)
     }
 
     /// `GET /admin/backup`. The body of the response is the backup.
@@ -190,11 +191,10 @@ pub async fn ready(caller: &Caller, base: &str) -> Result<(), Failure> {
     successful(response).await.map(drop)
 }
 
-/// Whether the frontend at `base` says that it cannot reach a replica.
-pub async fn is_cut_off(caller: &Caller, base: &str, replica: ReplicaId) -> bool {
-    let request = caller.http().get(format!("{base}/readyz?replica={replica}")).timeout(LOOK_TIMEOUT);
-    let Ok(response) = dns::send(request).await else { return false };
-    successful(response).await.is_err_and(|failure| failure.kind() == Some(bazaar_domain::ErrorKind::NoQuorum))
+/// `GET /frontends` of the catalog.
+pub async fn catalog_frontends(caller: &Caller, catalog: &Address) -> Result<Vec<FrontendStatus>, Failure> {
+    let body: Data<Vec<FrontendStatus>> = get_json(caller, &caller.url(catalog, "/frontends"), LOOK_TIMEOUT).await?;
+    Ok(body.data)
 }
 
 /// Waits until one replica leads and all others follow it closely. Returns the leader.

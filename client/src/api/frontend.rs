@@ -267,10 +267,20 @@ impl BufferedResponse {
     }
 }
 
+/// The request's timeout applies to the head of the response and to each part of its body, so that a long list can cross
+/// a narrow link.
 async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> {
-    let response = successful(dns::send(request).await?).await?;
-    let headers = response.headers().clone();
-    Ok(BufferedResponse { headers, body: response.bytes().await?.to_vec() })
+    let (client, request) = request.build_split();
+    let mut request = request?;
+    let limit = request.timeout_mut().take().unwrap_or(READ_TIMEOUT);
+    dns::prefetch(request.url()).await;
+    let head = async { successful(client.execute(request).await?).await };
+    let mut response = timeout(limit, head).await.map_err(|_| Failure::Timeout)??;
+    let mut body = Vec::new();
+    while let Some(chunk) = timeout(limit, response.chunk()).await.map_err(|_| Failure::Timeout)?? {
+        body.extend_from_slice(&chunk);
+    }
+    Ok(BufferedResponse { headers: response.headers().clone(), body })
 }
 
 /// Returns a successful response as it is, and any other one as an error.

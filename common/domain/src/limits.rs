@@ -22,3 +22,5 @@ pub const BATCH_BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// For requests between processes. Fits an inventory of [`STOCKS_MAX`] stocks.
 pub const INTERNAL_BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub const STOCKS_MAX: usize = 200_000;
+/// The body of a request may take as long as it needs at this rate, which is 128 kbit/s.
+pub const BODY_BYTES_PER_SECOND_MIN: usize = 16_000;

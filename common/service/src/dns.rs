@@ -122,11 +122,16 @@ pub async fn connect(address: &str) -> io::Result<TcpStream> {
 pub async fn send(request: reqwest::RequestBuilder) -> reqwest::Result<reqwest::Response> {
     let (client, request) = request.build_split();
     let request = request?;
-    if let Some(host) = request.url().domain().filter(|host| !NAMES.is_known(host)) {
+    prefetch(request.url()).await;
+    client.execute(request).await
+}
+
+/// Waits for the first lookup of the URL's host, however long it takes.
+pub async fn prefetch(url: &reqwest::Url) {
+    if let Some(host) = url.domain().filter(|host| !NAMES.is_known(host)) {
         // If it fails, the request fails too and reports the error.
         let _ = NAMES.find(host, resolve).await;
     }
-    client.execute(request).await
 }
 
 /// Uses the cache in HTTP clients.

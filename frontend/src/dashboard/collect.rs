@@ -9,15 +9,16 @@ use std::{
 
 use bazaar_domain::{
     Address, MonotonicTime, ReplicaId, Stock,
-    api::{Data, DigestView, Health, MemberView},
+    api::{Data, DigestView, Health, MemberView, leases::FrontendStatus},
     config::ClusterConfig,
     status::{
+        frontends,
         health::{FrontendReport, ReplicaReport, assess},
         raft_view::RaftView,
     },
 };
 use bazaar_service::{CallError, Caller, Clock, RequestId, telemetry::metrics::metrics_handle};
-use futures::future::{join_all, join3, join4};
+use futures::future::{join_all, join3, join5};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -64,6 +65,8 @@ struct LastKnown {
 pub(crate) struct Collector {
     gateway: Gateway,
     catalog: Catalog,
+    /// The URL of the catalog's list of frontends.
+    frontends_url: String,
     clock: Clock,
     caller: Caller,
     /// The addresses in the configuration.
@@ -93,6 +96,7 @@ impl Collector {
         Self {
             gateway,
             catalog,
+            frontends_url: caller.url(&config.catalog.service, "/frontends"),
             clock,
             caller,
             addresses: configured.clone(),
@@ -127,8 +131,9 @@ impl Collector {
     pub(crate) async fn collect(&mut self) -> View {
         self.check_cluster();
         let healths = join_all(self.addresses.iter().map(|(id, address)| self.health(*id, address)));
-        let (healths, catalog, frontend, stocks) =
-            join4(healths, self.catalog(), self.frontend(), self.fetch_stocks()).await;
+        let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
+        let (healths, catalog, frontend, stocks, at_catalog) =
+            join5(healths, self.catalog(), self.frontend(), self.fetch_stocks(), at_catalog).await;
         let voters = healths.iter().filter_map(|(_, health, _)| health.as_ref().ok()).filter(|health| votes(health));
         // Digests are comparable only at the same order number, so use the newest order that every voter has.
         let digest_number = voters.map(|health| health.orders).min().unwrap_or(0);
@@ -144,8 +149,12 @@ impl Collector {
         // Screen readers announce every change of the status, so they get one without the running time of the term.
         let steady: Vec<ReplicaReport> =
             reports.iter().map(|replica| ReplicaReport { leads_for: None, ..replica.clone() }).collect();
-        let own = [FrontendReport { name: "frontend", problem: frontend.as_deref(), takes_trades: frontend.is_none() }];
-        let assessed = |reports: &[ReplicaReport]| assess(reports, catalog.as_deref(), &own);
+        let mut frontends = frontends::find(&reports, at_catalog.as_deref().ok());
+        // This frontend knows its own state sooner than the replicas do.
+        if frontend.is_some() || !frontends.iter().any(|known| known.takes_trades) {
+            frontends.push(FrontendReport::new("of this dashboard", frontend.clone()));
+        }
+        let assessed = |reports: &[ReplicaReport]| assess(reports, catalog.as_deref(), &frontends);
         View {
             at_unix_ms,
             condition: assessed(&reports),
@@ -173,7 +182,7 @@ impl Collector {
 
     /// The reason why the catalog is not ready.
     async fn catalog(&self) -> Option<String> {
-        match timeout(HEALTH_TIMEOUT, self.catalog.check_ready(&RequestId::fresh())).await {
+        match timeout(self.with_travel(HEALTH_TIMEOUT), self.catalog.check_ready(&RequestId::fresh())).await {
             Ok(result) => result.err().map(|error| error.message),
             Err(_) => Some("timeout".into()),
         }
@@ -181,7 +190,7 @@ impl Collector {
 
     /// The reason why this frontend does not accept trades.
     async fn frontend(&self) -> Option<String> {
-        match timeout(HEALTH_TIMEOUT, self.gateway.leader()).await {
+        match timeout(self.with_travel(HEALTH_TIMEOUT), self.gateway.leader()).await {
             Ok(Ok(_)) => None,
             Ok(Err(error)) => Some(error.message),
             Err(_) => Some("searching for the leader".into()),
@@ -191,7 +200,7 @@ impl Collector {
     /// Asks the leader, because the catalog can only list all stocks. `None` if there is no response in time.
     async fn fetch_stocks(&self) -> Option<Vec<Stock>> {
         let stocks = fallback::read(&self.gateway, Bound::Unbounded, STOCKS_SHOWN + 1);
-        Some(timeout(HEALTH_TIMEOUT, stocks).await.ok()?.ok()?.0)
+        Some(timeout(self.with_travel(HEALTH_TIMEOUT), stocks).await.ok()?.ok()?.0)
     }
 
     async fn fetch_details(
@@ -230,11 +239,16 @@ impl Collector {
         replica
     }
 
+    /// Extends a timeout for the distance between the hosts.
+    fn with_travel(&self, limit: Duration) -> Duration {
+        limit + self.gateway.status().travel_time
+    }
+
     async fn get<T>(&self, url: &str, limit: Duration) -> Result<T, String>
     where
         Data<T>: DeserializeOwned,
     {
-        let response: Result<Data<T>, CallError> = self.caller.get_json(url, limit).await;
+        let response: Result<Data<T>, CallError> = self.caller.get_json(url, self.with_travel(limit)).await;
         response.map(|body| body.data).map_err(|error| error.to_string())
     }
 

@@ -26,7 +26,7 @@ use super::{App, LEADER_ERRORS, Timer, json};
 /// check, and balancers would then drop all frontends at once. Shorter than their usual timeout of a second.
 const LEADER_PATIENCE: Duration = Duration::from_millis(700);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// Shorter than the timeout of `bazaar status`.
+/// Enough for a new connection, which takes three round trips.
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Show the leader
@@ -54,8 +54,7 @@ pub(crate) struct ReadyQuery {
     replica: Option<ReplicaId>,
 }
 
-/// Tests the links to the replicas for `bazaar status`. The gateway uses only that to the leader, so it would notice a
-/// broken link to a follower only after a failover.
+/// Tests the link to a replica for `GET /readyz?replica=`.
 pub(crate) struct ReplicaLinks {
     caller: Caller,
     /// The URL of each replica's health. It is locked during a call, so that clients cannot flood the replica.

@@ -19,7 +19,7 @@ use super::{outages::TradeCounts, state::Effect};
 pub const CONCURRENT_CALLS_MAX: usize = 2;
 /// A call with at most this many requests does not delay the next one.
 pub const SMALL_CALL_REQUESTS_MAX: usize = 4;
-/// Timeout of a call to the leader.
+/// Timeout of a call to the leader, in addition to the time that distance and size explain.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Identifies a client's request.
@@ -196,8 +196,8 @@ impl<I: Item> Batcher<I> {
             .all(|requests| requests <= SMALL_CALL_REQUESTS_MAX || self.waiting.len() >= requests)
     }
 
-    /// Sends as many waiting requests as fit into one call.
-    pub fn send(&mut self, call: CallId, replica: ReplicaId, now: MonotonicTime) -> Effect {
+    /// Sends as many waiting requests as fit into one call. `travel` is the time that it may spend on the network.
+    pub fn send(&mut self, call: CallId, replica: ReplicaId, travel: Duration, now: MonotonicTime) -> Effect {
         let mut requests: Vec<PendingRequest<I>> = Vec::new();
         let mut size = 0;
         while let Some(request) = self.waiting.front() {
@@ -210,7 +210,7 @@ impl<I: Item> Batcher<I> {
         }
         let items = requests.iter().flat_map(|request| &request.items).cloned().collect();
         let last_deadline = requests.last().map_or(now, |request| request.deadline);
-        let timeout = CALL_TIMEOUT.min(last_deadline.since(now));
+        let timeout = (CALL_TIMEOUT + travel).min(last_deadline.since(now));
         let works = requests.iter().map(|request| request.id).collect();
         self.calls.insert(call, Call { replica, sent: now, requests, expired: 0 });
         I::effect(Output::Call { call, replica, items, timeout, works })

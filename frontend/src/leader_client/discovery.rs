@@ -12,8 +12,10 @@ use crate::leader_client::state::{Effect, ProbeId};
 
 /// If a replica takes longer to answer, the next one is asked as well.
 pub const HEDGE_AFTER: Duration = Duration::from_millis(30);
-/// Timeout of a health check.
+/// Timeout of a health check, in addition to the time for its round trips.
 pub const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// A health check on a new connection takes three round trips.
+const PROBE_ROUND_TRIPS: u32 = 4;
 /// First pause between two searches while requests wait. An election takes a few milliseconds.
 pub const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(5);
 /// The pause doubles after each search, up to this limit.
@@ -109,6 +111,8 @@ pub struct LeaderProbe {
     /// The result of each replica's last health check: its role if it reported one, or why it did not answer.
     results: BTreeMap<ReplicaId, Result<Option<Role>, String>>,
     unreachable_leader: Option<UnreachableLeader>,
+    /// The last measured round trip to each replica.
+    round_trips: BTreeMap<ReplicaId, Duration>,
     next_probe: ProbeId,
     searches: u64,
     /// The number of the last search before the leader was lost.
@@ -134,6 +138,7 @@ impl LeaderProbe {
             clusters: BTreeMap::new(),
             results: BTreeMap::new(),
             unreachable_leader: None,
+            round_trips: BTreeMap::new(),
             next_probe: 0,
             searches: 0,
             searches_before_loss: 0,
@@ -147,6 +152,33 @@ impl LeaderProbe {
     /// The cluster of the last confirmed leader.
     pub fn cluster(&self) -> Option<&Arc<str>> {
         self.cluster.as_ref()
+    }
+
+    /// The voters according to the last leader, or else the configured replicas.
+    pub fn replicas(&self) -> &[ReplicaId] {
+        &self.replicas
+    }
+
+    pub fn set_round_trip(&mut self, replica: ReplicaId, time: Duration) {
+        self.round_trips.insert(replica, time);
+    }
+
+    fn round_trip(&self, replica: ReplicaId) -> Duration {
+        self.round_trips.get(&replica).copied().unwrap_or_default()
+    }
+
+    /// Calls depend on this one, because even a leader on this host waits for its followers.
+    pub fn longest_round_trip(&self) -> Duration {
+        self.replicas.iter().map(|replica| self.round_trip(*replica)).max().unwrap_or_default()
+    }
+
+    /// Handles a replica's own report that it has become the leader and is ready.
+    pub fn elected(&mut self, health: &Health, now: MonotonicTime) {
+        // Only a search decides which cluster this frontend serves. The report can be old, so like a late response it
+        // counts only with a higher term.
+        if self.cluster.is_some() {
+            self.handle_leader(Probe { replica: health.id, started: now, purpose: Purpose::Others }, health, now);
+        }
     }
 
     pub fn is_searching(&self) -> bool {
@@ -396,7 +428,7 @@ impl LeaderProbe {
         }
     }
 
-    /// Ends the search if all replicas were asked and the last one had time to answer. Waiting for the timeout would
+    /// Ends the search if all replicas were asked and each had time to answer. Waiting for the timeout would
     /// delay the next search whenever a replica is paused.
     fn end_search_if_done(&mut self, now: MonotonicTime) {
         if self.search_end_at().is_some_and(|at| now >= at) {
@@ -417,7 +449,8 @@ impl LeaderProbe {
     fn probe(&mut self, replica: ReplicaId, purpose: Purpose, now: MonotonicTime, effects: &mut Vec<Effect>) {
         self.next_probe += 1;
         self.probes.insert(self.next_probe, Probe { replica, started: now, purpose });
-        effects.push(Effect::Probe { probe: self.next_probe, replica, timeout: PROBE_TIMEOUT });
+        let timeout = PROBE_TIMEOUT + self.round_trip(replica) * PROBE_ROUND_TRIPS;
+        effects.push(Effect::Probe { probe: self.next_probe, replica, timeout });
     }
 
     /// When the newest unanswered health check of the current search was sent.
@@ -428,8 +461,10 @@ impl LeaderProbe {
     }
 
     fn search_end_at(&self) -> Option<MonotonicTime> {
-        self.search.as_ref().filter(|search| search.remaining.is_empty())?;
-        Some(self.newest_probe().map_or(MonotonicTime::ZERO, |started| started.plus(HEDGE_AFTER)))
+        let search = self.search.as_ref().filter(|search| search.remaining.is_empty())?;
+        let open = self.probes.values().filter(|probe| probe.purpose == Purpose::Search(search.number));
+        let due = open.map(|probe| probe.started.plus(HEDGE_AFTER + self.round_trip(probe.replica) * 2));
+        Some(due.max().unwrap_or(MonotonicTime::ZERO))
     }
 
     fn hedge_at(&self) -> Option<MonotonicTime> {

@@ -4,6 +4,7 @@
 //! handlers use the handle [`Gateway`]. A submitted trade is executed even if its client disconnects.
 
 pub mod batcher;
+mod contact;
 pub mod discovery;
 pub mod outages;
 pub mod state;
@@ -11,7 +12,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, Operation, ReplicaId,
@@ -31,7 +32,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use self::outages::Outage;
+use self::{contact::Contact, outages::Outage};
 use crate::{
     leader_client::{
         batcher::Item,
@@ -49,6 +50,8 @@ pub(crate) struct GatewayStatus {
     cluster: Option<Arc<str>>,
     /// As the current or the last leader has reported it.
     cluster_version: Option<ClusterVersion>,
+    /// What to add to a timeout for the distance between the hosts.
+    pub(crate) travel_time: Duration,
     /// Oldest first.
     pub(crate) outages: Vec<Outage>,
 }
@@ -65,11 +68,12 @@ pub(crate) struct Gateway {
 }
 
 impl Gateway {
-    pub(crate) fn start(config: &ClusterConfig, caller: Caller, clock: Clock) -> (Self, JoinHandle<()>) {
+    /// The caller must run the returned [`Contact`].
+    pub(crate) fn start(config: &ClusterConfig, caller: Caller, clock: Clock) -> (Self, Contact, JoinHandle<()>) {
         let places = Pool::new(config.frontend.queued_trades_max.max(1));
         let status = SharedStatus::default();
-        let (inboxes, task) = task::Driver::new(config, caller, clock, Arc::clone(&status)).spawn();
-        (Self { inboxes, places, status }, task)
+        let (inboxes, contact, task) = task::Driver::new(config, caller, clock, Arc::clone(&status)).spawn();
+        (Self { inboxes, places, status }, contact, task)
     }
 
     pub(crate) fn status(&self) -> GatewayStatus {

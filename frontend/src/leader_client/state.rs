@@ -20,6 +20,9 @@ use super::{
 pub const READ_DEADLINE: Duration = Duration::from_secs(10);
 /// If the leader takes longer to answer a call, the other replicas are asked whether one of them leads.
 pub const SLOW_LEADER_AFTER: Duration = Duration::from_millis(150);
+/// Added to the time limits of a call. A trade takes four round trips: to the leader, a follower, the catalog and the
+/// caches. A new connection takes two more.
+const CALL_ROUND_TRIPS: u32 = 6;
 /// Pause after the leader rejected two calls in a row or is overloaded.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
@@ -37,6 +40,13 @@ pub enum Event {
     ProbeDone {
         probe: ProbeId,
         result: Result<Health, CallError>,
+    },
+    /// A replica reports that it leads and is ready.
+    Elected(Health),
+    /// The round trip to a replica was measured.
+    RoundTrip {
+        replica: ReplicaId,
+        time: Duration,
     },
     /// The time of `next_wake` has come.
     Tick,
@@ -122,6 +132,8 @@ impl Machine {
                     self.operations.change_cluster(&mut effects);
                 }
             }
+            Event::Elected(health) => self.leader_probe.elected(&health, now),
+            Event::RoundTrip { replica, time } => self.leader_probe.set_round_trip(replica, time),
             Event::Tick => {}
         }
         match ended_call {
@@ -156,6 +168,16 @@ impl Machine {
     /// The cluster of the current or the last leader.
     pub fn cluster(&self) -> Option<&Arc<str>> {
         self.leader_probe.cluster()
+    }
+
+    /// The replicas that can become the leader.
+    pub fn replicas(&self) -> &[ReplicaId] {
+        self.leader_probe.replicas()
+    }
+
+    /// How long a call may spend on the network because of the distance between the hosts.
+    pub fn travel_time(&self) -> Duration {
+        self.leader_probe.longest_round_trip() * CALL_ROUND_TRIPS
     }
 
     /// Whether a call is still running. Calls to an earlier leader are given up.
@@ -208,11 +230,11 @@ impl Machine {
         self.queries.abandon_calls_except(Some(leader));
         while now >= self.resume_at && self.operations.can_send() {
             self.next_call += 1;
-            effects.push(self.operations.send(self.next_call, leader, now));
+            effects.push(self.operations.send(self.next_call, leader, self.travel_time(), now));
         }
         while now >= self.resume_at && self.queries.can_send() {
             self.next_call += 1;
-            effects.push(self.queries.send(self.next_call, leader, now));
+            effects.push(self.queries.send(self.next_call, leader, self.travel_time(), now));
         }
     }
 
@@ -231,7 +253,7 @@ impl Machine {
     /// When to ask the other replicas, unless the leader answers before.
     fn slow_leader_at(&self) -> Option<MonotonicTime> {
         let sent = [self.operations.oldest_call(), self.queries.oldest_call()];
-        sent.into_iter().flatten().min().map(|sent| sent.plus(SLOW_LEADER_AFTER))
+        sent.into_iter().flatten().min().map(|sent| sent.plus(SLOW_LEADER_AFTER + self.travel_time()))
     }
 
     fn has_waiting_requests(&self) -> bool {

@@ -21,12 +21,13 @@ use bazaar_service::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     task::{JoinHandle, JoinSet},
 };
 
 use super::{
     SharedStatus,
+    contact::Contact,
     outages::{Outages, Signal},
 };
 use crate::{
@@ -168,6 +169,8 @@ pub(super) struct Driver {
     clock: Clock,
     /// The service address of each replica.
     addresses: BTreeMap<ReplicaId, String>,
+    /// The addresses of the replicas that can become the leader, for [`Contact`].
+    candidates: watch::Sender<BTreeMap<ReplicaId, String>>,
     /// Bounded by the places that they hold.
     pending_operations: HashMap<WorkId, PendingResponse<Operation>>,
     pending_queries: HashMap<WorkId, PendingResponse<Query>>,
@@ -191,7 +194,8 @@ impl Driver {
             trade_deadline: Duration::from_millis(config.frontend.trade_deadline_ms),
             health_check_interval: Duration::from_millis(config.frontend.health_check_interval_ms.max(1)),
         };
-        let addresses = config.replicas.iter().map(|replica| (replica.id, replica.service.to_string())).collect();
+        let addresses: BTreeMap<_, _> =
+            config.replicas.iter().map(|replica| (replica.id, replica.service.to_string())).collect();
         let metrics = GatewayMetrics {
             sent_trades: metrics::GATEWAY_SENT_TRADES.counter(),
             sent_requests: metrics::GATEWAY_SENT_REQUESTS.counter(),
@@ -204,6 +208,7 @@ impl Driver {
             machine: Machine::new(settings),
             caller,
             clock,
+            candidates: watch::Sender::new(addresses.clone()),
             addresses,
             pending_operations: HashMap::new(),
             pending_queries: HashMap::new(),
@@ -220,7 +225,9 @@ impl Driver {
     }
 
     /// Runs in a new task until the inboxes are dropped.
-    pub(super) fn spawn(mut self) -> (Inboxes, JoinHandle<()>) {
+    pub(super) fn spawn(mut self) -> (Inboxes, Contact, JoinHandle<()>) {
+        let (events, mut contact_events) = mpsc::channel(1);
+        let contact = Contact { caller: self.caller.clone(), replicas: self.candidates.subscribe(), events };
         let (operations, mut new_operations) = mpsc::unbounded_channel();
         let (queries, mut new_queries) = mpsc::unbounded_channel();
         let (leader, mut leader_requests) = mpsc::unbounded_channel();
@@ -239,6 +246,7 @@ impl Driver {
                         self.pending_leader.push(reply);
                         Event::LeaderRequested
                     }
+                    Some(event) = contact_events.recv() => event,
                     Some(done) = self.tasks.join_next() => match done {
                         Ok(event) => event,
                         Err(error) => std::panic::resume_unwind(error.into_panic()),
@@ -248,14 +256,18 @@ impl Driver {
                 self.step(event);
             }
         });
-        (Inboxes { operations, queries, leader }, task)
+        (Inboxes { operations, queries, leader }, contact, task)
     }
 
     fn step(&mut self, event: Event) {
         self.learn_from_health(&event);
         let signal = self.signal(&event);
         let now = self.clock.now();
+        let is_about_replicas = matches!(event, Event::ProbeDone { .. } | Event::Elected(_) | Event::RoundTrip { .. });
         let effects = self.machine.step(event, now);
+        if is_about_replicas {
+            self.update_replicas();
+        }
         // Before clients get responses of another cluster.
         self.update_cluster();
         self.update_status(now, signal);
@@ -360,8 +372,9 @@ impl Driver {
             );
         }
         let (caller, url) = (self.caller.clone(), self.url(replica, "/lead"));
+        let timeout = ASK_TO_LEAD_TIMEOUT + self.machine.travel_time();
         self.tasks.spawn(async move {
-            if let Err(error) = caller.post::<(), ()>(&url, &(), ASK_TO_LEAD_TIMEOUT, None).await {
+            if let Err(error) = caller.post::<(), ()>(&url, &(), timeout, None).await {
                 tracing::debug!(%error, replica, "the replica did not accept the request to take over");
             }
             Event::Tick
@@ -398,7 +411,11 @@ impl Driver {
 
     /// Notes what a replica says about the cluster, before the state machine uses it.
     fn learn_from_health(&mut self, event: &Event) {
-        let Event::ProbeDone { result: Ok(health), .. } = event else { return };
+        let (Event::ProbeDone { result: Ok(health), .. } | Event::Elected(health)) = event else { return };
+        // A stray replica of another cluster keeps reporting that it leads. Its addresses must not replace ours.
+        if matches!(event, Event::Elected(_)) && health.cluster_id.as_deref() != self.cluster.as_deref() {
+            return;
+        }
         if health.role == Role::Leader && health.ready {
             self.status.lock().cluster_version = Some(health.cluster_version);
         }
@@ -434,6 +451,15 @@ impl Driver {
             let mut status = self.status.lock();
             status.leader = leader;
             status.outages = self.outages.all().copied().collect();
+        }
+    }
+
+    fn update_replicas(&mut self) {
+        self.status.lock().travel_time = self.machine.travel_time();
+        let current: BTreeMap<_, _> =
+            self.machine.replicas().iter().map(|id| (*id, self.addresses[id].clone())).collect();
+        if *self.candidates.borrow() != current {
+            self.candidates.send_replace(current);
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub mod admin;
 mod backup;
+mod frontends;
 mod gauges;
 pub mod service;
 

@@ -31,6 +31,7 @@ use bazaar_service::{
     telemetry::request_log,
 };
 use serde::{Deserialize, Serialize, de::IgnoredAny};
+use tokio_util::sync::CancellationToken;
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
@@ -38,8 +39,9 @@ use crate::{http::LEADER_ERRORS, node::Node};
 
 type Shared = State<Arc<Node>>;
 
-pub fn routes(node: Arc<Node>, tls: &Tls) -> Routes {
-    let from_frontends = OpenApiRouter::default()
+/// `closing` is cancelled when the listener shuts down.
+pub fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> Routes {
+    let from_frontends = super::frontends::routes(closing)
         .routes(routes!(submit_trades))
         .route(QUERIES_PATH, post(queries))
         .route("/lead", post(lead));
@@ -99,10 +101,14 @@ async fn ping(State(node): Shared) -> impl IntoResponse {
     )),
 )]
 async fn health(State(node): Shared, RawQuery(query): RawQuery) -> JsonResponse<Data<Health>> {
+    let mut health = node.health();
     if query.as_deref() == Some(FROM_FRONTEND) {
         node.heard_frontend();
+    } else {
+        // Frontends check often, and have no use for the list.
+        health.frontends = node.roster().list(Instant::now());
     }
-    JsonResponse(Data { data: node.health() })
+    JsonResponse(Data { data: health })
 }
 
 /// Whether this replica leads with a quorum or hears from the leader

@@ -8,6 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 
+use super::roster::Roster;
 use crate::raft::types::RaftId;
 
 /// A leader that no frontend has contacted for so many health check intervals may hand over.
@@ -25,6 +26,7 @@ const AVOIDED_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 #[derive(Debug)]
 pub struct Frontends {
+    pub roster: Roster,
     silence_min: Duration,
     state: Mutex<State>,
 }
@@ -60,7 +62,7 @@ impl Frontends {
             offer: None,
             unreachable: BTreeMap::new(),
         };
-        Self { silence_min, state: Mutex::new(state) }
+        Self { roster: Roster::new(Instant::now()), silence_min, state: Mutex::new(state) }
     }
 
     /// Records that a frontend contacted this replica.

@@ -4,3 +4,4 @@ pub mod detector;
 pub mod followers;
 pub mod frontends;
 pub mod preference;
+pub mod roster;

@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use self::handover::Handover;
 use crate::{
     catalog_sync::gate::{Gate, LeadershipLost},
-    leadership::{followers::Followers, frontends::Frontends},
+    leadership::{followers::Followers, frontends::Frontends, roster::Roster},
     network::{PeerLiveness, PeerNetwork, Reachability},
     proposer::task::{Submission, overloaded},
     raft::{
@@ -114,6 +114,33 @@ impl Node {
     /// Records that a frontend contacted this replica.
     pub(crate) fn heard_frontend(&self) {
         self.frontends.heard();
+    }
+
+    pub(crate) fn roster(&self) -> &Roster {
+        &self.frontends.roster
+    }
+
+    /// Waits until this replica accepts trades in another term than `known_term`, or Raft stops.
+    pub(crate) async fn leads_another_term(&self, known_term: u64) {
+        let (mut server, mut all, mut gate) = (self.raft.server_metrics(), self.raft.metrics(), self.gate.watch());
+        loop {
+            let is_elected = {
+                let report = server.borrow_watched();
+                report.state.is_leader() && report.vote.leader_id.term != known_term
+            };
+            if is_elected && self.admit().is_ok() {
+                return;
+            }
+            // Only the first of the three is quiet under load, so the others are watched just after an election.
+            let is_running = tokio::select! {
+                changed = server.changed() => changed.is_ok(),
+                changed = all.changed(), if is_elected => changed.is_ok(),
+                changed = gate.changed(), if is_elected => changed.is_ok(),
+            };
+            if !is_running {
+                return;
+            }
+        }
     }
 
     /// Starts a snapshot.
@@ -273,7 +300,7 @@ impl Node {
         })
     }
 
-    /// The response of `GET /health`.
+    /// The response of `GET /health`, without the list of frontends.
     pub fn health(&self) -> Health {
         let status = self.status();
         let now = Instant::now();
@@ -297,6 +324,8 @@ impl Node {
             program_version: version::NEWEST,
             catalog: None,
             cluster_id: Some(self.cluster_id.clone()),
+            uptime_ms: self.roster().uptime().as_millis() as u64,
+            frontends: Vec::new(),
             voters: status.voters,
             problems: self.problems(),
             damaged_copies: data_dir::copies(&self.data),

@@ -109,7 +109,8 @@ pub async fn run(
         data: data.path().to_owned(),
     };
     let serving = async {
-        let (service, admin) = (service::routes(Arc::clone(&node), &tls), admin::routes(admin, &tls, &auth));
+        let service = service::routes(Arc::clone(&node), &tls, listen.clone());
+        let admin = admin::routes(admin, &tls, &auth);
         let limits = HttpLimits::default();
         let service = serve(tls.internal(listeners.service), service, limits, listen.clone());
         let admin = serve(tls.internal(listeners.admin), admin, limits, listen.clone());

@@ -14,6 +14,12 @@ pub struct HolderStatus {
     pub problem: Option<String>,
 }
 
+impl HolderStatus {
+    pub fn round_trip_ms(&self) -> Option<f64> {
+        self.round_trip_micros.map(|micros| micros as f64 / 1_000.0)
+    }
+}
+
 /// A frontend in the catalog's `GET /frontends`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FrontendStatus {

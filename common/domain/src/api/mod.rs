@@ -1,6 +1,7 @@
 //! The JSON bodies of the HTTP interfaces. Comments on types with a schema appear in the API descriptions.
 
 pub mod admin;
+pub mod heartbeats;
 pub mod leases;
 pub mod position;
 pub mod schemas;
@@ -318,6 +319,12 @@ pub struct Health {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, f64>)]
     pub round_trips_ms: BTreeMap<ReplicaId, f64>,
+    /// How long the replica has been running as a member, in milliseconds.
+    #[serde(default)]
+    pub uptime_ms: u64,
+    /// The frontends that have sent heartbeats to this replica.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub frontends: Vec<heartbeats::FrontendLink>,
 }
 
 impl Health {
@@ -342,6 +349,8 @@ impl Health {
             problems: Vec::new(),
             damaged_copies: 0,
             round_trips_ms: BTreeMap::new(),
+            uptime_ms: 0,
+            frontends: Vec::new(),
         }
     }
 

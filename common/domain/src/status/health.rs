@@ -16,6 +16,11 @@ use crate::{
 /// cluster cannot afford to lose another replica, because this one could not take over quickly. Followers under load lag
 /// far less. A learner is promoted at the same lag.
 const LAG_ENTRIES_MAX: u64 = 500;
+/// A round trip stands out if it exceeds twice the usual one by this much.
+const FAR_MARGIN_MS: f64 = 30.0;
+
+/// Starts the reason in a report if the process runs, but did not accept the caller's credentials or was not trusted.
+pub const NOT_PERMITTED: &str = "not permitted";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -25,7 +30,7 @@ pub enum State {
     Degraded,
     /// The cluster does not accept trades.
     Unavailable,
-    /// No process has been asked yet.
+    /// No process has been asked yet, or the caller is not permitted to ask.
     Unknown,
 }
 
@@ -39,15 +44,28 @@ pub struct ReplicaReport {
     pub leads_for: Option<Duration>,
 }
 
-/// The report of a frontend.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FrontendReport<'a> {
-    /// `frontend`, `frontend-2` and so on.
-    pub name: &'a str,
-    /// Why the frontend is not ready, or `None` if it is.
-    pub problem: Option<&'a str>,
-    /// A new frontend is not ready before the catalog is, but it already accepts trades.
+/// What is known about a frontend.
+#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+pub struct FrontendReport {
+    /// `host:port`.
+    pub address: String,
+    /// What is wrong with the frontend or its links, if anything.
+    pub problem: Option<String>,
+    /// A frontend with a problem may still accept trades, for example without a catalog.
     pub takes_trades: bool,
+    /// The round trip to each replica that it reaches.
+    pub round_trips_ms: BTreeMap<ReplicaId, f64>,
+    pub catalog_round_trip_ms: Option<f64>,
+    /// The working replicas that it does not reach.
+    #[serde(skip)]
+    pub unreachable: BTreeSet<ReplicaId>,
+}
+
+impl FrontendReport {
+    /// A frontend that accepts trades unless it has a problem.
+    pub fn new(address: &str, problem: Option<String>) -> Self {
+        Self { address: address.to_owned(), takes_trades: problem.is_none(), problem, ..Self::default() }
+    }
 }
 
 /// Why the cluster does not accept trades.
@@ -93,7 +111,7 @@ pub fn is_removed(health: &Health, voters: &BTreeSet<ReplicaId>) -> bool {
 /// Decides whether the cluster accepts trades, and names the first obstacle if it does not.
 ///
 /// `catalog` is the reason why the catalog is not ready, or `None` if it is.
-pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[FrontendReport<'_>]) -> ClusterHealth {
+pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[FrontendReport]) -> ClusterHealth {
     if reports.is_empty() {
         let sentence = "Unknown: no replica has been checked yet".to_owned();
         return ClusterHealth { state: State::Unknown, sentence, blocker: None, leader_last: None };
@@ -113,14 +131,23 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         let reason = "no cluster yet: the data directories of all replicas are empty".to_owned();
         return unavailable(Blocker::NotBootstrapped, reason, &[]);
     }
+    let newest = newest_leader(reports.iter().copied());
+    if voters.len() < quorum || !newest.is_some_and(|leader| leader.ready) {
+        if reports.iter().any(|report| is_not_permitted(report)) {
+            // The replicas that could not be asked may have a leader and a quorum.
+            let sentence = format!("Unknown: {}", problems.join(", "));
+            return ClusterHealth { state: State::Unknown, sentence, blocker: None, leader_last: None };
+        }
+        // Without a leader, no witness is better than another. Any of them may know why elections fail.
+        let known = voters.iter().flat_map(|health| &health.problems);
+        problems.extend(known.map(|found| found.problem.clone()).collect::<BTreeSet<_>>());
+    }
     if voters.len() < quorum {
         problems.extend(reports.iter().filter_map(|report| not_voting(report)));
         let total = counted(members.len() as u64, "replica");
         let reason = format!("no quorum: {} of {total} reachable, need {quorum}", voters.len());
         return unavailable(Blocker::Quorum, reason, &problems);
     }
-    // A deposed leader that is cut off still calls itself the leader. The higher term wins (Raft paper, section 5.1).
-    let newest = voters.iter().filter(|health| health.role == Role::Leader).max_by_key(|health| health.term);
     let Some(leader) = newest else {
         let reason = format!("no leader: {} reachable", counted(voters.len() as u64, "voting replica"));
         problems.push("an election is in progress, try again in a second".into());
@@ -132,16 +159,28 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         return unavailable(Blocker::Leader, reason, &problems);
     }
     // From here on the replicas accept trades. What remains is how many of them the cluster could lose.
-    let unreliable = unreliable(&reports, leader);
+    let mut unreliable = unreliable(&reports, leader);
+    let trading: Vec<&FrontendReport> = frontends.iter().filter(|frontend| frontend.takes_trades).collect();
+    for id in voters.iter().map(|health| health.id) {
+        // As the leader, it could serve nobody.
+        let is_missed = trading.iter().any(|frontend| frontend.unreachable.contains(&id));
+        if is_missed && !trading.iter().any(|frontend| frontend.round_trips_ms.contains_key(&id)) {
+            unreliable.entry(id).or_insert_with(|| format!("no frontend reaches replica {id}"));
+        }
+    }
     let working = voters.iter().filter(|health| !unreliable.contains_key(&health.id)).count();
     problems.extend(unreliable.into_values());
+    let catalog = catalog.or(leader.catalog.as_ref().and_then(|link| link.problem.as_deref()));
     problems.extend(catalog.map(|reason| format!("catalog: {reason}")));
-    problems.extend(frontends.iter().filter_map(|frontend| Some(format!("{}: {}", frontend.name, frontend.problem?))));
-    if !frontends.iter().any(|frontend| frontend.takes_trades) {
+    for FrontendReport { address, problem, .. } in frontends {
+        problems.extend(problem.as_ref().map(|problem| format!("frontend {address}: {problem}")));
+    }
+    if trading.is_empty() {
         let reason = format!("replica {} leads, but no frontend accepts trades", leader.id);
         return unavailable(Blocker::Frontend, reason, &problems);
     }
     let state = if problems.is_empty() { State::Healthy } else { State::Degraded };
+    problems.extend(distances(&voters, leader, frontends));
     let since = reports.iter().find(|report| report.id == leader.id).and_then(|report| report.leads_for);
     let since = since.map(|duration| format!(" for {}", format_duration(duration))).unwrap_or_default();
     let spare = match working.saturating_sub(quorum) {
@@ -153,6 +192,44 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         sentence += &format!("; {}", problems.join(", "));
     }
     ClusterHealth { state, sentence, blocker: None, leader_last: Some(leader.last_log_index.unwrap_or(0)) }
+}
+
+/// A deposed leader that is cut off still calls itself the leader. The higher term wins (Raft paper, section 5.1).
+pub fn newest_leader<'a>(reports: impl IntoIterator<Item = &'a ReplicaReport>) -> Option<&'a Health> {
+    let healths = reports.into_iter().filter_map(|report| report.health.as_ref().ok());
+    healths.filter(|health| health.role == Role::Leader).max_by_key(|health| health.term)
+}
+
+/// Remarks on the round trips that stand out. They do not degrade the cluster, because the distance may be intended.
+fn distances(voters: &[&Health], leader: &Health, frontends: &[FrontendReport]) -> Vec<String> {
+    let mut pairs = BTreeMap::new();
+    for health in voters {
+        for (&other, &ms) in &health.round_trips_ms {
+            let longer = pairs.entry((health.id.min(other), health.id.max(other))).or_insert(ms);
+            *longer = longer.max(ms);
+        }
+    }
+    let mut remarks = Vec::new();
+    let mut compare = |from: &str, to: &str, ms: Option<f64>, usual_ms: f64| {
+        let far = ms.filter(|ms| *ms > 2.0 * usual_ms + FAR_MARGIN_MS);
+        remarks.extend(far.map(|ms| format!("{from} is {ms:.0} ms from {to}")));
+    };
+    let replica = |id: ReplicaId| format!("replica {id}");
+    let shortest = pairs.values().copied().fold(f64::INFINITY, f64::min);
+    for (&(from, to), &ms) in &pairs {
+        compare(&replica(from), &replica(to), Some(ms), shortest);
+    }
+    // The other processes usually share the hosts of the replicas, and so have the same distances.
+    let longest = pairs.values().copied().fold(0.0, f64::max);
+    compare("the catalog", &replica(leader.id), leader.catalog.as_ref().and_then(|link| link.round_trip_ms()), longest);
+    for frontend in frontends {
+        let name = format!("frontend {}", frontend.address);
+        if let Some((&id, &ms)) = frontend.round_trips_ms.iter().max_by(|a, b| a.1.total_cmp(b.1)) {
+            compare(&name, &replica(id), Some(ms), longest);
+        }
+        compare(&name, "the catalog", frontend.catalog_round_trip_ms, longest);
+    }
+    remarks
 }
 
 /// `1 order`, `2 orders`.
@@ -194,7 +271,16 @@ fn is_voter(health: &&Health) -> bool {
 }
 
 fn unreachable(report: &ReplicaReport) -> Option<String> {
-    report.health.as_ref().err().map(|reason| format!("replica {} is down ({reason})", report.id))
+    let (id, reason) = (report.id, report.health.as_ref().err()?);
+    Some(if is_not_permitted(report) {
+        format!("replica {id}: {reason}")
+    } else {
+        format!("replica {id} is down ({reason})")
+    })
+}
+
+fn is_not_permitted(report: &ReplicaReport) -> bool {
+    report.health.as_ref().is_err_and(|reason| reason.starts_with(NOT_PERMITTED))
 }
 
 fn not_voting(report: &ReplicaReport) -> Option<String> {
@@ -207,7 +293,7 @@ fn not_voting(report: &ReplicaReport) -> Option<String> {
 }
 
 /// The replicas that respond, but could not keep the cluster running if another one were lost, each with the reason.
-fn unreliable(reports: &[&ReplicaReport], leader: &Health) -> BTreeMap<ReplicaId, String> {
+pub(super) fn unreliable(reports: &[&ReplicaReport], leader: &Health) -> BTreeMap<ReplicaId, String> {
     let healths: Vec<&Health> = reports.iter().filter_map(|report| report.health.as_ref().ok()).collect();
     let mut found = BTreeMap::new();
     for health in &healths {
@@ -271,12 +357,12 @@ mod tests {
         ReplicaReport { id, health: Ok(health), leads_for: None }
     }
 
-    fn frontend<'a>(name: &'a str, problem: Option<&'a str>) -> FrontendReport<'a> {
-        FrontendReport { name, problem, takes_trades: problem.is_none() }
+    fn frontend(address: &str, problem: Option<&str>) -> FrontendReport {
+        FrontendReport::new(address, problem.map(Into::into))
     }
 
-    fn ready() -> [FrontendReport<'static>; 1] {
-        [frontend("frontend", None)]
+    fn ready() -> [FrontendReport; 1] {
+        [frontend("a:1", None)]
     }
 
     fn down(id: ReplicaId, reason: &str) -> ReplicaReport {
@@ -391,23 +477,26 @@ mod tests {
     #[test]
     fn one_working_frontend_is_enough_for_trades() {
         let all = [follower(1), follower(2), leader()];
-        let [works, gone] = [frontend("frontend", None), frontend("frontend-2", Some("refused"))];
-        let found = assess(&all, None, &[works, gone]);
-        assert_eq!(found.sentence, "Degraded: replica 3 leads term 7; can lose 1 more replica; frontend-2: refused");
+        let [works, gone] = [frontend("a:1", None), frontend("b:1", Some("refused"))];
+        let found = assess(&all, None, &[works, gone.clone()]);
+        assert_eq!(found.sentence, "Degraded: replica 3 leads term 7; can lose 1 more replica; frontend b:1: refused");
         let found = assess(&all, None, &[gone]);
         assert_eq!(found.state, State::Unavailable);
-        assert_eq!(found.sentence, "Unavailable: replica 3 leads, but no frontend accepts trades; frontend-2: refused");
+        assert_eq!(
+            found.sentence,
+            "Unavailable: replica 3 leads, but no frontend accepts trades; frontend b:1: refused"
+        );
         assert_eq!(found.blocker, Some(Blocker::Frontend));
     }
 
     #[test]
     fn the_cluster_accepts_trades_without_a_catalog() {
         let all = [follower(1), follower(2), leader()];
-        let waits = FrontendReport { takes_trades: true, ..frontend("frontend", Some("the catalog gives no lease")) };
+        let waits = FrontendReport { takes_trades: true, ..frontend("a:1", Some("the catalog gives no lease")) };
         let found = assess(&all, Some("refused"), &[waits]);
         assert_eq!((found.state, found.blocker), (State::Degraded, None));
         assert!(
-            found.sentence.ends_with("catalog: refused, frontend: the catalog gives no lease"),
+            found.sentence.ends_with("catalog: refused, frontend a:1: the catalog gives no lease"),
             "{}",
             found.sentence
         );
@@ -455,6 +544,12 @@ mod tests {
         let five =
             [blaming(follower(1), &[2, 3, 4, 5]), follower(2), blaming(leader(), &[1]), follower(4), follower(5)];
         assert!(assess(&five, None, &ready()).sentence.ends_with("can lose 1 more replica; 3 blames 1"));
+    }
+
+    #[test]
+    fn an_unavailable_cluster_shows_what_its_replicas_know() {
+        let found = assess(&[blaming(follower(1), &[2]), follower(2), follower(3)], None, &ready());
+        assert!(found.state == State::Unavailable && found.sentence.contains("1 blames 2"), "{}", found.sentence);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 pub mod events;
 pub mod failover;
+pub mod frontends;
 pub mod health;
 pub mod raft_view;
 pub mod summary;

@@ -49,6 +49,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Sends a request and reads its response. The connection cannot be used after an error, or if this is cancelled.
     pub async fn exchange(&mut self, request: impl Buf) -> io::Result<Response<'_>> {
+        self.exchange_with_progress(request, || {}).await
+    }
+
+    /// Like [`Self::exchange`], and calls `progress` whenever it has a part of the response's body and waits for more.
+    pub async fn exchange_with_progress(&mut self, request: impl Buf, progress: impl Fn()) -> io::Result<Response<'_>> {
         self.buffer.clear();
         // A server can respond and close the connection before it has read the whole request. Without a response, reading
         // fails too, and knows the reason if the server rejected the certificate.
@@ -60,6 +65,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         };
         while self.buffer.len() < head.end {
+            progress();
             self.read_more(head.end - self.buffer.len()).await?;
         }
         let body = &self.buffer[head.body_start..head.end];

@@ -7,15 +7,21 @@ use std::{
     fmt::Display,
     io,
     io::ErrorKind::TimedOut,
-    sync::Arc,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
 use axum::http::{HeaderMap, HeaderValue, header};
-use bazaar_domain::{Address, ApiError, api::ErrorBody, codec, internal::headers};
+use bazaar_domain::{Address, ApiError, api::ErrorBody, codec, internal::headers, limits::BODY_BYTES_PER_SECOND_MIN};
 use bytes::Buf;
+use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::net::TcpStream;
 
 use crate::{
     client::connection::{Connection, Response},
@@ -27,7 +33,10 @@ use crate::{
     },
 };
 
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// TCP and TLS take one round trip each. At 200 ms, this leaves time to repeat a lost first packet.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The kernel closes a connection whose other host acknowledges nothing for this long.
+const SILENT_HOST_TIMEOUT: Duration = Duration::from_secs(6);
 /// Well below the idle timeout of the servers, so that no request uses a connection that the server is closing.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -53,6 +62,9 @@ pub enum CallError {
 /// An HTTP client for calls between processes. Clones share its connections.
 ///
 /// A call writes and reads its connection itself. The connection is closed if the call is cancelled.
+///
+/// The timeout of a call does not cut off a slow transfer. It is extended by the time that the request needs at
+/// [`BODY_BYTES_PER_SECOND_MIN`], and starts again as long as parts of the response arrive.
 #[derive(Debug, Clone)]
 pub struct Caller {
     connections: Arc<Connections>,
@@ -148,6 +160,28 @@ impl Caller {
         self.call("GET", url, self.headers.clone(), &[], timeout, read).await
     }
 
+    /// Keeps `count` idle connections to `host:port`, so that calls need no handshake. Opens the missing ones, or else
+    /// uses the oldest, so it must be called at least `count` times in ten seconds.
+    pub async fn keep_open(&self, address: &str, count: usize) {
+        let pool = &self.connections;
+        let missing = count.saturating_sub(pool.idle().iter().filter(|idle| idle.address == address).count());
+        if missing > 0 {
+            let opened = join_all((0..missing).map(|_| pool.connect(address))).await;
+            opened.into_iter().flatten().for_each(|open| pool.keep(open));
+        } else if let Some(mut open) = pool.take(address, count.saturating_sub(1)) {
+            let request = format!("GET /livez HTTP/1.1\r\nhost: {address}\r\n\r\n");
+            let response = tokio::time::timeout(CONNECT_TIMEOUT, open.connection.exchange(request.as_bytes())).await;
+            if matches!(response, Ok(Ok(Response { keep_alive: true, .. }))) {
+                pool.keep(open);
+            }
+        }
+    }
+
+    /// Closes the idle connections to `host:port`.
+    pub fn close_idle(&self, address: &str) {
+        self.connections.idle().retain(|idle| idle.address != address);
+    }
+
     /// Sends a request. `read` reads the body of a successful response.
     async fn call<A>(
         &self,
@@ -168,9 +202,11 @@ impl Caller {
             head.extend([name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].into_iter().flatten());
         }
         head.extend(b"\r\n");
-        let exchanging = async {
+        let has_progress = AtomicBool::new(false);
+        let progress = || has_progress.store(true, Ordering::Relaxed);
+        let mut exchanging = pin!(async {
             let mut open = self.connections.open(address).await?;
-            let response = open.connection.exchange(head.chain(body)).await;
+            let response = open.connection.exchange_with_progress(head.chain(body), progress).await;
             let response = response.map_err(|error| CallError::of(&error, error.kind() == TimedOut, false))?;
             let result =
                 if (200..300).contains(&response.status) { read(response.body) } else { Err(api_error(&response)) };
@@ -178,8 +214,16 @@ impl Caller {
                 self.connections.keep(open);
             }
             result
-        };
-        tokio::time::timeout(timeout, exchanging).await.unwrap_or(Err(CallError::Timeout))
+        });
+        // The progress of the request cannot be seen from here: buffers of the kernel or of a proxy take it at once.
+        let mut limit = timeout + Duration::from_secs_f64(body.len() as f64 / BODY_BYTES_PER_SECOND_MIN as f64);
+        loop {
+            match tokio::time::timeout(limit, &mut exchanging).await {
+                Ok(result) => return result,
+                Err(_) if has_progress.swap(false, Ordering::Relaxed) => limit = timeout,
+                Err(_) => return Err(CallError::Timeout),
+            }
+        }
     }
 }
 
@@ -222,7 +266,8 @@ fn api_error(response: &Response<'_>) -> CallError {
 #[derive(Debug)]
 struct Connections {
     connector: Connector,
-    /// The most recently used last. There are never more than there were calls at the same time.
+    /// The most recently used last. There are never more than there were calls at the same time, plus those that
+    /// [`Caller::keep_open`] adds.
     idle: Mutex<Vec<OpenConnection>>,
 }
 
@@ -236,13 +281,20 @@ struct OpenConnection {
 impl Connections {
     /// Returns an idle connection, or opens one.
     async fn open(&self, address: &str) -> Result<OpenConnection, CallError> {
-        if let Some(idle) = self.take(address) {
-            return Ok(idle);
+        match self.take(address, 0) {
+            Some(idle) => Ok(idle),
+            None => self.connect(address).await,
         }
+    }
+
+    async fn connect(&self, address: &str) -> Result<OpenConnection, CallError> {
         let connecting = async {
             let host: Address = address.parse().map_err(io::Error::other)?;
             let stream = dns::connect(address).await?;
             stream.set_nodelay(true)?;
+            if let Err(error) = detect_silent_host(&stream) {
+                tracing::debug!(%error, "cannot turn on TCP keepalive");
+            }
             self.connector.to_host(stream, host.host()).await
         };
         match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
@@ -256,10 +308,11 @@ impl Connections {
         }
     }
 
-    fn take(&self, address: &str) -> Option<OpenConnection> {
+    /// Takes the most recently used connection after skipping `skip` of them.
+    fn take(&self, address: &str, skip: usize) -> Option<OpenConnection> {
         let mut idle = self.idle();
         loop {
-            let position = idle.iter().rposition(|idle| idle.address == address)?;
+            let position = (0..idle.len()).rev().filter(|position| idle[*position].address == address).nth(skip)?;
             let mut found = idle.remove(position);
             if found.connection.is_open() {
                 return Some(found);
@@ -280,6 +333,14 @@ impl Connections {
         idle.drain(..expired);
         idle
     }
+}
+
+/// Without this, a large request to a dead host would use up its whole extended timeout.
+fn detect_silent_host(stream: &TcpStream) -> io::Result<()> {
+    let (socket, interval) = (socket2::SockRef::from(stream), SILENT_HOST_TIMEOUT / 3);
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(SILENT_HOST_TIMEOUT))?;
+    socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(interval).with_interval(interval))
 }
 
 impl CallError {

@@ -1,6 +1,14 @@
 //! Extractors for request bodies, query strings and idempotency keys, with limits on size and time.
 
-use std::{error::Error as _, sync::Arc, time::Duration};
+use std::{
+    error::Error as _,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use axum::{
     body::{Body, HttpBody},
@@ -9,8 +17,12 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ErrorKind, IdempotencyKey, Position, api::position::is_cluster_id, codec, error::explain_serde,
-    internal::headers as names, limits::BATCH_BODY_BYTES_MAX,
+    ErrorKind, IdempotencyKey, Position,
+    api::position::is_cluster_id,
+    codec,
+    error::explain_serde,
+    internal::headers as names,
+    limits::{BATCH_BODY_BYTES_MAX, BODY_BYTES_PER_SECOND_MIN},
 };
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
@@ -18,6 +30,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{process::offload::offload, server::error::ApiFailure};
 
+/// A body gets this time again and again while it arrives at [`BODY_BYTES_PER_SECOND_MIN`].
 const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request body of at most `MAX` bytes.
@@ -39,14 +52,26 @@ async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure> {
         // Before reading, so that a client that sent 'Expect: 100-continue' does not send the body at all.
         return Err(too_large());
     }
-    let collected = tokio::time::timeout(BODY_READ_TIMEOUT, Limited::new(body, bytes_max).collect()).await;
+    let received = AtomicUsize::new(0);
+    let counted = body.map_frame(|frame| {
+        received.fetch_add(frame.data_ref().map_or(0, Bytes::len), Ordering::Relaxed);
+        frame
+    });
+    let mut collecting = pin!(Limited::new(counted, bytes_max).collect());
+    let bytes_min = BODY_BYTES_PER_SECOND_MIN * BODY_READ_TIMEOUT.as_secs() as usize;
+    let collected = loop {
+        match tokio::time::timeout(BODY_READ_TIMEOUT, &mut collecting).await {
+            Err(_) if received.swap(0, Ordering::Relaxed) >= bytes_min => {}
+            result => break result,
+        }
+    };
     match collected {
         Ok(Ok(collected)) => Ok(collected.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
         Ok(Err(error)) => Err(ApiFailure::invalid(format!("cannot read the request body: {error}"))),
         Err(_) => {
             let seconds = BODY_READ_TIMEOUT.as_secs();
-            let message = format!("request body did not arrive within {seconds} seconds");
+            let message = format!("request body arrives too slowly: less than {bytes_min} bytes in {seconds} seconds");
             Err(ApiFailure::new(ErrorKind::RequestTimeout, message))
         }
     }

@@ -175,3 +175,44 @@ async fn a_request_has_the_id_and_the_cluster() {
     let injected = server.caller.post_to::<_, u64>(Some("c1\r\nx: y"), &server.url, &(), TIMEOUT, None).await;
     assert!(matches!(injected, Err(CallError::Broken(_))));
 }
+
+#[tokio::test]
+async fn a_response_that_keeps_arriving_outlasts_the_timeout() {
+    let server = Server::start().await;
+    let (text, limit) = ("x".repeat(150), Duration::from_secs(1));
+    let (result, ()) = join!(server.caller.post::<_, String>(&server.url, &(), limit, None), async {
+        let (mut stream, response) = (server.accept().await, answer(200, "", &codec::encode(&text)));
+        let (head, body) = response.split_at(response.len() - text.len());
+        serve(&mut stream, head).await;
+        for byte in body {
+            tokio::time::sleep(limit / 100).await;
+            stream.write_u8(*byte).await.unwrap();
+        }
+    });
+    assert_eq!(result.unwrap(), text);
+}
+
+#[tokio::test]
+async fn a_large_request_gets_more_time() {
+    let server = Server::start().await;
+    let (large, limit) = ("x".repeat(500_000), Duration::from_millis(1));
+    let (result, ()) = join!(server.caller.post::<_, u64>(&server.url, &large, limit, None), async {
+        let mut stream = server.accept().await;
+        tokio::time::sleep(limit * 50).await;
+        stream.write_all(&answer(200, "connection: close\r\n", &codec::encode(&7_u64))).await.unwrap();
+        let _ = in_time(stream.read_to_end(&mut Vec::new())).await;
+    });
+    assert!(matches!(result, Ok(7)), "{result:?}");
+}
+
+#[tokio::test]
+async fn a_call_uses_a_spare_connection() {
+    let (server, success) = (Server::start().await, success());
+    let address = server.listener.local_addr().unwrap().to_string();
+    let ((), mut spare) = join!(server.caller.keep_open(&address, 1), server.accept());
+    join!(server.caller.keep_open(&address, 1), async {
+        assert!(in_time(spare.read(&mut [0; 256])).await.unwrap() > 0);
+        spare.write_all(&success).await.unwrap();
+    });
+    assert!(matches!(join!(server.call(), serve(&mut spare, &success)).0, Ok(7)));
+}

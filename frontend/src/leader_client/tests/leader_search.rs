@@ -274,3 +274,32 @@ fn no_follower_is_asked_to_take_over_during_an_election_or_while_the_leader_answ
         assert!(harness.asked_to_lead.is_empty(), "{:?}", harness.asked_to_lead);
     }
 }
+
+#[test]
+fn a_replica_that_reports_its_election_gets_the_open_trades_at_once() {
+    let of = |cluster: &str, id, term| Health { cluster_id: Some(cluster.into()), ..leader(id, term).unwrap() };
+    let mut harness = Harness::new();
+    harness.step(Event::Elected(of("other", 1, 9)));
+    harness.probe_answers(3, Ok(of("ours", 3, 5)));
+    harness.trade("k");
+    for ignored in [of("ours", 1, 4), of("other", 1, 9)] {
+        harness.step(Event::Elected(ignored));
+    }
+    harness.step(Event::Elected(of("ours", 2, 6)));
+    assert_eq!(harness.calls.iter().map(|(_, replica, _)| *replica).collect::<Vec<_>>(), [3, 2]);
+}
+
+#[test]
+fn a_distant_leader_gets_the_time_that_its_responses_need() {
+    let mut harness = Harness::new();
+    harness.step(Event::RoundTrip { replica: 3, time: std::time::Duration::from_millis(200) });
+    harness.step(Event::LeaderRequested);
+    harness.run_to(210);
+    harness.probe_answers(2, follower(2, Some(3)));
+    harness.probe_answers(1, follower(1, Some(3)));
+    harness.probe_answers(3, leader(3, 5));
+    assert!(harness.answer_of(LEADER_REQUEST).is_ok());
+    harness.trade("k");
+    harness.run_to(1_100);
+    assert_eq!(harness.asked(), [3], "only the regular check");
+}

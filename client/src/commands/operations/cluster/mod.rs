@@ -248,7 +248,8 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
     for name in names.into_iter().filter(|name| matches!(name, Name::Frontend(_))) {
         frontends.push(cluster.url_of(name, "public", &config).await?);
     }
-    let report = status::collect(&context.at(&frontends[0])?, &config, &frontends[1..]).await;
+    let report =
+        status::collect(&context.at(&frontends[0])?, &config, status::FirstFrontend::Expected, &frontends[1..]).await;
     let verdict = report.verdict();
     context.printer.print(&ClusterStatus { processes, cluster: Some(report) });
     verdict

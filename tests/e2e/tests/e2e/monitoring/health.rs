@@ -83,3 +83,53 @@ async fn a_disk_that_is_slow_or_hangs_is_noticed_without_trades() -> Result<()> 
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn the_status_finds_frontends_and_misses_only_those_that_did_not_shut_down() -> Result<()> {
+    let mut cluster = Cluster::start_with_frontends(2, "").await?;
+    let second = Name::Frontend(2);
+    let address = cluster.reached_at(second, false)?.to_string();
+    cluster.wait_status("from frontend-2").await?;
+    cluster.stop(second).await?;
+    ensure!(!cluster.wait_status("Healthy").await?.contains(&address));
+    cluster.restart(second).await?;
+    cluster.wait_status(&address).await?;
+    cluster.kill(Name::Catalog);
+    cluster.kill(second);
+    cluster.wait_status(&format!("frontend {address}: down")).await.map(drop)
+}
+
+#[tokio::test]
+async fn the_status_names_a_frontend_that_loses_large_packets_from_a_follower() -> Result<()> {
+    let Some(cluster) = Cluster::start_on_network(2, "").await? else { return Ok(()) };
+    let (network, follower, second) = (cluster.network()?, cluster.follower().await?, Name::Frontend(2));
+    if !network.can_filter() {
+        return Ok(());
+    }
+    let rule = format!("ip saddr {} meta length gt 1400 drop", network.address(Cluster::host(Name::Replica(follower))));
+    network.filter(Cluster::host(second), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
+    let address = cluster.reached_at(second, false)?;
+    cluster.wait_status(&format!("frontend {address}: keeps losing contact with replica {follower}")).await.map(drop)
+}
+
+#[tokio::test]
+async fn an_idle_frontend_learns_of_a_new_leader_without_a_health_check() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    cluster.launch_all_with_env(&["BAZAAR_FRONTEND_HEALTH_CHECK_INTERVAL_MS=3600000"]).await?;
+    let (next, url) = (cluster.follower().await?, format!("{}/leader", cluster.url()));
+    cluster.transfer(next).await?;
+    wait_until("the frontend knows the new leader", || async {
+        cluster.get(&url).await.ok().filter(|(_, body)| body["data"]["leader"] == next).map(drop)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn without_a_certificate_the_status_says_not_permitted() -> Result<()> {
+    let cluster = Cluster::start_with_tls(1, "").await?;
+    std::fs::remove_file(cluster.certificate("operator.key"))?;
+    let status = cluster.status().await?;
+    ensure!(status.contains("Unknown: replica 1: not permitted") && status.contains("--certificate"), "{status}");
+    ensure!(!status.contains("down"), "{status}");
+    Ok(())
+}

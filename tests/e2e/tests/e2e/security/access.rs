@@ -62,7 +62,7 @@ const REPLICA_SERVICE: &[Rule] = &[
     (PROBES, CLUSTER, None),
     (&["GET /health", "GET /ping"], CLUSTER, None),
     (&["GET /orders", "GET /orders/{number}"], &[Frontend, Operator], None),
-    (&["POST /orders", "POST /queries", "POST /lead"], &[Frontend], None),
+    (&["POST /orders", "POST /queries", "POST /lead", "POST /heartbeat", "GET /leadership"], &[Frontend], None),
     (&["POST /operations"], &[Frontend, Catalog], None),
     (&["POST /lease"], &[Catalog], None),
 ];

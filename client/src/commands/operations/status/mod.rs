@@ -1,24 +1,32 @@
 //! `bazaar status`.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+mod frontends;
+mod outage;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    ErrorKind, ReplicaId,
-    api::{Health, MemberView, ReplicaProblem, Role},
+    ReplicaId,
+    api::{Health, MemberView, Role, leases::HolderStatus},
     config::ClusterConfig,
-    status::health::{Blocker, ClusterHealth, FrontendReport, ReplicaReport, State, assess, is_removed, voters},
+    status::{
+        frontends::find,
+        health::{ClusterHealth, NOT_PERMITTED, ReplicaReport, State, assess, is_removed, newest_leader, voters},
+    },
 };
 use clap::Args;
 use comfy_table::Cell;
-use futures::future::{join, join_all};
+use futures::future::{join_all, join4};
 use serde::Serialize;
 
+pub(crate) use self::frontends::FirstFrontend;
+use self::{
+    frontends::FrontendRow,
+    outage::{Outage, next_steps, outage, reason, settled},
+};
 use crate::{
-    api::admin::{Replica, is_cut_off, ready},
+    api::admin::{Replica, catalog_frontends, ready},
     context::Context,
     output::{
         Report,
@@ -30,26 +38,12 @@ use crate::{
 /// Enough digits of a digest to compare it.
 const DIGEST_CHARS_SHOWN: usize = 12;
 
-/// How long a killed process may take to exit.
-const EXIT_TIME: Duration = Duration::from_millis(100);
-
 /// The width of the output without `--wide`.
 const WIDTH: usize = 80;
 
 const COLUMNS: [&str; 5] = ["PROCESS", "STATE", "ORDERS", "LAG MS", "ADDRESS"];
 /// The columns that `--wide` adds, without the digest.
 const RAFT_COLUMNS: [&str; 7] = ["TERM", "LEADER", "LAST", "COMMITTED", "APPLIED", "LAG", "ACK AGE MS"];
-
-/// Why a process needs the operator.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outage {
-    /// It refuses connections, so it is not running.
-    Stopped,
-    /// It does not answer: it hangs, or the network is interrupted.
-    Silent,
-    /// Its data directory is empty.
-    Empty,
-}
 
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct ReplicaRow {
@@ -70,19 +64,6 @@ pub struct ReplicaRow {
     pub digest: Option<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct FrontendRow {
-    /// `frontend`, `frontend-2` and so on.
-    pub name: String,
-    pub url: String,
-    /// Why it is not ready, if so.
-    pub problem: Option<String>,
-    /// Whether it accepts trades. A frontend without a catalog does, although it is not ready.
-    pub takes_trades: bool,
-    #[serde(skip)]
-    outage: Option<Outage>,
-}
-
 const EXAMPLES: &str = "\
 Examples:
   bazaar status
@@ -93,7 +74,8 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct StatusArgs {
-    /// URL of another frontend, in addition to --url. Can be repeated, or a comma-separated list.
+    /// URL of a frontend that must respond, in addition to those that the cluster knows. Can be repeated, or a
+    /// comma-separated list.
     #[arg(long = "frontend", value_name = "URL", value_delimiter = ',')]
     pub frontends: Vec<String>,
     /// Also show the Raft positions of the replicas, and a digest of their orders.
@@ -108,6 +90,8 @@ pub struct StatusReport {
     pub catalog_address: String,
     /// Why the catalog is not ready, if so.
     pub catalog: Option<String>,
+    /// The catalog as the leader sees it.
+    pub catalog_link: Option<HolderStatus>,
     pub frontends: Vec<FrontendRow>,
     pub state: State,
     /// The state with its reasons.
@@ -116,6 +100,8 @@ pub struct StatusReport {
     pub silent: Vec<String>,
     /// What the operator should do.
     pub next_steps: Vec<String>,
+    #[serde(skip)]
+    leader: Option<ReplicaId>,
     #[serde(skip)]
     wide: bool,
 }
@@ -126,13 +112,50 @@ impl StatusReport {
         healths.any(|health| health.role == Role::Leader && health.ready)
     }
 
-    /// Fails if the cluster accepts no trades.
+    /// Fails unless the cluster is known to accept trades.
     pub(crate) fn verdict(&self) -> Result<()> {
-        if self.state == State::Unavailable {
-            let steps = self.next_steps.join("; ");
-            bail!(CliError::new(Exit::Unavailable, format!("the cluster accepts no trades; {steps}")));
+        let (exit, what) = match self.state {
+            State::Healthy | State::Degraded => return Ok(()),
+            State::Unavailable => (Exit::Unavailable, "the cluster accepts no trades"),
+            State::Unknown => (Exit::Failed, "not permitted to read the status of the replicas"),
+        };
+        bail!(CliError::new(exit, format!("{what}; {}", self.next_steps.join("; "))))
+    }
+
+    /// `works` says whether the process does its work in spite of a problem.
+    fn process_cells(&self, name: &str, address: &str, problem: Option<&String>, works: bool) -> Vec<Cell> {
+        let state = match problem {
+            None => "ready",
+            Some(problem) if problem.starts_with(NOT_PERMITTED) => NOT_PERMITTED,
+            Some(_) if self.silent.iter().any(|silent| silent == name) => "down",
+            Some(_) if works => "degraded",
+            Some(_) => "not ready",
+        };
+        vec![name.into(), verdict_cell(state, problem.is_none()), "-".into(), "-".into(), address.into()]
+    }
+
+    /// A table of the round trips that the processes have measured, if there are any.
+    fn round_trips(&self, colour: bool) -> Option<String> {
+        let to_catalog = self.catalog_link.as_ref().and_then(HolderStatus::round_trip_ms);
+        let replicas = self.replicas.iter().filter_map(|row| row.health.as_ref()).map(|health| {
+            let to_catalog = to_catalog.filter(|_| self.leader == Some(health.id));
+            (format!("replica-{}", health.id), &health.round_trips_ms, to_catalog)
+        });
+        let frontends = self
+            .frontends
+            .iter()
+            .map(|row| (row.name.clone(), &row.report.round_trips_ms, row.report.catalog_round_trip_ms));
+        let targets: Vec<String> = self.replicas.iter().map(|row| format!("TO {}", row.id)).collect();
+        let header = ["ROUND TRIP MS"].into_iter().chain(targets.iter().map(String::as_str)).chain(["TO CATALOG"]);
+        let mut times = table(&header.collect::<Vec<_>>(), colour);
+        for (name, to_replicas, to_catalog) in replicas.chain(frontends) {
+            if !to_replicas.is_empty() || to_catalog.is_some() {
+                let values = self.replicas.iter().map(|row| to_replicas.get(&row.id).copied()).chain([to_catalog]);
+                let cells = values.map(|ms| or_dash(ms.map(|ms| format!("{ms:.1}"))));
+                times.add_row([format!("from {name}")].into_iter().chain(cells));
+            }
         }
-        Ok(())
+        if times.is_empty() { None } else { Some(table_text(&times)) }
     }
 }
 
@@ -143,10 +166,10 @@ impl Report for StatusReport {
         if self.wide {
             header.extend(RAFT_COLUMNS.into_iter().chain([digest.as_str()]));
         }
-        let catalog = process_cells("catalog", &self.catalog_address, self.catalog.as_ref(), &self.silent);
-        let frontends = self.frontends.iter().map(|row| {
-            let address = row.url.split_once("://").map_or(row.url.as_str(), |(_, address)| address);
-            process_cells(&row.name, address, row.problem.as_ref(), &self.silent)
+        let problem = self.catalog.as_ref().or(self.catalog_link.as_ref().and_then(|link| link.problem.as_ref()));
+        let catalog = self.process_cells("catalog", &self.catalog_address, problem, self.catalog.is_none());
+        let frontends = self.frontends.iter().map(|FrontendRow { name, report, .. }| {
+            self.process_cells(name, &report.address, report.problem.as_ref(), report.takes_trades)
         });
         let mut processes = table(&header, colour);
         for mut cells in self.replicas.iter().map(replica_cells).chain([catalog]).chain(frontends) {
@@ -161,29 +184,23 @@ impl Report for StatusReport {
         if !self.has_leader() && self.replicas.iter().filter_map(|row| row.health.as_ref()).any(has_unapplied) {
             lines.push("ORDERS may lack the newest orders until there is a leader.".into());
         }
-        // If the cluster is unavailable, the next steps are part of the error that follows the report.
-        if self.state != State::Unavailable {
+        // If the command fails, the next steps are part of the error that follows the report.
+        if self.verdict().is_ok() {
             // Not wrapped, so that the commands can be copied.
             lines.extend(self.next_steps.iter().cloned());
         }
-        format!("{}\n\n{}", table_text(&processes), lines.join("\n"))
+        let parts = [Some(table_text(&processes)), self.round_trips(colour), Some(lines.join("\n"))];
+        parts.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
     }
-}
-
-fn process_cells(name: &str, address: &str, problem: Option<&String>, silent: &[String]) -> Vec<Cell> {
-    let state = match problem {
-        None => "ready",
-        Some(_) if silent.iter().any(|silent| silent == name) => "down",
-        Some(_) => "not ready",
-    };
-    vec![name.into(), verdict_cell(state, problem.is_none()), "-".into(), "-".into(), address.into()]
 }
 
 /// The cells of all columns, also those of `--wide`.
 fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
     let name = format!("replica-{}", row.id);
     let Some(health) = row.health.as_ref().filter(|health| !health.is_damaged()) else {
-        let state = row.health.as_ref().map_or("down".into(), Health::role_name);
+        let is_denied = row.unreachable.as_ref().is_some_and(|reason| reason.starts_with(NOT_PERMITTED));
+        let absent = if is_denied { NOT_PERMITTED } else { "down" };
+        let state = row.health.as_ref().map_or(absent.into(), Health::role_name);
         return vec![name.into(), verdict_cell(state, false), "-".into(), "-".into(), row.address.as_str().into()];
     };
     let digest = row.digest.as_ref().map(|digest| digest.chars().take(DIGEST_CHARS_SHOWN).collect::<String>());
@@ -205,50 +222,10 @@ fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
     first.into_iter().chain(rest.map(Into::into)).collect()
 }
 
-/// What the operator should do about a cluster that accepts no trades for this reason, and about these processes.
-fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)]) -> Vec<String> {
-    match blocker {
-        Some(Blocker::NotBootstrapped) => return vec!["create the cluster with: bazaar init".into()],
-        Some(Blocker::Leader) => return vec!["try again in a second".into()],
-        Some(Blocker::Quorum | Blocker::Frontend) | None => {}
-    }
-    let mut steps = Vec::new();
-    let stopped = outages.iter().filter(|(_, outage)| *outage == Outage::Stopped).map(|(name, _)| name.as_str());
-    let stopped: Vec<&str> = stopped.collect();
-    if !stopped.is_empty() {
-        steps.push(format!("start {}, for example with: bazaar cluster start", stopped.join(", ")));
-    }
-    for (name, outage) in outages {
-        let short = name.trim_start_matches("replica-");
-        match outage {
-            Outage::Silent => {
-                steps.push(format!("check the network to {name}, or run: bazaar cluster restart {short}"));
-            }
-            // Without a majority, the cluster cannot change its members.
-            Outage::Empty if blocker != Some(Blocker::Quorum) => {
-                steps.push(format!("if {name} is new or lost its data, run: bazaar members replace {short}"));
-            }
-            Outage::Empty | Outage::Stopped => {}
-        }
-    }
-    match blocker {
-        Some(Blocker::Quorum) if steps.is_empty() => {
-            steps.push(
-                "too many replicas have no usable data; check that their disks are mounted, or see: bazaar recover --help"
-                    .into(),
-            );
-        }
-        Some(Blocker::Frontend) if !outages.iter().any(|(name, _)| name.starts_with("frontend")) => {
-            steps.push("the frontend is looking for the leader; try again in a second".into());
-        }
-        _ => {}
-    }
-    steps
-}
-
 pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
     let config = context.cluster()?;
-    let report = collect(context, &config, &args.frontends);
+    let first = if context.is_default_url { FirstFrontend::Guessed } else { FirstFrontend::Expected };
+    let report = collect(context, &config, first, &args.frontends);
     let report = context.printer.wait_for("the responses of all processes", report).await;
     let mut report = StatusReport { wide: args.wide, ..report };
     if report.has_leader() && report.frontends.iter().all(|row| row.outage.is_some()) {
@@ -259,13 +236,21 @@ pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
 }
 
 /// Asks every process for its state.
-pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_frontends: &[String]) -> StatusReport {
+pub(crate) async fn collect(
+    context: &Context,
+    config: &ClusterConfig,
+    first: FirstFrontend,
+    more_frontends: &[String],
+) -> StatusReport {
     let caller = context.frontend.caller();
     let mut replicas = Replica::all(config, caller);
     let catalog_url = caller.url(&config.catalog.service, "");
-    let others = join(settled(|| ready(caller, &catalog_url)), frontends(context, more_frontends));
+    let catalog = settled(|| ready(caller, &catalog_url));
+    let at_catalog = catalog_frontends(caller, &config.catalog.service);
+    let urls = std::iter::once(context.frontend.url()).chain(more_frontends.iter().map(String::as_str));
+    let asked = join_all(urls.map(async |url| (url, settled(|| ready(caller, url)).await)));
     let healths = replicas.iter().map(|replica| settled(|| replica.health()));
-    let (mut healths, (catalog, frontends)) = join(join_all(healths), others).await;
+    let (mut healths, catalog, at_catalog, asked) = join4(join_all(healths), catalog, at_catalog, asked).await;
     // Members may have been added after the configuration was written.
     let known = healths.iter().flatten().flat_map(|health| &health.voters);
     let unconfigured: BTreeMap<ReplicaId, Replica> = known
@@ -274,7 +259,6 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
         .collect();
     healths.extend(join_all(unconfigured.values().map(Replica::health)).await);
     replicas.extend(unconfigured.into_values());
-    join_all(healths.iter_mut().flatten().map(|health| check_links(context, &frontends, health))).await;
     let members = members(&replicas, &healths).await;
     let newest = healths.iter().flatten().map(|health| health.program_version).max().unwrap_or_default();
     let problems = replicas.iter().zip(&healths).map(|(replica, health)| problem(replica, health, &members, newest));
@@ -292,7 +276,7 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
         .zip(healths)
         .map(|(replica, health)| ReplicaReport {
             id: replica.id,
-            health: health.map_err(|failure| failure.to_string()),
+            health: health.map_err(|failure| reason(&failure)),
             leads_for: None,
         })
         .collect();
@@ -304,8 +288,16 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
     }));
     let digests = digests.await;
     let catalog_outage = catalog.as_ref().err().and_then(outage);
-    let catalog = catalog.err().map(|failure| failure.to_string());
-    let condition = assess(&reports, catalog.as_deref(), &frontend_reports(&frontends));
+    let catalog = catalog.err().map(|failure| reason(&failure));
+    let mut frontends = frontends::rows(caller, first, asked, find(&reports, at_catalog.as_deref().ok()));
+    if first == FirstFrontend::Guessed && replica_outages.contains(&Some(Outage::NotPermitted)) {
+        // The replicas have not said where frontends run, so none is known to be missing on this host.
+        frontends.retain(|row| row.url != context.frontend.url() || row.outage != Some(Outage::Stopped));
+    }
+    let frontend_reports: Vec<_> = frontends.iter().map(|row| row.report.clone()).collect();
+    let condition = assess(&reports, catalog.as_deref(), &frontend_reports);
+    let leader = newest_leader(&reports);
+    let (leader, catalog_link) = (leader.map(|health| health.id), leader.and_then(|health| health.catalog.clone()));
     let ClusterHealth { state, sentence, blocker, leader_last } = condition;
     let replica_outages = reports.iter().zip(replica_outages).filter_map(|(report, outage)| {
         let is_relevant = outage? == Outage::Empty || voters.contains(&report.id);
@@ -314,7 +306,14 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
     let catalog_outage = catalog_outage.map(|outage| ("catalog".to_owned(), outage));
     let frontend_outages = frontends.iter().filter_map(|row| Some((row.name.clone(), row.outage?)));
     let outages: Vec<(String, Outage)> = replica_outages.chain(catalog_outage).chain(frontend_outages).collect();
-    let silent = outages.iter().filter(|(_, outage)| *outage != Outage::Empty).map(|(name, _)| name.clone()).collect();
+    let silent = outages.iter().filter(|(_, outage)| matches!(outage, Outage::Stopped | Outage::Silent));
+    let silent = silent.map(|(name, _)| name.clone()).collect();
+    let mut next_steps = next_steps(blocker, &outages);
+    // Without a leader or a catalog all frontends have problems, and the cause is elsewhere.
+    if leader.is_some() && catalog.is_none() {
+        let faulty = frontends.iter().filter(|row| row.outage.is_none() && row.report.problem.is_some());
+        next_steps.extend(faulty.map(|row| format!("check frontend {} and its network", row.report.address)));
+    }
     let rows = reports.into_iter().zip(&replicas).zip(digests).zip(problems);
     let rows = rows.map(|(((report, replica), digest), problem)| {
         let removed = report.health.as_ref().is_ok_and(|health| is_removed(health, &voters));
@@ -326,74 +325,15 @@ pub(crate) async fn collect(context: &Context, config: &ClusterConfig, more_fron
         digest_number: number,
         catalog_address: config.catalog.service.to_string(),
         catalog,
+        catalog_link,
         frontends,
         state,
         sentence,
         silent,
-        next_steps: next_steps(blocker, &outages),
+        next_steps,
+        leader,
         wide: false,
     }
-}
-
-/// Adds a problem to a follower that no working frontend reaches, because it could not serve them as the leader.
-async fn check_links(context: &Context, frontends: &[FrontendRow], health: &mut Health) {
-    if health.role != Role::Follower {
-        return;
-    }
-    let (id, working) = (health.id, frontends.iter().filter(|row| row.takes_trades));
-    let cut_off = join_all(working.map(|row| is_cut_off(context.frontend.caller(), &row.url, id))).await;
-    if !cut_off.is_empty() && !cut_off.contains(&false) {
-        health.problems.push(ReplicaProblem { id, problem: format!("no frontend reaches replica {id}") });
-    }
-}
-
-/// Asks again if the connection broke: perhaps the process was just killed, and now refuses connections.
-async fn settled<T, F: Future<Output = Result<T, Failure>>>(ask: impl Fn() -> F) -> Result<T, Failure> {
-    match ask().await {
-        Err(Failure::Broken(_)) => {
-            tokio::time::sleep(EXIT_TIME).await;
-            ask().await
-        }
-        response => response,
-    }
-}
-
-/// What is wrong with a process after a failed request, or `None` if it answered.
-fn outage(failure: &Failure) -> Option<Outage> {
-    match failure {
-        Failure::Refused => Some(Outage::Stopped),
-        _ if failure.status().is_none() => Some(Outage::Silent),
-        _ => None,
-    }
-}
-
-fn frontend_reports(rows: &[FrontendRow]) -> Vec<FrontendReport<'_>> {
-    let reports = rows.iter().map(|row| FrontendReport {
-        name: &row.name,
-        problem: row.problem.as_deref(),
-        takes_trades: row.takes_trades,
-    });
-    reports.collect()
-}
-
-async fn frontends(context: &Context, more: &[String]) -> Vec<FrontendRow> {
-    let urls = std::iter::once(context.frontend.url()).chain(more.iter().map(String::as_str));
-    let rows = urls.enumerate().map(async |(number, url)| {
-        let name = if number == 0 { "frontend".into() } else { format!("frontend-{}", number + 1) };
-        let failure = settled(|| ready(context.frontend.caller(), url)).await.err();
-        FrontendRow {
-            name,
-            url: url.to_owned(),
-            problem: failure.as_ref().map(ToString::to_string),
-            takes_trades: failure.as_ref().is_none_or(lacks_only_the_catalog),
-            outage: failure.as_ref().and_then(outage),
-        }
-    });
-    join_all(rows).await
-}
-
-fn lacks_only_the_catalog(failure: &Failure) -> bool {
-    matches!(failure, Failure::Api(error) if error.kind == ErrorKind::CatalogUnavailable)
 }
 
 /// The number of orders that all voters have. Ignores voters without any, which would prevent a comparison of the others.
@@ -485,36 +425,6 @@ mod tests {
     }
 
     #[test]
-    fn every_problem_has_a_next_step() {
-        let steps = |blocker, outages: &[(&str, Outage)]| {
-            let outages: Vec<_> = outages.iter().map(|(name, outage)| ((*name).to_owned(), *outage)).collect();
-            next_steps(blocker, &outages).join("\n")
-        };
-        let (stopped, silent, empty) = (Outage::Stopped, Outage::Silent, Outage::Empty);
-        assert_eq!(steps(None, &[]), "");
-        assert_eq!(
-            steps(None, &[("replica-1", stopped), ("replica-2", silent), ("replica-3", empty), ("catalog", stopped)]),
-            "start replica-1, catalog, for example with: bazaar cluster start\n\
-             check the network to replica-2, or run: bazaar cluster restart 2\n\
-             if replica-3 is new or lost its data, run: bazaar members replace 3"
-        );
-        assert!(steps(Some(Blocker::NotBootstrapped), &[("catalog", stopped)]).contains("bazaar init"));
-        assert_eq!(steps(Some(Blocker::Leader), &[("replica-3", stopped)]), "try again in a second");
-        let looking = steps(Some(Blocker::Frontend), &[("replica-3", stopped)]);
-        assert!(looking.contains("start replica-3") && looking.contains("try again"), "{looking}");
-        assert!(!steps(Some(Blocker::Frontend), &[("frontend", stopped)]).contains("try again"));
-        let no_data = steps(Some(Blocker::Quorum), &[("replica-1", empty), ("replica-2", empty)]);
-        assert!(no_data.contains("bazaar recover") && !no_data.contains("replace"), "{no_data}");
-    }
-
-    #[tokio::test]
-    async fn a_process_that_was_just_killed_is_asked_again() {
-        let responses = std::cell::RefCell::new(vec![Failure::Refused, Failure::Broken("reset".into())]);
-        let response = settled(|| std::future::ready(Err::<(), _>(responses.borrow_mut().pop().unwrap()))).await;
-        assert_eq!(response, Err(Failure::Refused));
-    }
-
-    #[test]
     fn the_text_fits_80_columns_unless_wide() {
         let row = |id, report| ReplicaRow {
             address: format!("192.168.100.10{id}:16006"),
@@ -527,6 +437,8 @@ mod tests {
             digest_number: 123_456_789,
             catalog_address: "192.168.100.100:8087".into(),
             catalog: Some("refused".into()),
+            catalog_link: None,
+            leader: None,
             frontends: Vec::new(),
             state: State::Degraded,
             sentence: "Degraded: replica 1 leads term 5; cannot lose another replica; replica 2 is down (refused), \

@@ -1,0 +1,142 @@
+//! What a failed request says about a process, and what the operator should do about it.
+
+use std::time::Duration;
+
+use bazaar_domain::{
+    ErrorKind,
+    status::health::{Blocker, NOT_PERMITTED},
+};
+
+use crate::output::exit::Failure;
+
+/// How long a killed process may take to exit.
+const EXIT_TIME: Duration = Duration::from_millis(100);
+
+/// Why a process needs the operator.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outage {
+    /// It refuses connections, so it is not running.
+    Stopped,
+    /// It does not answer: it hangs, or the network is interrupted.
+    Silent,
+    /// Its data directory is empty.
+    Empty,
+    /// It runs, but one side does not accept the credentials of the other.
+    NotPermitted,
+}
+
+/// Asks again if the connection broke: perhaps the process was just killed, and now refuses connections.
+pub(super) async fn settled<T, F: Future<Output = Result<T, Failure>>>(ask: impl Fn() -> F) -> Result<T, Failure> {
+    match ask().await {
+        Err(Failure::Broken(_)) => {
+            tokio::time::sleep(EXIT_TIME).await;
+            ask().await
+        }
+        response => response,
+    }
+}
+
+/// What is wrong with a process after a failed request, or `None` if it answered.
+pub(super) fn outage(failure: &Failure) -> Option<Outage> {
+    match failure {
+        Failure::Refused => Some(Outage::Stopped),
+        Failure::Untrusted(_) => Some(Outage::NotPermitted),
+        _ if matches!(failure.status(), Some(401 | 403)) => Some(Outage::NotPermitted),
+        // The requests of the status are valid, unless they go without TLS to a listener that requires it.
+        _ if failure.kind() == Some(ErrorKind::InvalidRequest) => Some(Outage::NotPermitted),
+        _ if failure.status().is_none() => Some(Outage::Silent),
+        _ => None,
+    }
+}
+
+/// The failure as the status shows it.
+pub(super) fn reason(failure: &Failure) -> String {
+    if outage(failure) == Some(Outage::NotPermitted) {
+        format!("{NOT_PERMITTED} ({failure})")
+    } else {
+        failure.to_string()
+    }
+}
+
+/// What the operator should do about a cluster that accepts no trades for this reason, and about these processes.
+pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)]) -> Vec<String> {
+    match blocker {
+        Some(Blocker::NotBootstrapped) => return vec!["create the cluster with: bazaar init".into()],
+        Some(Blocker::Leader) => return vec!["try again in a second".into()],
+        Some(Blocker::Quorum | Blocker::Frontend) | None => {}
+    }
+    let mut steps = Vec::new();
+    if outages.iter().any(|(_, outage)| *outage == Outage::NotPermitted) {
+        steps.push(
+            "use the operator's configuration (--config) as a user who can read its key, or set --ca, --certificate \
+             and --certificate-key"
+                .into(),
+        );
+    }
+    let stopped = outages.iter().filter(|(_, outage)| *outage == Outage::Stopped).map(|(name, _)| name.as_str());
+    let stopped: Vec<&str> = stopped.collect();
+    if !stopped.is_empty() {
+        steps.push(format!("start {}, for example with: bazaar cluster start", stopped.join(", ")));
+    }
+    for (name, outage) in outages {
+        let short = name.trim_start_matches("replica-");
+        match outage {
+            Outage::Silent => {
+                steps.push(format!("check the network to {name}, or run: bazaar cluster restart {short}"));
+            }
+            // Without a majority, the cluster cannot change its members.
+            Outage::Empty if blocker != Some(Blocker::Quorum) => {
+                steps.push(format!("if {name} is new or lost its data, run: bazaar members replace {short}"));
+            }
+            Outage::Empty | Outage::Stopped | Outage::NotPermitted => {}
+        }
+    }
+    match blocker {
+        Some(Blocker::Quorum) if steps.is_empty() => {
+            steps.push(
+                "too many replicas have no usable data; check that their disks are mounted, or see: bazaar recover --help"
+                    .into(),
+            );
+        }
+        Some(Blocker::Frontend) if !outages.iter().any(|(name, _)| name.starts_with("frontend")) => {
+            steps.push("the frontend is looking for the leader; try again in a second".into());
+        }
+        _ => {}
+    }
+    steps
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_problem_has_a_next_step() {
+        let steps = |blocker, outages: &[(&str, Outage)]| {
+            let outages: Vec<_> = outages.iter().map(|(name, outage)| ((*name).to_owned(), *outage)).collect();
+            next_steps(blocker, &outages).join("\n")
+        };
+        let (stopped, silent, empty) = (Outage::Stopped, Outage::Silent, Outage::Empty);
+        assert_eq!(steps(None, &[]), "");
+        assert_eq!(
+            steps(None, &[("replica-1", stopped), ("replica-2", silent), ("replica-3", empty), ("catalog", stopped)]),
+            "start replica-1, catalog, for example with: bazaar cluster start\n\
+             check the network to replica-2, or run: bazaar cluster restart 2\n\
+             if replica-3 is new or lost its data, run: bazaar members replace 3"
+        );
+        assert!(steps(Some(Blocker::NotBootstrapped), &[("catalog", stopped)]).contains("bazaar init"));
+        assert_eq!(steps(Some(Blocker::Leader), &[("replica-3", stopped)]), "try again in a second");
+        let looking = steps(Some(Blocker::Frontend), &[("replica-3", stopped)]);
+        assert!(looking.contains("start replica-3") && looking.contains("try again"), "{looking}");
+        assert!(!steps(Some(Blocker::Frontend), &[("frontend", stopped)]).contains("try again"));
+        let no_data = steps(Some(Blocker::Quorum), &[("replica-1", empty), ("replica-2", empty)]);
+        assert!(no_data.contains("bazaar recover") && !no_data.contains("replace"), "{no_data}");
+    }
+
+    #[tokio::test]
+    async fn a_process_that_was_just_killed_is_asked_again() {
+        let responses = std::cell::RefCell::new(vec![Failure::Refused, Failure::Broken("reset".into())]);
+        let response = settled(|| std::future::ready(Err::<(), _>(responses.borrow_mut().pop().unwrap()))).await;
+        assert_eq!(response, Err(Failure::Refused));
+    }
+}

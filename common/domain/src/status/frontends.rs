@@ -1,0 +1,178 @@
+//! Finds the frontends and their faulty links in the reports of the replicas and the catalog. Nobody has to reach a
+//! frontend for that.
+
+use std::collections::BTreeSet;
+
+use super::health::{FrontendReport, ReplicaReport, newest_leader, unreliable};
+use crate::api::{
+    Health,
+    heartbeats::{FrontendLink, LinkState, SILENCE_MAX},
+    leases::FrontendStatus,
+};
+
+/// All frontends that run or have failed, sorted by address. `at_catalog` is the catalog's list, if it gave one.
+pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) -> Vec<FrontendReport> {
+    let leader = newest_leader(reports);
+    let mut witnesses: Vec<&Health> = reports.iter().filter_map(|report| report.health.as_ref().ok()).collect();
+    if let Some(leader) = leader {
+        // A follower that is cut off would blame all frontends, and they send nothing to one that does not vote.
+        let faulty = unreliable(&reports.iter().collect::<Vec<_>>(), leader);
+        let votes = |health: &Health| leader.voters.iter().any(|voter| voter.id == health.id);
+        witnesses.retain(|health| health.id == leader.id || (votes(health) && !faulty.contains_key(&health.id)));
+    }
+    let addresses: BTreeSet<&str> =
+        witnesses.iter().flat_map(|health| &health.frontends).map(|link| link.address.as_str()).collect();
+    let mut found: Vec<_> = addresses.iter().filter_map(|address| seen_by(&witnesses, leader, address)).collect();
+    let Some(at_catalog) = at_catalog else { return found };
+
+    // Behind NAT, the catalog knows a frontend by another address than the replicas do. So absence from one list proves
+    // something only if that list has no address of its own.
+    let only_at_catalog: Vec<_> = at_catalog.iter().filter(|entry| !addresses.contains(&*entry.public)).collect();
+    let mut catalog_knows_all = true;
+    for frontend in &mut found {
+        let link = at_catalog.iter().find(|entry| entry.public == frontend.address).map(|entry| &entry.link);
+        catalog_knows_all &= link.is_some();
+        frontend.catalog_round_trip_ms = link.and_then(|link| link.round_trip_ms());
+        let problem = match link {
+            Some(link) => link.problem.clone(),
+            None if only_at_catalog.is_empty() => Some("not connected to the catalog".into()),
+            None => None,
+        };
+        frontend.problem = frontend.problem.take().or(problem);
+    }
+    let is_unheard = catalog_knows_all && leader.is_some_and(|leader| is_overdue(leader.uptime_ms));
+    for entry in only_at_catalog {
+        let problem = entry.link.problem.clone().or(is_unheard.then(|| "reaches no replica".into()));
+        if problem.is_some() {
+            found.push(FrontendReport::new(&entry.public, problem));
+        }
+    }
+    found.sort_by(|a, b| a.address.cmp(&b.address));
+    found
+}
+
+/// Whether a heartbeat should have arrived within this time.
+fn is_overdue(time_ms: u64) -> bool {
+    u128::from(time_ms) > SILENCE_MAX.as_millis()
+}
+
+/// Returns `None` for a frontend that has shut down.
+fn seen_by(witnesses: &[&Health], leader: Option<&Health>, address: &str) -> Option<FrontendReport> {
+    let links: Vec<Option<&FrontendLink>> =
+        witnesses.iter().map(|health| health.frontends.iter().find(|link| link.address == address)).collect();
+    let any_is = |state| links.iter().flatten().any(|link| link.state == state);
+    if !any_is(LinkState::Up) && !any_is(LinkState::Unstable) {
+        // It is enough that one replica has received the last heartbeat.
+        let problem = "down, or reaches no replica".to_owned();
+        return if any_is(LinkState::Stopped) { None } else { Some(FrontendReport::new(address, Some(problem))) };
+    }
+    let known_ms = links.iter().flatten().map(|link| link.known_ms).max().unwrap_or(0);
+    let mut report = FrontendReport::new(address, None);
+    let mut problems = Vec::new();
+    for (health, link) in witnesses.iter().zip(links) {
+        let id = health.id;
+        match link {
+            Some(link) if matches!(link.state, LinkState::Up | LinkState::Unstable) => {
+                report.round_trips_ms.extend(link.round_trip_ms.map(|ms| (id, ms)));
+                if link.state == LinkState::Unstable {
+                    problems.push(format!("keeps losing contact with replica {id}"));
+                }
+            }
+            // One of the two has just started, or the replica runs an older program.
+            None if !is_overdue(known_ms.min(health.uptime_ms)) => {}
+            Some(_) | None => {
+                report.unreachable.insert(id);
+                problems.push(format!("cannot reach replica {id}"));
+            }
+        }
+    }
+    report.takes_trades = leader.is_some_and(|leader| !report.unreachable.contains(&leader.id));
+    report.problem = if problems.is_empty() { None } else { Some(problems.join(" and ")) };
+    Some(report)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{LinkState::*, *};
+    use crate::{
+        api::{Role, ServiceAddress, leases::HolderStatus},
+        status::health::assess,
+    };
+
+    /// Replica 3 leads, and all hosts are 100 ms apart. Each replica sees the frontend `a:1` in the given state.
+    fn reports(states: [Option<LinkState>; 3], change: impl Fn(&mut Health)) -> Vec<ReplicaReport> {
+        let link = |state| FrontendLink { address: "a:1".into(), state, known_ms: 9_000, round_trip_ms: Some(100.0) };
+        let reports = (1..).zip(states).map(|(id, state)| {
+            let mut health = Health {
+                leader: Some(3),
+                ready: true,
+                uptime_ms: 9_000,
+                voters: [1, 2, 3].map(|id| ServiceAddress { id, service: String::new() }).into(),
+                round_trips_ms: [(id % 3 + 1, 100.0)].into(),
+                frontends: state.map(link).into_iter().collect(),
+                ..Health::new(id, if id == 3 { Role::Leader } else { Role::Follower })
+            };
+            change(&mut health);
+            ReplicaReport { id, health: Ok(health), leads_for: None }
+        });
+        reports.collect()
+    }
+
+    #[test]
+    fn each_faulty_link_is_named() {
+        let up = Some(Up);
+        for (states, problem, takes_trades) in [
+            ([up, up, up], None, true),
+            ([None, up, up], Some("cannot reach replica 1"), true),
+            ([up, up, Some(Silent)], Some("cannot reach replica 3"), false),
+            ([up, Some(Unstable), up], Some("keeps losing contact with replica 2"), true),
+            ([Some(Silent), None, Some(Silent)], Some("down, or reaches no replica"), false),
+        ] {
+            let found = find(&reports(states, |_| {}), None).remove(0);
+            assert_eq!((found.problem.as_deref(), found.takes_trades), (problem, takes_trades), "{states:?}");
+        }
+    }
+
+    #[test]
+    fn a_part_that_is_much_farther_than_the_others_is_named_but_healthy() {
+        let remarks = |change: fn(&mut Health)| {
+            let reports = reports([Some(Up); 3], change);
+            let sentence = assess(&reports, None, &find(&reports, None)).sentence;
+            sentence.replace("Healthy: replica 3 leads term 0; can lose 1 more replica", "")
+        };
+        assert_eq!(remarks(|_| {}), "");
+        assert_eq!(remarks(|health| health.round_trips_ms.clear()), "; frontend a:1 is 100 ms from replica 3");
+        assert_eq!(
+            remarks(|health| health.round_trips_ms.extend((health.id == 1).then_some((2, 1.0)))),
+            "; replica 1 is 100 ms from replica 3, replica 2 is 100 ms from replica 3"
+        );
+        assert_eq!(
+            remarks(|health| health.catalog = Some(HolderStatus { round_trip_micros: Some(300_000), problem: None })),
+            "; the catalog is 300 ms from replica 3"
+        );
+    }
+
+    #[test]
+    fn a_frontend_is_not_blamed_for_its_shutdown_or_for_a_new_or_faulty_replica() {
+        assert_eq!(find(&reports([Some(Silent), Some(Stopped), None], |_| {}), None), []);
+        let states = [None, Some(Up), Some(Up)];
+        assert_eq!(find(&reports(states, |health| health.uptime_ms = 0), None)[0].problem, None);
+        assert_eq!(find(&reports(states, |health| health.ready = health.id != 1), None)[0].problem, None);
+    }
+
+    #[test]
+    fn the_list_of_the_catalog_is_compared_with_those_of_the_replicas() {
+        let problems = |listed: &[(&str, Option<&str>)]| {
+            let entries = listed.iter().map(|(public, problem)| FrontendStatus {
+                public: (*public).into(),
+                link: HolderStatus { round_trip_micros: None, problem: problem.map(Into::into) },
+            });
+            let found = find(&reports([Some(Up); 3], |_| {}), Some(&entries.collect::<Vec<_>>()));
+            found.into_iter().map(|frontend| frontend.problem.unwrap_or_default()).collect::<Vec<_>>()
+        };
+        assert_eq!(problems(&[("a:1", Some("slow"))]), ["slow"]);
+        assert_eq!(problems(&[]), ["not connected to the catalog"]);
+        assert_eq!(problems(&[("a:1", None), ("b:1", None)]), ["", "reaches no replica"]);
+        assert_eq!(problems(&[("nat:1", None)]), [""]);
+    }
+}
