@@ -28,6 +28,8 @@ use crate::{
 
 /// The default of `frontend.connections_max`.
 const CONNECTIONS_MAX: usize = 20_000;
+/// Several round trips of a distant client. An idle connection delays the shutdown by this time.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub struct Listeners {
@@ -112,6 +114,7 @@ pub async fn run(
         connections_max: connections_max(&config),
         header_read_timeout: Duration::from_millis(config.frontend.idle_timeout_ms.max(1)),
         write_stall_max: options.write_stall_max,
+        shutdown_grace: SHUTDOWN_GRACE,
         ..limits
     };
     let ui = config.frontend.ui.then(|| {

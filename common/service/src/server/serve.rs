@@ -9,7 +9,11 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use hyper::{server::conn::http1, service::service_fn};
+use hyper::{
+    header::{CONNECTION, HeaderValue},
+    server::conn::http1,
+    service::service_fn,
+};
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -32,7 +36,7 @@ use crate::{
     telemetry::metrics::{CONNECTIONS, REFUSED_CONNECTIONS},
 };
 
-/// How long open requests can take after the shutdown begins.
+/// How long open requests can take after the grace period of the shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after a failed accept, for example without free file descriptors, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -62,6 +66,9 @@ pub struct HttpLimits {
     pub header_bytes_max: usize,
     /// How long a client can take to read any part of a response.
     pub write_stall_max: Duration,
+    /// How long an open connection can still begin a request after the shutdown has begun. The response tells the client
+    /// to close the connection. Zero suits clients that retry.
+    pub shutdown_grace: Duration,
 }
 
 impl Default for HttpLimits {
@@ -71,11 +78,12 @@ impl Default for HttpLimits {
             header_read_timeout: Duration::from_secs(75),
             header_bytes_max: 64 * 1024,
             write_stall_max: Duration::from_secs(30),
+            shutdown_grace: Duration::ZERO,
         }
     }
 }
 
-/// Serves requests until `shutdown`, then waits up to 5 seconds for those in flight.
+/// Serves requests until `shutdown` and its grace period, then waits up to 5 seconds for those in flight.
 pub async fn serve(
     listener: impl Into<Listener>,
     service: impl Into<HttpService>,
@@ -103,7 +111,9 @@ async fn accept(
     limits: HttpLimits,
     shutdown: CancellationToken,
 ) -> io::Result<()> {
-    let slots = Slots::new(limits.connections_max, shutdown.clone());
+    let close_all = CancellationToken::new();
+    let slots = Slots::new(limits.connections_max, close_all.clone());
+    let close_all = close_all.drop_guard();
     let waiting = Pool::new(open_files::percent(5).min(WAITING_MAX));
     let connections = TaskTracker::new();
     loop {
@@ -141,6 +151,12 @@ async fn accept(
     // Otherwise new connections would wait for the end of the process, and then be reset.
     drop(listener);
     connections.close();
+    // A connection that looks idle may have a request on its way. Closing it now would fail that request, and the client
+    // could not tell whether its trade happened. So busy clients get the time to receive 'Connection: close'.
+    if !limits.shutdown_grace.is_zero() {
+        let _ = tokio::time::timeout(limits.shutdown_grace, connections.wait()).await;
+    }
+    drop(close_all);
     if tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await.is_err() {
         tracing::warn!("closing connections whose requests did not finish within {} s", DRAIN_TIMEOUT.as_secs());
     }
@@ -152,7 +168,7 @@ struct Server {
     service: HttpService,
     limits: HttpLimits,
     shutdown: CancellationToken,
-    /// Ends the connection after its current request. The shutdown cancels it too.
+    /// Ends the connection after its current request. The shutdown cancels it too, after its grace period.
     closing: CancellationToken,
 }
 
@@ -241,7 +257,11 @@ impl Server {
                 if must_yield {
                     tokio::task::yield_now().await;
                 }
-                Ok::<_, Infallible>(self.service.call(request, peer).await)
+                let mut response = self.service.call(request, peer).await;
+                if self.shutdown.is_cancelled() {
+                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                Ok::<_, Infallible>(response)
             }
         });
         let connection = http1::Builder::new()

@@ -346,6 +346,37 @@ async fn a_stopping_listener_refuses_new_connections_while_it_finishes_requests(
 }
 
 #[tokio::test]
+async fn a_stopping_listener_serves_one_more_request_on_each_open_connection() {
+    const REQUEST: &[u8] = b"GET /routed HTTP/1.1\r\nhost: x\r\n\r\n";
+    let listening = listening(HttpLimits { shutdown_grace: TIMEOUT * 2, ..HttpLimits::default() }).await;
+    let address = listening.address;
+    let unused = TcpStream::connect(address).await.unwrap();
+    let mut used = TcpStream::connect(address).await.unwrap();
+    used.write_all(REQUEST).await.unwrap();
+    used.read_u8().await.unwrap();
+
+    drop(listening);
+    let refused = async { while TcpStream::connect(address).await.is_ok() {} };
+    timeout(TIMEOUT, refused).await.expect("new connections are refused");
+    for mut client in [used, unused] {
+        client.write_all(REQUEST).await.unwrap();
+        let rest = rest_of(&mut client).await;
+        assert_eq!(statuses(&rest), ["200"], "{rest}");
+        assert!(rest.contains("connection: close"), "{rest}");
+    }
+}
+
+#[tokio::test]
+async fn a_stopping_listener_closes_idle_connections_after_the_grace_period() {
+    let listening = listening(HttpLimits { shutdown_grace: SHORT, ..HttpLimits::default() }).await;
+    let mut client = TcpStream::connect(listening.address).await.unwrap();
+    client.write_all(b"GET /routed HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+    client.read_u8().await.unwrap();
+    drop(listening);
+    assert!(rest_of(&mut client).await.ends_with("routed"));
+}
+
+#[tokio::test]
 async fn a_panic_fails_only_its_own_request_in_a_pipeline() {
     let listening = listening(HttpLimits::default()).await;
     let post = |path| format!("POST {path} HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\n\r\nx").into_bytes();
