@@ -187,7 +187,12 @@ pub async fn change_stock(caller: &Caller, catalog: &Address, listing: &Listing)
 
 /// `GET /readyz` of the process at a base URL; an error says why the process is not ready.
 pub async fn ready(caller: &Caller, base: &str) -> Result<(), Failure> {
-    let response = dns::send(caller.http().get(format!("{base}/readyz")).timeout(LOOK_TIMEOUT)).await?;
+    probe(caller, &format!("{base}/readyz")).await
+}
+
+/// Succeeds if a `GET` of the URL does.
+pub async fn probe(caller: &Caller, url: &str) -> Result<(), Failure> {
+    let response = dns::send(caller.http().get(url).timeout(LOOK_TIMEOUT)).await?;
     successful(response).await.map(drop)
 }
 

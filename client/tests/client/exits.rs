@@ -69,10 +69,24 @@ async fn every_command_has_the_same_exit_code_if_the_cluster_is_down() {
     ended(&bazaar(&fake, &["orders", "--url", &url]).await, 3, "bazaar cluster start");
     ended(&bazaar(&fake, &["trade", "buy", "BoarCo", "1", "--url", &url]).await, 3, "bazaar cluster start");
     ended(&bazaar(&fake, &["ready", &url]).await, 3, "is not ready");
+    ended(&bazaar(&fake, &["ready", "--live", &url]).await, 3, "is not live");
     ended(&bazaar(&fake, &["init", "--config", &config, "--wait-s", "0"]).await, 3, "bazaar init");
     ended(&bazaar(&fake, &["members", "list", "--config", &config]).await, 3, "bazaar status");
     let backup = folder.path().join("backup");
     ended(&bazaar(&fake, &["backup", backup.to_str().unwrap(), "--config", &config]).await, 3, "bazaar status");
+}
+
+#[tokio::test]
+async fn a_process_can_be_live_without_being_ready() {
+    let fake = Fake::start().await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let routes = axum::Router::new()
+        .route("/livez", axum::routing::get(async || "ok"))
+        .fallback(async || axum::http::StatusCode::SERVICE_UNAVAILABLE);
+    tokio::spawn(axum::serve(listener, routes).into_future());
+    ended(&bazaar(&fake, &["ready", &url]).await, 3, "is not ready");
+    ended(&bazaar(&fake, &["ready", "--live", &url]).await, 0, "");
 }
 
 #[tokio::test]

@@ -29,17 +29,21 @@ pub struct ReadyArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 0,
           value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
     wait_s: u64,
+    /// Only check that the process responds, even if it has no leader. For liveness probes.
+    #[arg(long)]
+    live: bool,
 }
 
 #[derive(Debug, Serialize)]
 struct ReadyReport {
     url: String,
-    ready: bool,
+    /// `None` with `--live`, which does not check it.
+    ready: Option<bool>,
 }
 
 impl Report for ReadyReport {
     fn to_text(&self, _colour: bool) -> String {
-        format!("{} is ready", self.url)
+        format!("{} is {}", self.url, if self.ready.is_some() { "ready" } else { "live" })
     }
 }
 
@@ -48,18 +52,19 @@ pub async fn run(context: &Context, args: ReadyArgs) -> Result<()> {
     if !is_http(&url) {
         bail!(CliError::new(Exit::Usage, format!("invalid URL '{url}'; expected http://host:port")));
     }
+    let (path, state) = if args.live { ("/livez", "live") } else { ("/readyz", "ready") };
     let deadline = Instant::now() + Duration::from_secs(args.wait_s);
     let ready = async {
         loop {
-            match admin::ready(context.frontend.caller(), &url).await {
+            match admin::probe(context.frontend.caller(), &format!("{url}{path}")).await {
                 Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
                 result => return result,
             }
         }
     };
     if let Err(failure) = context.printer.wait_for(&url, ready).await {
-        bail!(CliError::caused_by(&failure, format!("{url} is not ready: {failure}")));
+        bail!(CliError::caused_by(&failure, format!("{url} is not {state}: {failure}")));
     }
-    context.printer.print(&ReadyReport { url, ready: true });
+    context.printer.print(&ReadyReport { url, ready: (!args.live).then_some(true) });
     Ok(())
 }

@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail};
 use bazaar_domain::{Address, config::ClusterConfig};
 use clap::{Args, ValueEnum};
+use rustix::io::Errno;
 use tokio::{
     net::TcpListener,
     runtime::Builder,
@@ -114,7 +115,13 @@ pub fn read_config_file(path: &Path) -> Result<String> {
 
 /// Binds a listener. `what` names it in errors, such as "the frontend's public listener".
 pub async fn bind(address: &Address, what: &str, config: &ClusterConfig) -> Result<TcpListener> {
-    match TcpListener::bind((address.host(), address.port())).await {
+    let mut result = TcpListener::bind((address.host(), address.port())).await;
+    // '[::]' stands for all addresses of both families, so it must also work with a kernel that has no IPv6.
+    let lacks_family = result.as_ref().is_err_and(|error| Errno::from_io_error(error) == Some(Errno::AFNOSUPPORT));
+    if lacks_family && address.ip().is_some_and(|ip| ip.is_unspecified()) {
+        result = TcpListener::bind(("0.0.0.0", address.port())).await;
+    }
+    match result {
         Ok(listener) => {
             let bound = listener.local_addr().with_context(|| format!("cannot get the address of {what}"))?;
             args::check_exposure(bound, what, config)?;

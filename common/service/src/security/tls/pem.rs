@@ -22,9 +22,11 @@ pub(super) fn key(file: &str, content: &[u8]) -> Result<PrivateKeyDer<'static>> 
 }
 
 pub(super) fn warn_if_readable(file: &str) {
-    use std::os::unix::fs::PermissionsExt as _;
-    let mode = std::fs::metadata(Path::new(file)).map_or(0, |metadata| metadata.permissions().mode());
-    if mode & 0o077 != 0 {
+    use std::os::unix::fs::MetadataExt as _;
+    let Ok(metadata) = std::fs::metadata(Path::new(file)) else { return };
+    // Root can give a key to a service through its group. Kubernetes mounts secrets in this way.
+    let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
+    if metadata.mode() & forbidden != 0 {
         tracing::warn!(file, "other users can read this private key; restrict its permissions with: chmod 600");
     }
 }
