@@ -88,7 +88,7 @@ async fn a_disk_that_is_slow_or_hangs_is_noticed_without_trades() -> Result<()> 
 async fn the_status_finds_frontends_and_misses_only_those_that_did_not_shut_down() -> Result<()> {
     let mut cluster = Cluster::start_with_frontends(2, "").await?;
     let second = Name::Frontend(2);
-    let address = cluster.reached_at(second, false)?.to_string();
+    let address = cluster.url_of(second).replace("http://", "");
     cluster.wait_status("from frontend-2").await?;
     cluster.stop(second).await?;
     ensure!(!cluster.wait_status("Healthy").await?.contains(&address));
@@ -108,7 +108,7 @@ async fn the_status_names_a_frontend_that_loses_large_packets_from_a_follower() 
     }
     let rule = format!("ip saddr {} meta length gt 1400 drop", network.address(Cluster::host(Name::Replica(follower))));
     network.filter(Cluster::host(second), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
-    let address = cluster.reached_at(second, false)?;
+    let address = cluster.url_of(second).replace("http://", "");
     cluster.wait_status(&format!("frontend {address}: keeps losing contact with replica {follower}")).await.map(drop)
 }
 
