@@ -5,8 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::Result;
-use bazaar_domain::config::{ClusterConfig, FrontendConfig};
+use anyhow::{Result, bail};
+use bazaar_domain::{
+    Address,
+    config::{ClusterConfig, FrontendConfig},
+};
 use bazaar_service::process::start::read_cluster_config;
 use clap::Args;
 
@@ -14,9 +17,11 @@ use crate::{
     api::{
         access::{Access, AccessArgs},
         frontend::Frontend,
+        operator::{OPERATOR_FILE, OperatorConfig},
     },
     output::{
         Printer,
+        exit::{CliError, Exit},
         terminal::{Colour, Format},
     },
 };
@@ -30,7 +35,8 @@ const CONFIG_INSTALLED: &str = "/etc/bazaar/cluster.toml";
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct GlobalArgs {
-    /// URL of the frontend [default: its public address in the configuration file, or http://127.0.0.1:8080].
+    /// URL of the frontend [default: any that is ready with the operator's bundle, else its public address in the
+    /// configuration file, or http://127.0.0.1:8080].
     #[arg(long, global = true)]
     pub url: Option<String>,
     /// Configuration file of the cluster [default: config/cluster.toml, or /etc/bazaar/cluster.toml].
@@ -53,6 +59,8 @@ pub struct Context {
     pub printer: Printer,
     /// Whether commands use this frontend without `--url`.
     pub is_default_url: bool,
+    /// Whether the command connects through the operator's bundle of `bazaar setup`.
+    pub has_bundle: bool,
     config: PathBuf,
 }
 
@@ -62,16 +70,27 @@ impl Context {
         let GlobalArgs { url, config, access, output, color } = args;
         let is_explicit = config.is_some();
         let config = config.unwrap_or_else(default_config);
+        let operator = if needs_connection { OperatorConfig::beside(&config)? } else { None };
+        let has_bundle = operator.is_some();
         let (access, public) = if needs_connection {
             let public = frontend_address(&config, is_explicit)?;
-            (access.resolve(&config)?, public)
+            (access.resolve(&config, operator)?, public)
         } else {
             (Access::default(), FrontendConfig::default().public)
         };
-        let default_url = access.caller().url(public, "");
-        let frontend = Frontend::reached_by(access, url.as_ref().unwrap_or(&default_url))?;
-        let is_default_url = frontend.url() == default_url;
-        Ok(Self { frontend, printer: Printer::new(output, color.wanted()), is_default_url, config })
+        let addresses = if has_bundle {
+            let replicas = read_cluster_config(&config)?.replicas;
+            replicas.iter().map(|replica| Address::new(replica.service.host(), public.port())).collect()
+        } else {
+            vec![public.into()]
+        };
+        let default_urls: Vec<String> = addresses.iter().map(|address| access.caller().url(address, "")).collect();
+        let frontend = match url {
+            Some(url) => Frontend::reached_by(access, &url)?,
+            None => Frontend::any_of(access, &default_urls)?,
+        };
+        let is_default_url = frontend.urls() == default_urls;
+        Ok(Self { frontend, printer: Printer::new(output, color.wanted()), is_default_url, has_bundle, config })
     }
 
     pub fn config_path(&self) -> PathBuf {
@@ -86,7 +105,20 @@ impl Context {
 
     /// Waits for the frontend's response to a request.
     pub async fn wait_for<T>(&self, request: impl Future<Output = T>) -> T {
-        self.printer.wait_for(&format!("a response from {}", self.frontend.url()), request).await
+        self.printer.wait_for(&format!("a response from {}", self.frontend.choose().await), request).await
+    }
+
+    /// Fails with the operator's bundle, whose processes run on other machines.
+    pub(crate) fn must_be_local(&self) -> Result<()> {
+        if self.config.with_file_name(OPERATOR_FILE).exists() {
+            let shown = self.config.display();
+            let message = format!(
+                "this command controls processes on this machine, but those of {shown} run on others; use \
+                 'bazaar status', and systemctl on the hosts"
+            );
+            bail!(CliError::new(Exit::Usage, message));
+        }
+        Ok(())
     }
 
     /// Reads the cluster's configuration.

@@ -11,7 +11,10 @@ use bazaar_service::{
 use clap::Args;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 
-use crate::output::exit::{CliError, Exit};
+use crate::{
+    api::operator::OperatorConfig,
+    output::exit::{CliError, Exit},
+};
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct AccessArgs {
@@ -24,7 +27,8 @@ pub struct AccessArgs {
     /// Private key of the client certificate.
     #[arg(long, global = true, value_name = "FILE")]
     pub certificate_key: Option<String>,
-    /// Access token, created with 'bazaar tokens new'. Prefer the variable: other users can see the command line.
+    /// Access token, created with 'bazaar tokens new'. Prefer the variable: other users can see the command line
+    /// [default: the one in the operator's bundle].
     #[arg(long, global = true, value_name = "TOKEN")]
     pub token: Option<String>,
 }
@@ -35,24 +39,28 @@ pub struct Access {
     connector: Connector,
     caller: Caller,
     authorization: Option<String>,
+    has_bundle_token: bool,
     /// The flags that were given, as environment variables.
     variables: Vec<(&'static str, String)>,
 }
 
 impl AccessArgs {
     /// Reads the files.
-    pub fn resolve(self, config: &Path) -> Result<Access> {
-        let connector = self.connector(tls_of(config))?;
+    pub fn resolve(self, config: &Path, operator: Option<OperatorConfig>) -> Result<Access> {
+        let connector = self.connector(tls_of(config, &Identity::Operator.to_string()))?;
         let variables = self.variables();
         let mut headers = HeaderMap::new();
-        let authorization = self.token.map(|token| format!("Bearer {token}"));
+        let (bundle_token, public_hosts) = operator.map(|it| (it.token, it.public)).unwrap_or_default();
+        let has_bundle_token = self.token.is_none() && bundle_token.is_some();
+        let authorization = self.token.or(bundle_token).map(|token| format!("Bearer {token}"));
         if let Some(text) = &authorization {
             let invalid = || CliError::new(Exit::Usage, "the token in --token has invalid characters");
             let mut value = HeaderValue::from_str(text).map_err(|_| invalid())?;
             value.set_sensitive(true);
             headers.insert(AUTHORIZATION, value);
         }
-        Ok(Access { caller: connector.caller_with(headers), connector, authorization, variables })
+        let caller = connector.caller_with(headers).with_public_hosts(public_hosts);
+        Ok(Access { caller, connector, authorization, has_bundle_token, variables })
     }
 
     fn variables(&self) -> Vec<(&'static str, String)> {
@@ -81,16 +89,16 @@ impl AccessArgs {
     }
 }
 
-/// The `[tls]` section of the configuration, with the same environment variables applied as in the servers. `None` if the
+/// The `[tls]` section for a process, with the same environment variables applied as in the servers. `None` if the
 /// configuration cannot be read.
-fn tls_of(path: &Path) -> Option<TlsConfig> {
+pub(crate) fn tls_of(path: &Path, process: &str) -> Option<TlsConfig> {
     let text = std::fs::read_to_string(path).ok()?;
     let mut config = ClusterConfig::parse(&text).ok()?;
     let folder = path.parent().unwrap_or(Path::new("."));
     SecurityArgs::from_environment().ok()?.apply(&mut config, |file| folder.join(file)).ok()?;
     let mut tls = config.tls?;
     for file in tls.files_mut() {
-        *file = file.replace("{process}", &Identity::Operator.to_string());
+        *file = file.replace("{process}", process);
     }
     Some(tls)
 }
@@ -112,6 +120,11 @@ impl Access {
     /// The value of the header `Authorization`, if there is a token.
     pub fn authorization(&self) -> Option<&str> {
         self.authorization.as_deref()
+    }
+
+    /// Whether the token comes from the operator's bundle, so that the user may not be aware of it.
+    pub fn has_bundle_token(&self) -> bool {
+        self.has_bundle_token
     }
 
     /// The same access as environment variables for a child process. Other users could see a token in its arguments.

@@ -15,6 +15,7 @@ use bazaar_domain::{
     status::raft_view::{EntryView, RaftView},
 };
 use bazaar_service::{Caller, dns};
+use futures::future::join_all;
 use reqwest::Response;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
@@ -152,6 +153,18 @@ impl Replica {
     }
 }
 
+/// Fails if no replica served a request and at least one denied it. Commands that try one replica after the other would
+/// otherwise report an outage, or wait for its end.
+pub fn must_be_permitted<'a, T: 'a>(
+    responses: impl IntoIterator<Item = &'a Result<T, Failure>>,
+) -> Result<(), CliError> {
+    let failures: Option<Vec<&Failure>> = responses.into_iter().map(|response| response.as_ref().err()).collect();
+    match failures.into_iter().flatten().find(|failure| failure.is_denied()) {
+        Some(failure) => Err(CliError::caused_by(failure, format!("cannot access the replicas: {failure}"))),
+        None => Ok(()),
+    }
+}
+
 /// `GET /stocks` of the catalog, without the frontend and its cache.
 pub async fn catalog_stocks(caller: &Caller, catalog: &Address) -> Result<Vec<StockView>, Failure> {
     let body: Data<Vec<StockView>> = get_json(caller, &caller.url(catalog, "/stocks"), CONTENT_TIMEOUT).await?;
@@ -204,6 +217,7 @@ pub async fn catalog_frontends(caller: &Caller, catalog: &Address) -> Result<Vec
 
 /// Waits until one replica leads and all others follow it closely. Returns the leader.
 pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
+    must_be_permitted(&join_all(replicas.iter().map(Replica::health)).await)?;
     let deadline = Instant::now() + HEALTHY_TIMEOUT;
     loop {
         match healthy_leader(replicas).await {

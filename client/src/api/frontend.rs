@@ -1,6 +1,12 @@
 //! The frontend's HTTP interface, typed. Nothing is retried here; see [`crate::api::retry`].
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
@@ -9,12 +15,13 @@ use bazaar_domain::{
     internal::headers,
 };
 use bazaar_service::{Caller, dns};
+use futures::{StreamExt, stream::FuturesUnordered};
 use reqwest::{RequestBuilder, Response, Url, header};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 
 use crate::{
-    api::access::Access,
+    api::{access::Access, retry::is_retryable},
     output::exit::{CliError, Exit, Failure},
 };
 
@@ -22,6 +29,8 @@ use crate::{
 const READ_TIMEOUT: Duration = Duration::from_secs(12);
 /// The timeout of a trade, longer than the frontend's for the same reason.
 const TRADE_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long to wait for a ready frontend, if there are several. A new TLS connection and a request take three round trips.
+const CHOICE_TIMEOUT: Duration = Duration::from_secs(2);
 const QUOTED_CHARS_MAX: usize = 120;
 
 /// `X-Cache`: how a lookup was answered.
@@ -74,11 +83,22 @@ pub struct Accepted {
     pub cluster_id: Option<String>,
 }
 
-/// A client for one frontend. Clones share their connections.
+/// The frontends that a client can use.
+#[derive(Debug)]
+struct Choice {
+    /// At least one, without trailing slashes.
+    urls: Vec<String>,
+    /// The index of the one that gets the requests.
+    current: AtomicUsize,
+    /// Whether the next request must choose first: at the start, and after a failure.
+    is_due: AtomicBool,
+}
+
+/// A client for a frontend. If it knows several, it moves to another after a failure. Clones share their connections.
 #[derive(Debug, Clone)]
 pub struct Frontend {
     access: Access,
-    base: String,
+    choice: Arc<Choice>,
     /// See [`Self::of_cluster`].
     cluster: Option<Arc<str>>,
 }
@@ -90,11 +110,26 @@ impl Frontend {
     }
 
     pub fn reached_by(access: Access, url: &str) -> Result<Self> {
-        if !is_http(url) {
-            let form = "set --url in the form http://host:port or https://host:port";
-            bail!(CliError::new(Exit::Usage, format!("invalid frontend URL '{url}'; {form}")));
+        Self::any_of(access, &[url.to_owned()])
+    }
+
+    /// A client for at least one frontend, all of the same cluster. Fails if a URL is invalid.
+    pub(crate) fn any_of(access: Access, urls: &[String]) -> Result<Self> {
+        for url in urls {
+            if !is_http(url) {
+                let form = "set --url in the form http://host:port or https://host:port";
+                bail!(CliError::new(Exit::Usage, format!("invalid frontend URL '{url}'; {form}")));
+            }
+            if access.has_bundle_token() && !url.starts_with("https:") {
+                bail!(CliError::new(
+                    Exit::Usage,
+                    format!("{url} would get the operator's token unencrypted; use https")
+                ));
+            }
         }
-        Ok(Self { access, base: url.trim_end_matches('/').to_owned(), cluster: None })
+        let urls = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
+        let choice = Choice { urls, current: AtomicUsize::new(0), is_due: AtomicBool::new(true) };
+        Ok(Self { access, choice: Arc::new(choice), cluster: None })
     }
 
     /// A client whose order reads fail if another cluster than this one answers.
@@ -103,9 +138,47 @@ impl Frontend {
         Self { cluster, ..self.clone() }
     }
 
-    /// The URL without a trailing slash.
+    /// The URL of the current frontend, without a trailing slash.
     pub fn url(&self) -> &str {
-        &self.base
+        &self.choice.urls[self.choice.current.load(Ordering::Relaxed)]
+    }
+
+    /// The URLs of all frontends that this client knows.
+    pub fn urls(&self) -> &[String] {
+        &self.choice.urls
+    }
+
+    /// Returns the URL for the next request. At the start and after a failure, this is the first frontend that says it is
+    /// ready. If none is, one that responds can at least explain why.
+    pub async fn choose(&self) -> &str {
+        let Choice { urls, current, is_due } = &*self.choice;
+        if urls.len() > 1 && is_due.swap(false, Ordering::Relaxed) {
+            let mut probes = FuturesUnordered::new();
+            for (index, url) in urls.iter().enumerate() {
+                let request = self.caller().http().get(format!("{url}/readyz")).timeout(CHOICE_TIMEOUT);
+                probes.push(async move { (index, send(request).await) });
+            }
+            while let Some((index, response)) = probes.next().await {
+                if matches!(response, Ok(_) | Err(Failure::Api(_))) {
+                    current.store(index, Ordering::Relaxed);
+                }
+                if response.is_ok() {
+                    break;
+                }
+            }
+        }
+        self.url()
+    }
+
+    /// Makes the next request choose again, if another frontend might not fail in this way.
+    pub fn note_failure(&self, failure: &Failure) {
+        if is_retryable(failure) {
+            self.choice.is_due.store(true, Ordering::Relaxed);
+        }
+    }
+
+    async fn send(&self, request: RequestBuilder) -> Result<BufferedResponse, Failure> {
+        send(request).await.inspect_err(|failure| self.note_failure(failure))
     }
 
     /// The HTTP client, for requests to other processes.
@@ -124,16 +197,16 @@ impl Frontend {
 
     /// `GET /stocks/{name}`.
     pub async fn lookup(&self, name: StockName) -> Result<Lookup, Failure> {
-        self.lookup_at(format!("{}/stocks/{name}", self.base)).await
+        self.lookup_at(format!("{}/stocks/{name}", self.choose().await)).await
     }
 
     /// `GET /stocks/{name}?consistency=stale`.
     pub async fn lookup_stale(&self, name: StockName) -> Result<Lookup, Failure> {
-        self.lookup_at(format!("{}/stocks/{name}?consistency=stale", self.base)).await
+        self.lookup_at(format!("{}/stocks/{name}?consistency=stale", self.choose().await)).await
     }
 
     async fn lookup_at(&self, url: String) -> Result<Lookup, Failure> {
-        let response = send(self.caller().http().get(url).timeout(READ_TIMEOUT)).await?;
+        let response = self.send(self.caller().http().get(url).timeout(READ_TIMEOUT)).await?;
         let cache = match response.header(headers::CACHE) {
             Some("hit") => Some(CacheUse::Hit),
             Some("miss") => Some(CacheUse::Miss),
@@ -149,14 +222,27 @@ impl Frontend {
         let request = self
             .caller()
             .http()
-            .post(format!("{}/orders", self.base))
+            .post(format!("{}/orders", self.choose().await))
             .timeout(TRADE_TIMEOUT)
             .header(headers::IDEMPOTENCY_KEY, key.as_str())
             .json(trade);
-        let response = send(request).await?;
+        let response = self.send(request).await?;
         let replayed = response.header(headers::IDEMPOTENCY_REPLAYED) == Some("true");
         let order = response.json::<Data<OrderView>>()?.data;
         Ok(Accepted { order, replayed, cluster_id: response.header(headers::CLUSTER_ID).map(str::to_owned) })
+    }
+
+    /// Fails if the token does not permit trades. The frontend checks that before it rejects the empty request.
+    pub async fn must_permit_trades(&self) -> Result<()> {
+        // Tokens need TLS.
+        if !self.access.connector().is_on() {
+            return Ok(());
+        }
+        let request = self.caller().http().post(format!("{}/orders", self.choose().await)).timeout(TRADE_TIMEOUT);
+        match self.send(request).await {
+            Err(failure) if failure.is_denied() => Err(explained(self, &failure)),
+            _ => Ok(()),
+        }
     }
 
     /// `GET /orders/{number}`.
@@ -191,7 +277,7 @@ impl Frontend {
 
     /// `GET /orders/by-key/{key}`.
     pub async fn by_key(&self, key: &IdempotencyKey) -> Result<KeyOutcome, Failure> {
-        let mut url = Url::parse(&self.base).map_err(|error| Failure::Broken(error.to_string()))?;
+        let mut url = Url::parse(self.choose().await).map_err(|error| Failure::Broken(error.to_string()))?;
         // URLs drop these segments. In quotes, they are the same keys.
         let key = if matches!(key.as_str(), "." | "..") { format!("\"{key}\"") } else { key.to_string() };
         // Keys can contain characters that need escaping in a path.
@@ -200,7 +286,7 @@ impl Frontend {
             "by-key",
             key.as_str(),
         ]);
-        let body: Data<KeyOutcome> = get_json(self.caller(), url.as_str(), READ_TIMEOUT).await?;
+        let body: Data<KeyOutcome> = self.send(self.caller().http().get(url).timeout(READ_TIMEOUT)).await?.json()?;
         Ok(body.data)
     }
 
@@ -211,18 +297,18 @@ impl Frontend {
 
     /// `GET /orders/stream`: the orders after `position`, which is an order number or an event id. The body does not end.
     pub async fn order_stream(&self, position: &str) -> Result<Response, Failure> {
-        let request = self.caller().http().get(format!("{}/orders/stream", self.base));
+        let request = self.caller().http().get(format!("{}/orders/stream", self.choose().await));
         let request = request.header("Last-Event-ID", position).header(header::ACCEPT, "text/event-stream");
-        let response = timeout(READ_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
-        successful(response).await
+        let response = timeout(READ_TIMEOUT, async { successful(dns::send(request).await?).await }).await;
+        response.unwrap_or(Err(Failure::Timeout)).inspect_err(|failure| self.note_failure(failure))
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        let mut request = self.caller().http().get(format!("{}{path}", self.base)).timeout(READ_TIMEOUT);
+        let mut request = self.caller().http().get(format!("{}{path}", self.choose().await)).timeout(READ_TIMEOUT);
         if let Some(cluster) = &self.cluster {
             request = request.header(headers::CLUSTER_ID, &**cluster);
         }
-        send(request).await?.json()
+        self.send(request).await?.json()
     }
 }
 
@@ -321,14 +407,14 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
         Failure::Api(error) if error.stale_available => "the catalog has no current values; see 'bazaar status'".into(),
         Failure::Api(error) => match next_step(error) {
             Some(step) => format!("{error}; {step}"),
-            None => error.to_string(),
+            None => failure.to_string(),
         },
         Failure::Foreign { .. } => format!("{url} is not a bazaar frontend ({failure}); check --url"),
     }
 }
 
 pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
-    format!("cannot establish a TLS connection to {url}: {why}; check --ca and --certificate")
+    format!("cannot connect to {url}: {}", Failure::Untrusted(why.clone()))
 }
 
 /// The command that helps with an error. The message of the error says what clients in general can do.
@@ -337,7 +423,6 @@ fn next_step(error: &ApiError) -> Option<&'static str> {
         ErrorKind::StockNotFound => Some("list all stocks with 'bazaar stocks'"),
         ErrorKind::KeyNotFound => Some("no trade was decided under this key yet"),
         ErrorKind::OrderNotFound => Some("list the newest orders with 'bazaar orders'"),
-        ErrorKind::Unauthenticated | ErrorKind::Forbidden => Some("check --token or BAZAAR_TOKEN"),
         kind if kind.status() == 503 => Some("see 'bazaar status'"),
         _ => None,
     }

@@ -3,5 +3,6 @@
 pub mod access;
 pub mod admin;
 pub mod frontend;
+pub mod operator;
 pub mod retry;
 pub(crate) mod sse;

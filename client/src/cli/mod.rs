@@ -17,7 +17,7 @@ use crate::{
         operations::{
             backup,
             backup::{recover, restore},
-            certs, check, cluster, config, init, log, members, ready, status, tokens,
+            certs, check, cluster, config, init, log, members, ready, setup, status, tokens,
         },
         trading::{orders, query, stocks, trade},
     },
@@ -33,7 +33,7 @@ const GROUPS: [(&str, &str); 3] = [
     ("Trading", "stocks query buy sell trade order orders"),
     (
         "Operating",
-        "status cluster check log ready init members backup restore recover config certs tokens completions man",
+        "status cluster check log ready setup init members backup restore recover config certs tokens completions man",
     ),
     ("Experimenting", "tour workload failover bench sweep"),
 ];
@@ -98,6 +98,8 @@ pub enum Command {
     Cluster(cluster::ClusterArgs),
     /// Check the configuration.
     Config(config::ConfigArgs),
+    /// Write the configuration, certificates and tokens for a cluster on several machines.
+    Setup(setup::SetupArgs),
     /// Create a cluster from replicas with empty data directories.
     Init(init::InitArgs),
     /// Check whether a process is ready, or wait until it is.
@@ -134,7 +136,7 @@ impl Command {
         match self {
             Self::Cluster(args) => args.needs_connection(),
             Self::Certs(_) | Self::Tokens(_) | Self::Restore(_) | Self::Recover(_) | Self::Config(_) => false,
-            Self::Completions(_) | Self::Man(_) => false,
+            Self::Setup(_) | Self::Completions(_) | Self::Man(_) => false,
             _ => true,
         }
     }
@@ -200,6 +202,7 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Status(args) => status::run(&context, args).await,
         Command::Cluster(args) => cluster::run(&context, args).await,
         Command::Config(args) => config::run(&context, args).await,
+        Command::Setup(args) => setup::run(&context, &args),
         Command::Init(args) => init::run(&context, args).await,
         Command::Ready(args) => ready::run(&context, args).await,
         Command::Members(args) => members::run(&context, args).await,

@@ -85,6 +85,7 @@ pub struct LocalArgs {
 
 impl LocalArgs {
     pub fn open(&self, context: &Context) -> Result<LocalCluster> {
+        context.must_be_local()?;
         LocalCluster::open(context, &self.data)
     }
 }

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use bazaar_domain::{ApiError, CommitStatus, ErrorKind, IdempotencyKey};
 use bazaar_service::CallError;
+use rustls::AlertDescription;
 
 /// Why a request failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -15,13 +16,13 @@ pub enum Failure {
     #[error("timeout")]
     Timeout,
     /// The TLS handshake failed. The server did not see the request, and a retry does not help.
-    #[error("TLS handshake failed: {0}")]
+    #[error("{}", tls_text(.0))]
     Untrusted(rustls::Error),
     /// The connection broke, or the response is not valid.
     #[error("{0}")]
     Broken(String),
     /// A bazaar process answered with an error.
-    #[error("{0}")]
+    #[error("{}", api_text(.0))]
     Api(ApiError),
     /// Something else answered, such as a proxy.
     #[error("status {status}: {text}")]
@@ -32,7 +33,34 @@ pub enum Failure {
     },
 }
 
+fn tls_text(error: &rustls::Error) -> String {
+    let next = "use the operator's --config, or check --certificate";
+    match error {
+        rustls::Error::AlertReceived(AlertDescription::CertificateRequired) => {
+            format!("not permitted without a certificate; {next}")
+        }
+        rustls::Error::AlertReceived(alert) => format!("not permitted with this certificate ({alert:?}); {next}"),
+        _ => format!("TLS handshake failed: {error}; check --config and --ca"),
+    }
+}
+
+fn api_text(error: &ApiError) -> String {
+    // What follows the semicolon is advice for HTTP clients.
+    let why = error.message.split(';').next().unwrap_or_default();
+    match error.kind {
+        ErrorKind::Unauthenticated => format!("not permitted: {why}; check --token or BAZAAR_TOKEN"),
+        ErrorKind::Forbidden => format!("not permitted: {why}; check --token and --certificate"),
+        _ => error.to_string(),
+    }
+}
+
 impl Failure {
+    /// Whether the process runs, but a certificate or the token was not accepted. Waiting does not help.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, Self::Untrusted(_))
+            || matches!(self.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden))
+    }
+
     pub fn status(&self) -> Option<u16> {
         match self {
             Self::Api(error) => Some(error.code),
@@ -115,7 +143,9 @@ impl Exit {
             Self::Usage => "invalid arguments; nothing was done",
             Self::Unavailable => "the cluster or a process is unavailable; try again",
             Self::Unknown => "the outcome of a trade is unknown; retry it with the same key",
-            Self::Refused => "rejected by the cluster, for example: not found, not enough left, key already used",
+            Self::Refused => {
+                "rejected by the cluster, for example: not permitted, not found, not enough left, key already used"
+            }
             Self::Interrupted => "interrupted by Ctrl-C, SIGTERM or SIGHUP",
         }
     }
@@ -141,6 +171,7 @@ impl From<&Failure> for Exit {
             Failure::Api(error) => Self::from(error),
             // A proxy answers with these when it cannot reach the frontend.
             Failure::Foreign { status: 502..=504, .. } => Self::Unavailable,
+            Failure::Untrusted(rustls::Error::AlertReceived(_)) => Self::Refused,
             Failure::Foreign { .. } | Failure::Untrusted(_) => Self::Failed,
         }
     }

@@ -12,7 +12,7 @@ use futures::{FutureExt, future::join_all};
 
 use crate::{
     api::{
-        admin::{ChangeReceipt, Replica, change_stock},
+        admin::{ChangeReceipt, Replica, change_stock, must_be_permitted},
         frontend::{Frontend, explained, fresh_key},
         retry::{Attempted, retrying},
     },
@@ -72,6 +72,9 @@ impl StockArgs {
         let frontend = &context.frontend;
         let listed =
             retrying(wait, || frontend.stocks()).await.result.map_err(|failure| explained(frontend, &failure))?;
+        if policy != Policy::ReadOnly {
+            frontend.must_permit_trades().await?;
+        }
         let mut existing: Vec<StockName> = listed.iter().map(|stock| stock.name).collect();
         if let Some(name) = self.stock.iter().find(|name| !existing.contains(name)) {
             bail!(CliError::new(Exit::Refused, format!("stock {name} not found; list all with 'bazaar stocks'")));
@@ -147,6 +150,7 @@ impl<'a> OwnStocks<'a> {
         // added to a cluster that the user did not mean.
         let replicas = Replica::all(&config, context.frontend.caller());
         let healths = join_all(replicas.iter().map(Replica::health)).await;
+        must_be_permitted(&healths)?;
         for frontend in [&context.frontend].into_iter().chain(also) {
             let id = frontend.cluster_id().await;
             let is_same = healths.iter().flatten().any(|health| health.cluster_id == id);

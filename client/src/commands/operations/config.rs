@@ -1,12 +1,14 @@
 //! `bazaar config`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
+use bazaar_domain::config::ClusterConfig;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
+    api::{access::tls_of, operator::OperatorConfig},
     context::Context,
     local_cluster::{Listener, Name, Server, processes},
     output::{Report, table, table_text},
@@ -24,10 +26,10 @@ enum ConfigCommand {
     /// Check the configuration file and the environment, and show the address of every listener.
     #[command(
         after_help = "Examples:\n  bazaar config check\n  bazaar config check --config /etc/bazaar/cluster.toml\n  \
-                            bazaar config check replica-2     check one process, on a machine that has only its keys"
+                            bazaar config check replica-2     check one process"
     )]
     Check {
-        /// Processes to check, such as replica-2, catalog or frontend [default: all].
+        /// Processes to check, such as replica-2, catalog or frontend [default: all but those of other machines].
         names: Vec<Name>,
     },
 }
@@ -36,6 +38,8 @@ enum ConfigCommand {
 struct ConfigReport {
     config: PathBuf,
     listeners: Vec<Listener>,
+    /// The processes of other machines.
+    skipped: Vec<Name>,
 }
 
 impl Report for ConfigReport {
@@ -44,18 +48,38 @@ impl Report for ConfigReport {
         for Listener { process, name, address } in &self.listeners {
             listeners.add_row([&process.to_string(), name, &address.to_string()]);
         }
-        format!("{}\n\n{} is valid", table_text(&listeners), self.config.display())
+        let mut text = if self.listeners.is_empty() { String::new() } else { table_text(&listeners) + "\n\n" };
+        if !self.skipped.is_empty() {
+            let names: Vec<String> = self.skipped.iter().map(ToString::to_string).collect();
+            text += &format!("not checked, because their certificates are not here: {}\n", names.join(", "));
+        }
+        format!("{text}{} is valid", self.config.display())
     }
 }
 
 pub async fn run(context: &Context, args: ConfigArgs) -> Result<()> {
     let ConfigCommand::Check { mut names } = args.command;
     let config = context.cluster()?;
+    OperatorConfig::beside(&context.config_path())?;
+    let mut skipped = Vec::new();
     if names.is_empty() {
+        skipped = on_other_machines(&config, &context.config_path());
         names = processes(&config, 1);
+        names.retain(|name| !skipped.contains(name));
     }
     let servers = Server::check_all(&names, &config, &context.config_path(), None).await?;
     let listeners = servers.into_iter().flat_map(|server| server.listeners).collect();
-    context.printer.print(&ConfigReport { config: context.config_path(), listeners });
+    context.printer.print(&ConfigReport { config: context.config_path(), listeners, skipped });
     Ok(())
+}
+
+/// The processes that cannot be checked here, because each machine has only the certificates of its own.
+fn on_other_machines(config: &ClusterConfig, file: &Path) -> Vec<Name> {
+    let has_certificate = |process: &str| tls_of(file, process).is_none_or(|tls| Path::new(&tls.certificate).exists());
+    let (here, elsewhere): (Vec<Name>, Vec<Name>) =
+        processes(config, 1).into_iter().partition(|name| has_certificate(&name.to_string()));
+    let is_one_machine = config.replicas.iter().all(|replica| replica.service.host() == config.catalog.service.host());
+    let is_operator = here.is_empty() && has_certificate("operator");
+    // A missing certificate is an error if all processes run here, or if the path leads to none at all.
+    if !is_operator && (is_one_machine || here.is_empty()) { Vec::new() } else { elsewhere }
 }

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    api::admin::{Replica, configured, ready},
+    api::admin::{Replica, configured, must_be_permitted, ready},
     context::Context,
     output::{
         Report,
@@ -187,11 +187,11 @@ impl Cluster {
         {
             return Ok(members);
         }
-        for replica in &self.replicas {
-            if let Ok(members) = replica.members().await {
-                // The replica still names the last leader that it knew.
-                return Ok(Members { leader: None, ..members });
-            }
+        let responses = join_all(self.replicas.iter().map(Replica::members)).await;
+        must_be_permitted(&responses)?;
+        if let Some(members) = responses.into_iter().flatten().next() {
+            // The replica still names the last leader that it knew.
+            return Ok(Members { leader: None, ..members });
         }
         bail!(CliError::new(Exit::Unavailable, "no replica answers; see 'bazaar status'"))
     }

@@ -9,5 +9,6 @@ pub mod init;
 pub mod log;
 pub mod members;
 pub mod ready;
+pub mod setup;
 pub mod status;
 pub mod tokens;

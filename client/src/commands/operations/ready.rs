@@ -7,7 +7,10 @@ use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    api::{admin, frontend::is_http},
+    api::{
+        admin,
+        frontend::{Frontend, is_http},
+    },
     commands::WAIT_S_MAX,
     context::Context,
     output::{
@@ -48,23 +51,45 @@ impl Report for ReadyReport {
 }
 
 pub async fn run(context: &Context, args: ReadyArgs) -> Result<()> {
-    let url = args.process.as_deref().unwrap_or(context.frontend.url()).trim_end_matches('/').to_owned();
-    if !is_http(&url) {
-        bail!(CliError::new(Exit::Usage, format!("invalid URL '{url}'; expected http://host:port")));
-    }
-    let (path, state) = if args.live { ("/livez", "live") } else { ("/readyz", "ready") };
-    let deadline = Instant::now() + Duration::from_secs(args.wait_s);
+    let process = match &args.process {
+        Some(url) if !is_http(url) => {
+            bail!(CliError::new(Exit::Usage, format!("invalid URL '{url}'; expected http://host:port")))
+        }
+        Some(url) => context.at(url)?.frontend,
+        None => context.frontend.clone(),
+    };
+    let goal = if args.live { Goal::Live } else { Goal::Ready };
+    wait(context, &process, goal, Duration::from_secs(args.wait_s)).await?;
+    context.printer.print(&ReadyReport { url: process.url().to_owned(), ready: (!args.live).then_some(true) });
+    Ok(())
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Goal {
+    Live,
+    Ready,
+}
+
+/// Waits until the process at one of the client's URLs is live or ready.
+pub(super) async fn wait(context: &Context, process: &Frontend, goal: Goal, timeout: Duration) -> Result<()> {
+    let (path, state) = match goal {
+        Goal::Live => ("/livez", "live"),
+        Goal::Ready => ("/readyz", "ready"),
+    };
+    let deadline = Instant::now() + timeout;
     let ready = async {
         loop {
-            match admin::probe(context.frontend.caller(), &format!("{url}{path}")).await {
-                Err(_) if Instant::now() < deadline => tokio::time::sleep(PAUSE).await,
-                result => return result,
+            let url = process.choose().await;
+            let Err(failure) = admin::probe(process.caller(), &format!("{url}{path}")).await else { return Ok(()) };
+            if failure.is_denied() {
+                bail!(CliError::caused_by(&failure, format!("cannot access {url}: {failure}")));
             }
+            if Instant::now() >= deadline {
+                bail!(CliError::caused_by(&failure, format!("{url} is not {state}: {failure}")));
+            }
+            process.note_failure(&failure);
+            tokio::time::sleep(PAUSE).await;
         }
     };
-    if let Err(failure) = context.printer.wait_for(&url, ready).await {
-        bail!(CliError::caused_by(&failure, format!("{url} is not {state}: {failure}")));
-    }
-    context.printer.print(&ReadyReport { url, ready: (!args.live).then_some(true) });
-    Ok(())
+    context.printer.wait_for(&process.urls().join(" or "), ready).await
 }

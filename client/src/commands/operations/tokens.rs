@@ -15,7 +15,7 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar tokens new till-1 --scope trade             may trade and read
   bazaar tokens new watcher --scope read --days 90   may read, for 90 days
-  bazaar tokens new ops --scope admin --scope read";
+  bazaar tokens new ops --scope admin --scope trade";
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
@@ -36,7 +36,7 @@ pub struct NewArgs {
     /// Name of the token. Idempotency keys belong to the name, so a new token with the same name can replace an old one.
     #[arg(value_parser = parse_name)]
     pub name: KeyScope,
-    /// Permission: trade (includes read), read, or admin. Can be repeated.
+    /// Permission: read, trade or admin. Each includes read. Can be repeated.
     #[arg(long = "scope", required = true)]
     pub scopes: Vec<Permission>,
     /// Days until the token expires [default: never].
@@ -55,12 +55,12 @@ pub fn run(context: &Context, args: &TokensArgs) -> Result<()> {
 }
 
 #[derive(Debug, Serialize)]
-struct Made {
-    token: String,
-    entry: String,
+pub(super) struct Made {
+    pub(super) token: String,
+    pub(super) entry: String,
 }
 
-fn made(args: &NewArgs) -> Made {
+pub(super) fn made(args: &NewArgs) -> Made {
     let token = format!("{PREFIX}{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
     let scopes: Vec<String> = args.scopes.iter().map(|scope| format!("\"{scope}\"")).collect();
     let mut entry =

@@ -103,8 +103,9 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     let mut signals = Signals::handle()?;
     for left in (0..repeat).rev() {
         let change = Change::new(key.clone());
+        let url = context.frontend.choose().await;
         let request = context.frontend.trade(&change.key, &body);
-        let sent = change.send(context.printer, &mut signals, context.frontend.url(), request, sentence);
+        let sent = change.send(context.printer, &mut signals, url, request, sentence);
         let Accepted { order, replayed: was_replay, cluster_id } = match timed(&mut latencies, sent).await {
             Ok(response) => response,
             Err(error) if accepted == 0 => return Err(error.into()),

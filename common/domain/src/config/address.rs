@@ -21,6 +21,11 @@ pub struct Address {
 }
 
 impl Address {
+    /// `host` is a name or an IP address without brackets. It is not validated.
+    pub fn new(host: &str, port: u16) -> Self {
+        Self { host: host.to_owned(), port }
+    }
+
     /// The name or IP address. IPv6 addresses have no brackets here.
     pub fn host(&self) -> &str {
         &self.host

@@ -3,6 +3,7 @@
 pub mod connection;
 
 use std::{
+    collections::BTreeMap,
     error::Error,
     fmt::Display,
     io,
@@ -71,6 +72,7 @@ pub struct Caller {
     /// Sent with each request.
     headers: HeaderMap,
     client: reqwest::Client,
+    public_hosts: Option<Arc<BTreeMap<String, String>>>,
 }
 
 impl Caller {
@@ -88,11 +90,28 @@ impl Caller {
             .redirect(reqwest::redirect::Policy::none())
             .build()
             .expect("the settings are valid");
-        Self { connections: Arc::new(Connections { connector, idle: Mutex::default() }), headers, client }
+        Self {
+            connections: Arc::new(Connections { connector, idle: Mutex::default() }),
+            headers,
+            client,
+            public_hosts: None,
+        }
+    }
+
+    /// For callers outside the cluster's network: [`Self::url`] replaces each of these hosts with its public name.
+    #[must_use]
+    pub fn with_public_hosts(self, hosts: BTreeMap<String, String>) -> Self {
+        Self { public_hosts: Some(Arc::new(hosts)), ..self }
     }
 
     pub fn url(&self, address: impl Display, path: &str) -> String {
         let scheme = if self.connections.connector.is_on() { "https" } else { "http" };
+        if let Some(hosts) = &self.public_hosts
+            && let Ok(address) = address.to_string().parse::<Address>()
+            && let Some(public) = hosts.get(address.host())
+        {
+            return format!("{scheme}://{}{path}", Address::new(public, address.port()));
+        }
         format!("{scheme}://{address}{path}")
     }
 
@@ -382,6 +401,8 @@ fn rejects_certificate(error: &rustls::Error) -> bool {
             | Alert::CertificateExpired
             | Alert::CertificateUnknown
             | Alert::UnknownCA
+            // The signature does not fit, because another authority of the same name has made it.
+            | Alert::DecryptError
     )
 }
 

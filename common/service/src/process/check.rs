@@ -8,6 +8,7 @@ use std::{
 use anyhow::{Context, Result};
 use bazaar_domain::{Address, config::ClusterConfig};
 
+use super::start::warn_if_loopback;
 use crate::security::{
     args::check_exposure,
     auth::Auth,
@@ -24,6 +25,7 @@ pub fn check(identity: Identity, config: &ClusterConfig, listeners: &[(&str, Add
         let resolved = (address.host(), address.port()).to_socket_addrs();
         for resolved in resolved.with_context(|| format!("{what} cannot listen on {address}"))? {
             check_exposure(resolved, &what, config)?;
+            warn_if_loopback(address, resolved.ip(), &what);
         }
         lines += &listener_line(name, address);
     }

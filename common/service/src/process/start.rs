@@ -3,6 +3,7 @@
 use std::{
     future::Future,
     io::{IsTerminal, Write},
+    net::IpAddr,
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Command, ExitCode},
@@ -125,6 +126,7 @@ pub async fn bind(address: &Address, what: &str, config: &ClusterConfig) -> Resu
         Ok(listener) => {
             let bound = listener.local_addr().with_context(|| format!("cannot get the address of {what}"))?;
             args::check_exposure(bound, what, config)?;
+            warn_if_loopback(address, bound.ip(), what);
             Ok(listener)
         }
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
@@ -135,6 +137,20 @@ pub async fn bind(address: &Address, what: &str, config: &ClusterConfig) -> Resu
             )
         }
         Err(error) => Err(error).with_context(|| format!("{what} cannot listen on {address}")),
+    }
+}
+
+/// Warns if a listener's host name resolves to loopback. Debian maps a machine's own name to 127.0.1.1, so the process
+/// looks healthy there, while all other machines get "connection refused".
+pub(super) fn warn_if_loopback(address: &Address, resolved: IpAddr, what: &str) {
+    let host = address.host();
+    let is_meant = address.ip().is_some() || host.split('.').any(|label| label.eq_ignore_ascii_case("localhost"));
+    if resolved.is_loopback() && !is_meant {
+        tracing::warn!(
+            "other machines cannot reach {what}, because {host} resolves to the loopback address {resolved} here; \
+             correct /etc/hosts, or set the listen address to 0.0.0.0:{} (see --help)",
+            address.port()
+        );
     }
 }
 

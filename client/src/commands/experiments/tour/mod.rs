@@ -21,7 +21,7 @@ use tokio::{process::Command, time::sleep};
 
 use super::stocks::{Policy, StockArgs};
 use crate::{
-    api::admin::{Replica, wait_healthy},
+    api::admin::{Replica, must_be_permitted, wait_healthy},
     context::{CONFIG_DEFAULT, Context},
     load::record::Record,
     local_cluster::{LocalArgs, LocalCluster, Name, Verb, fault_guard::FaultGuard, quoted},
@@ -245,7 +245,9 @@ impl Tour<'_> {
 async fn local_cluster(context: &Context, args: &LocalArgs, replicas: &[Replica]) -> Result<Option<LocalCluster>> {
     let opened = args.open(context);
     let runs = |replica: &Replica| opened.as_ref().is_ok_and(|it| it.runs(Name::Replica(replica.id)).unwrap_or(false));
-    if !replicas.iter().any(runs) && join_all(replicas.iter().map(Replica::health)).await.iter().any(Result::is_ok) {
+    let healths = join_all(replicas.iter().map(Replica::health)).await;
+    must_be_permitted(&healths)?;
+    if !replicas.iter().any(runs) && healths.iter().any(Result::is_ok) {
         return Ok(None);
     }
     let cluster = opened?;

@@ -56,7 +56,8 @@ pub(crate) fn created(restored: &Restored, data: &Path) -> String {
 pub(crate) fn next_steps(data: &Path) -> String {
     format!(
         "stop the old cluster:   bazaar cluster stop\n\
-         start the new cluster:  bazaar cluster start --data {}",
+         start the new cluster:  bazaar cluster start --data {}\n\
+         with systemd:           stop the services, and move each replica-N to /var/lib/bazaar, owned by bazaar",
         data.display()
     )
 }

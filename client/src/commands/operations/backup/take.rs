@@ -32,7 +32,7 @@ use tokio::{
 };
 
 use crate::{
-    api::admin::{Replica, configured},
+    api::admin::{Replica, configured, must_be_permitted},
     context::Context,
     output::exit::{CliError, Exit, Failure},
 };
@@ -75,6 +75,7 @@ async fn request_any(config: &ClusterConfig, caller: &Caller) -> Result<(Replica
     let started = Instant::now();
     loop {
         let responses = join_all(replicas.iter().map(Replica::health)).await;
+        must_be_permitted(&responses)?;
         let why = match responses.first() {
             Some(Err(failure)) if responses.iter().all(Result::is_err) => {
                 format!("no replica answers ({failure}); see 'bazaar status'")

@@ -11,19 +11,23 @@ use std::{
 use anyhow::{Context, Result, bail};
 
 #[derive(Debug)]
-pub(super) struct NewFile {
+pub(crate) struct NewFile {
     path: PathBuf,
     text: String,
     mode: u32,
 }
 
 impl NewFile {
-    pub(super) fn key(path: PathBuf, text: String) -> Self {
+    pub(crate) fn secret(path: PathBuf, text: String) -> Self {
         Self { path, text, mode: 0o600 }
     }
 
-    pub(super) fn certificate(path: PathBuf, text: String) -> Self {
+    pub(crate) fn public(path: PathBuf, text: String) -> Self {
         Self { path, text, mode: 0o644 }
+    }
+
+    pub(crate) fn script(path: PathBuf, text: String) -> Self {
+        Self { path, text, mode: 0o755 }
     }
 
     /// Writes it to a new file at `path`.
@@ -44,8 +48,14 @@ fn remove<'a>(paths: impl IntoIterator<Item = &'a Path>) {
     }
 }
 
+/// Creates a directory and its missing parents, for their owner only.
+pub(crate) fn create_private_dir(dir: &Path) -> Result<()> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.with_context(|| format!("cannot create directory {}", dir.display()))
+}
+
 /// Creates all files or none. Fails if one of them exists.
-pub(super) fn create(dir: &Path, files: &[NewFile]) -> Result<()> {
+pub(crate) fn create(dir: &Path, files: &[NewFile]) -> Result<()> {
     if let Some(file) = files.iter().find(|file| file.path.symlink_metadata().is_ok()) {
         bail!("{} already exists; choose another directory with --dir", file.path.display());
     }
@@ -65,7 +75,7 @@ pub(super) fn create(dir: &Path, files: &[NewFile]) -> Result<()> {
 }
 
 /// Creates or replaces files. Writes all of them to temporary files before it replaces the first.
-pub(super) fn replace(files: &[NewFile]) -> Result<()> {
+pub(crate) fn replace(files: &[NewFile]) -> Result<()> {
     // Keeps symbolic links, and replaces the files that they point to.
     let targets: Vec<PathBuf> =
         files.iter().map(|file| file.path.canonicalize().unwrap_or_else(|_| file.path.clone())).collect();

@@ -30,19 +30,19 @@ const EXTENSIONS: u64 = 3;
 const DNS_NAME: u64 = 2;
 const IP_ADDRESS: u64 = 7;
 
-pub(super) struct Issuer {
+pub(crate) struct Issuer {
     params: CertificateParams,
     key: KeyPair,
 }
 
 impl Issuer {
     /// Creates an authority with a new key.
-    pub(super) fn new() -> Result<Self> {
+    pub(crate) fn new() -> Result<Self> {
         Self::of(KeyPair::generate().context("cannot generate a key")?)
     }
 
     /// Loads an authority that [`Self::new`] created.
-    pub(super) fn of_key(pem: &str) -> Result<Self> {
+    pub(crate) fn of_key(pem: &str) -> Result<Self> {
         Self::of(KeyPair::from_pem(pem).context("invalid key of the authority")?)
     }
 
@@ -54,21 +54,21 @@ impl Issuer {
         Ok(Self { params, key })
     }
 
-    pub(super) fn key_pem(&self) -> String {
+    pub(crate) fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
 
-    pub(super) fn certificate_pem(&self) -> Result<String> {
+    pub(crate) fn certificate_pem(&self) -> Result<String> {
         Ok(self.params.self_signed(&self.key).context("cannot sign the authority's certificate")?.pem())
     }
 
     /// Returns a new certificate and its key, in PEM format.
-    pub(super) fn issue(&self, subject: &Subject, days: u32) -> Result<(String, String)> {
+    pub(crate) fn issue(&self, subject: &Subject, days: u32) -> Result<(String, String)> {
         let key = KeyPair::generate().context("cannot generate a key")?;
         Ok((self.sign(subject, days, &key)?.pem(), key.serialize_pem()))
     }
 
-    fn sign(&self, subject: &Subject, days: u32, key: &KeyPair) -> Result<Certificate> {
+    pub(crate) fn sign(&self, subject: &Subject, days: u32, key: &KeyPair) -> Result<Certificate> {
         let names = std::iter::once(subject.identity.dns_name()).chain(subject.hosts.iter().cloned()).collect();
         let mut params = params(&subject.identity.to_string(), names, days)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -92,7 +92,7 @@ fn params(name: &str, names: Vec<String>, days: u32) -> Result<CertificateParams
 }
 
 /// The host names and IP addresses in the first certificate of a file, so that a renewal can keep them.
-pub(super) fn names_of_file(file: &Path) -> Result<BTreeSet<String>> {
+pub(crate) fn names_of_file(file: &Path) -> Result<BTreeSet<String>> {
     let shown = file.display();
     let text = std::fs::read(file).with_context(|| format!("cannot read {shown}"))?;
     let certificate = pem::parse(text).with_context(|| format!("no certificate in {shown}"))?;

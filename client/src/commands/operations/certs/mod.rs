@@ -1,7 +1,7 @@
 //! `bazaar certs`: a certificate authority for the processes of a configuration.
 
-mod files;
-mod issue;
+pub(super) mod files;
+pub(super) mod issue;
 mod show;
 
 use std::{
@@ -18,8 +18,9 @@ use serde::Serialize;
 use self::{files::NewFile, issue::Issuer};
 use crate::{context::Context, output::Report};
 
-const AUTHORITY: &str = "authority.pem";
-const AUTHORITY_KEY: &str = "authority.key";
+pub(super) const AUTHORITY: &str = "authority.pem";
+pub(super) const AUTHORITY_KEY: &str = "authority.key";
+pub(super) const DAYS_DEFAULT: u32 = 365;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -28,7 +29,7 @@ Examples:
   bazaar certs show                                 list certificates with their expiry
   bazaar certs renew                                replace all keys and certificates, keep the authority
 
-Copy authority.pem and the files of its own processes to each machine, but never authority.key.";
+For several machines, 'bazaar setup' creates and renews the certificates.";
 
 const INIT_EXAMPLES: &str = "\
 Examples:
@@ -81,15 +82,15 @@ pub struct IssueArgs {
     #[arg(long = "host", value_name = "NAME")]
     pub hosts: Vec<String>,
     /// Days until the certificates expire. The authority is valid for ten years.
-    #[arg(long, default_value_t = 365, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=3_650))]
+    #[arg(long, default_value_t = DAYS_DEFAULT, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..=3_650))]
     pub days: u32,
 }
 
 /// A process that gets a certificate, and the hosts for which that is valid.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Subject {
-    identity: Identity,
-    hosts: BTreeSet<String>,
+pub(crate) struct Subject {
+    pub(super) identity: Identity,
+    pub(super) hosts: BTreeSet<String>,
 }
 
 impl Subject {
@@ -121,8 +122,8 @@ fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     }
     let issuer = Issuer::new()?;
     let authority = [
-        NewFile::key(dir.join(AUTHORITY_KEY), issuer.key_pem()),
-        NewFile::certificate(dir.join(AUTHORITY), issuer.certificate_pem()?),
+        NewFile::secret(dir.join(AUTHORITY_KEY), issuer.key_pem()),
+        NewFile::public(dir.join(AUTHORITY), issuer.certificate_pem()?),
     ];
     let files: Vec<NewFile> = authority.into_iter().chain(issue_all(&issuer, dir, &subjects, args.days)?).collect();
     files::create(dir, &files)?;
@@ -133,7 +134,8 @@ fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.folder.dir;
     let key = dir.join(AUTHORITY_KEY);
     let pem = std::fs::read_to_string(&key).map_err(|error| {
-        anyhow!("cannot read the authority's key {}: {error}; create one with: bazaar certs init", key.display())
+        let next = "renew bundles with 'bazaar setup', or create an authority with: bazaar certs init";
+        anyhow!("cannot read the authority's key {}: {error}; {next}", key.display())
     })?;
     let mut subjects = subjects(config, &args.hosts);
     for subject in &mut subjects {
@@ -147,8 +149,8 @@ fn issue_all(issuer: &Issuer, dir: &Path, subjects: &[Subject], days: u32) -> Re
     let mut files = Vec::with_capacity(2 * subjects.len());
     for subject in subjects {
         let (certificate, key) = issuer.issue(subject, days)?;
-        files.push(NewFile::key(dir.join(format!("{}.key", subject.identity)), key));
-        files.push(NewFile::certificate(certificate_of(dir, subject.identity), certificate));
+        files.push(NewFile::secret(dir.join(format!("{}.key", subject.identity)), key));
+        files.push(NewFile::public(certificate_of(dir, subject.identity), certificate));
     }
     Ok(files)
 }

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 use crate::{
     api::{
-        admin::{Replica, catalog_stocks},
-        frontend::Frontend,
+        admin::{Replica, catalog_stocks, must_be_permitted},
+        frontend::{Frontend, explained},
         retry::retrying,
     },
     context::Context,
@@ -80,8 +80,21 @@ pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: 
         records.clear();
     }
     let all = Replica::all(&config, context.frontend.caller());
+    must_have_access(&context.frontend, &all).await?;
     let rows = check(&context.frontend, &config.catalog.service, &all, records, allow_unreachable).await;
     Ok(foreign.into_iter().chain(rows).collect())
+}
+
+/// Without this, a missing certificate or token would look like a failed check of the data.
+async fn must_have_access(frontend: &Frontend, replicas: &[Replica]) -> Result<()> {
+    if !frontend.access().connector().is_on() {
+        return Ok(());
+    }
+    must_be_permitted(&join_all(replicas.iter().map(Replica::members)).await)?;
+    match frontend.orders(0, 1).await {
+        Err(failure) if failure.is_denied() => Err(explained(frontend, &failure)),
+        _ => Ok(()),
+    }
 }
 
 fn read_records(path: &Path) -> Result<(Records, Option<String>)> {

@@ -129,6 +129,7 @@ impl Report for Done {
 }
 
 pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
+    context.must_be_local()?;
     let ClusterArgs { data, command } = args;
     let (verb, target) = match command {
         ClusterCommand::Start(args) => {

@@ -5,22 +5,25 @@ mod action;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use bazaar_domain::{ReplicaId, api::BootstrapStep};
 use clap::Args;
 use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    api::admin::Replica,
+    api::admin::{Replica, must_be_permitted},
     commands::{
         WAIT_S_MAX,
-        operations::init::action::{Action, Unfinished, choose},
+        operations::{
+            init::action::{Action, Unfinished, choose},
+            ready,
+        },
     },
     context::Context,
     output::{
         Report,
-        exit::{CliError, Exit},
+        exit::{CliError, Exit, Failure},
         terminal,
     },
 };
@@ -30,7 +33,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  bazaar init\n  bazaar --config /etc/bazaar/cluster.toml init --wait-s 120")]
 pub struct InitArgs {
-    /// Seconds to wait until all replicas answer.
+    /// Seconds to wait until all replicas respond and, with the operator's bundle, until a frontend is ready.
     #[arg(long, value_name = "SECONDS", default_value_t = 30,
           value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
     wait_s: u64,
@@ -68,18 +71,34 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
     let mut last_note = String::new();
     loop {
         let views = join_all(replicas.iter().map(Replica::bootstrap_state)).await;
+        must_be_permitted(&views)?;
         let why = match choose(&config.replicas, &views) {
             Action::Fail(why) => bail!("{why}"),
             action => match run_action(&replicas, action).await {
                 Ok(report) => {
                     context.printer.print(&report);
+                    // Bundles start the frontends with the replicas. Elsewhere they may start only after this command.
+                    if report.created && context.has_bundle {
+                        let ready = ready::wait(
+                            context,
+                            &context.frontend,
+                            ready::Goal::Ready,
+                            Duration::from_secs(args.wait_s),
+                        )
+                        .await;
+                        ready.context("the cluster exists, but takes no trades yet (see 'bazaar status')")?;
+                    }
                     return Ok(());
                 }
-                Err(why) => why,
+                Err(error) if error.downcast_ref().is_some_and(Failure::is_denied) => {
+                    return Err(error.context("cannot create the cluster"));
+                }
+                Err(error) => format!("{error:#}"),
             },
         };
         if Instant::now() >= deadline {
-            let message = format!("cannot create the cluster: {why}; start all replicas, then run 'bazaar init' again");
+            let next = "start all replicas, check that no firewall blocks this machine, then run 'bazaar init' again";
+            let message = format!("cannot create the cluster: {why}; {next}");
             bail!(CliError::new(Exit::Unavailable, message));
         }
         if why != last_note {
@@ -91,7 +110,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
 }
 
 /// Returns the reason if it cannot be done yet.
-async fn run_action(replicas: &[Replica], action: Action) -> Result<InitReport, String> {
+async fn run_action(replicas: &[Replica], action: Action) -> Result<InitReport> {
     match action {
         Action::Create(plan) => {
             // Every replica stores the plan before the first one begins. If this is interrupted, the next call finishes it.
@@ -107,15 +126,15 @@ async fn run_action(replicas: &[Replica], action: Action) -> Result<InitReport, 
             }
             Ok(InitReport { cluster_id, created, outsiders })
         }
-        Action::Wait(why) | Action::Fail(why) => Err(why),
+        Action::Wait(why) | Action::Fail(why) => bail!(why),
     }
 }
 
-async fn send_to_all(replicas: &[Replica], step: &BootstrapStep) -> Result<(), String> {
+async fn send_to_all(replicas: &[Replica], step: &BootstrapStep) -> Result<()> {
     let responses = join_all(replicas.iter().map(|replica| replica.bootstrap_step(step))).await;
     let failed = replicas.iter().zip(responses).find_map(|(replica, response)| Some((replica.id, response.err()?)));
     match failed {
-        Some((id, failure)) => Err(format!("replica {id}: {failure}")),
+        Some((id, failure)) => Err(failure).context(format!("replica {id}")),
         None => Ok(()),
     }
 }

@@ -25,7 +25,7 @@ struct Line<'a> {
     entry: &'a EntryView,
 }
 
-/// Runs until standard output is closed. Fails only if no replica answers at the start.
+/// Runs until standard output is closed. Fails only if no replica responds at the start, or if access is denied.
 pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
     let candidates = candidates(context, args.node)?;
     let (mut replica, mut health) = choose(&candidates).await?;
@@ -50,6 +50,7 @@ pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
                     after = entry.index;
                 }
             }
+            Err(failure) if failure.is_denied() => return Err(failure.into()),
             Err(failure) => {
                 terminal::print_note(&format!("cannot read the log of replica {}: {failure}", replica.id));
                 // The replica may still be healthy, so this could repeat at once.

@@ -19,7 +19,7 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    api::admin::{Replica, configured},
+    api::admin::{Replica, configured, must_be_permitted},
     context::Context,
     local_cluster::programs::run_job,
     output::{
@@ -156,6 +156,7 @@ async fn show(context: &Context, args: &LogArgs) -> Result<()> {
 /// Chooses the replica whose log is shown, and returns it with its health.
 async fn choose(candidates: &[Replica]) -> Result<(&Replica, Health)> {
     let healths = join_all(candidates.iter().map(Replica::health)).await;
+    must_be_permitted(&healths)?;
     let mut answered = Vec::new();
     let mut down = Vec::new();
     for (replica, health) in candidates.iter().zip(healths) {

@@ -224,6 +224,7 @@ fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
 
 pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
     let config = context.cluster()?;
+    context.frontend.choose().await;
     let first = if context.is_default_url { FirstFrontend::Guessed } else { FirstFrontend::Expected };
     let report = collect(context, &config, first, &args.frontends);
     let report = context.printer.wait_for("the responses of all processes", report).await;

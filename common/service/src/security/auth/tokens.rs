@@ -21,7 +21,7 @@ pub enum Permission {
     /// Includes [`Self::Read`].
     Trade,
     Read,
-    /// Change stocks and members, and transfer the leadership.
+    /// Change stocks and members, and transfer the leadership. Includes [`Self::Read`].
     Admin,
 }
 
@@ -65,7 +65,7 @@ impl Token {
 
     pub(super) fn permits(&self, wanted: Permission) -> bool {
         let has = |one| self.scopes.contains(&one);
-        has(wanted) || (wanted == Permission::Read && has(Permission::Trade))
+        has(wanted) || (wanted == Permission::Read && (has(Permission::Trade) || has(Permission::Admin)))
     }
 
     fn is_valid(&self) -> bool {

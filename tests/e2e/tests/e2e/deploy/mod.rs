@@ -4,6 +4,7 @@
 mod compose;
 mod container;
 mod files;
+mod machines;
 mod nginx;
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr};

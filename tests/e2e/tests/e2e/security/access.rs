@@ -93,7 +93,7 @@ const TOKENS: [(Option<&str>, &[Scope]); 6] = [
     (Some("expired"), &[]),
     (Some("guest"), &[Read]),
     (Some("till"), &[Read, Trade]),
-    (Some("boss"), &[Admin]),
+    (Some("boss"), &[Read, Admin]),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,205 @@
+//! Derives the bundles of the hosts, and all certificates, from the operator's files.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use bazaar_domain::{
+    ReplicaId,
+    config::{ClusterConfig, ReplicaConfig, stocks_file::parse_stocks},
+};
+use bazaar_service::{
+    process::start::{read_cluster_config, read_config_file},
+    security::{auth::tokens::Tokens, tls::Identity},
+};
+use rcgen::KeyPair;
+use serde::Serialize;
+
+use super::hosts::{parse_host, parse_network};
+use crate::{
+    api::operator::{OPERATOR_FILE, OperatorConfig},
+    commands::operations::certs::{
+        AUTHORITY, AUTHORITY_KEY, DAYS_DEFAULT, Subject,
+        files::{self, NewFile},
+        issue::Issuer,
+    },
+};
+
+/// The name of the operator's bundle and token.
+pub(super) const OPERATOR: &str = "operator";
+pub(super) const CONFIG: &str = "cluster.toml";
+pub(super) const TOKENS: &str = "tokens.toml";
+pub(super) const STOCKS: &str = "stocks.toml";
+
+#[derive(Debug, Serialize)]
+pub(super) struct Bundle {
+    pub(super) id: ReplicaId,
+    /// How the operator reaches the host.
+    pub(super) host: String,
+    pub(super) dir: PathBuf,
+}
+
+/// The authority and the operator's files, validated.
+pub(super) struct Source {
+    dir: PathBuf,
+    issuer: Issuer,
+    config: ClusterConfig,
+    operator: OperatorConfig,
+}
+
+impl Source {
+    pub(super) fn read(dir: &Path) -> Result<Self> {
+        let path = |name| dir.join(OPERATOR).join(name);
+        let shown = |name| path(name).display().to_string();
+        let key = read_config_file(&dir.join(AUTHORITY_KEY))
+            .map_err(|error| anyhow!("{error:#}; it signs the certificates, so put it back first"))?;
+        let operator = OperatorConfig::beside(&path(CONFIG))?;
+        let source = Self {
+            dir: dir.to_owned(),
+            issuer: Issuer::of_key(&key)?,
+            config: read_cluster_config(&path(CONFIG))?,
+            operator: operator.with_context(|| format!("{} is missing; put it back first", shown(OPERATOR_FILE)))?,
+        };
+        source.check_hosts().with_context(|| shown(CONFIG))?;
+        source.check_operator().with_context(|| shown(OPERATOR_FILE))?;
+        Tokens::parse(&read_config_file(&path(TOKENS))?).with_context(|| shown(TOKENS))?;
+        parse_stocks(&read_config_file(&path(STOCKS))?).with_context(|| shown(STOCKS))?;
+        Ok(source)
+    }
+
+    fn hosts(&self) -> impl Iterator<Item = &str> {
+        self.config.replicas.iter().map(|replica| replica.service.host())
+    }
+
+    fn check_hosts(&self) -> Result<()> {
+        for ReplicaConfig { id, service, peers, admin } in &self.config.replicas {
+            let host = service.host();
+            parse_host(host).map_err(|why| anyhow!("replica {id}: {why}"))?;
+            ensure!(
+                peers.host() == host && admin.host() == host,
+                "replica {id}: service, peers and admin have different hosts; use the same for all three"
+            );
+            let replicas = self.hosts().filter(|other| *other == host).count();
+            ensure!(replicas == 1, "{replicas} replicas are on {host}; give each its own host");
+        }
+        let catalog = self.config.catalog.service.host();
+        ensure!(self.hosts().any(|host| host == catalog), "catalog.service: expected a replica's host, got {catalog}");
+        Ok(())
+    }
+
+    fn check_operator(&self) -> Result<()> {
+        for (address, public) in &self.operator.public {
+            ensure!(self.hosts().any(|host| host == address), "public: expected a replica's host, got {address}");
+            let plain = parse_host(public).map_err(|why| anyhow!("public: {why}"))?;
+            ensure!(plain == *public, "public: write {public} as {plain}");
+        }
+        for network in &self.operator.allow {
+            parse_network(network).map_err(|why| anyhow!("allow: {why}"))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the bundles of all hosts, and the operator's certificate. Existing keys stay.
+    pub(super) fn write_bundles(&self) -> Result<Vec<Bundle>> {
+        let mut files = self.credentials(&self.dir.join(OPERATOR), Identity::Operator, &[])?;
+        let mut bundles = Vec::new();
+        for replica in &self.config.replicas {
+            let address = replica.service.host();
+            let host = self.operator.public.get(address).map_or(address, String::as_str).to_owned();
+            let bundle = Bundle { id: replica.id, host, dir: self.dir.join(format!("host-{}", replica.id)) };
+            files::create_private_dir(&bundle.dir.join("certs"))?;
+            files.extend(self.host_files(replica, &bundle)?);
+            bundles.push(bundle);
+        }
+        files::replace(&files)?;
+        Ok(bundles)
+    }
+
+    fn host_files(&self, replica: &ReplicaConfig, bundle: &Bundle) -> Result<Vec<NewFile>> {
+        let dir = &bundle.dir;
+        let copy = |name: &str| {
+            read_config_file(&self.dir.join(OPERATOR).join(name)).map(|text| NewFile::public(dir.join(name), text))
+        };
+        let has_catalog = self.config.catalog.service.host() == replica.service.host();
+        let names = [replica.service.host(), &bundle.host];
+        let mut files = vec![
+            copy(CONFIG)?,
+            copy(TOKENS)?,
+            copy(&format!("certs/{AUTHORITY}"))?,
+            NewFile::public(dir.join("listen.environment"), self.listen_environment(replica, wildcard(names))),
+            NewFile::script(dir.join("install"), self.install_script(replica, has_catalog)),
+        ];
+        files.extend(self.credentials(dir, Identity::Replica(replica.id), &names)?);
+
+        // Programs on the host itself reach its frontend through loopback.
+        let mut frontend_names = [&names[..], &["localhost", "127.0.0.1", "::1"]].concat();
+        frontend_names.extend(self.config.frontend.public_name.as_deref());
+        files.extend(self.credentials(dir, Identity::Frontend, &frontend_names)?);
+
+        let old_certificate = dir.join("certs/catalog.pem");
+        if has_catalog {
+            files.push(copy(STOCKS)?);
+            files.extend(self.credentials(dir, Identity::Catalog, &names)?);
+        } else if old_certificate.exists() {
+            // The catalog has moved to another host. Without the certificate, its key here permits nothing.
+            fs::remove_file(&old_certificate)
+                .with_context(|| format!("cannot remove {}", old_certificate.display()))?;
+        }
+        Ok(files)
+    }
+
+    /// A new certificate, and a key if the bundle has none yet.
+    fn credentials(&self, bundle: &Path, identity: Identity, hosts: &[&str]) -> Result<Vec<NewFile>> {
+        let path = bundle.join(format!("certs/{identity}.key"));
+        let mut files = Vec::new();
+        let key = if path.symlink_metadata().is_ok() {
+            KeyPair::from_pem(&read_config_file(&path)?).with_context(|| format!("invalid key {}", path.display()))?
+        } else {
+            let key = KeyPair::generate().context("cannot generate a key")?;
+            files.push(NewFile::secret(path.clone(), key.serialize_pem()));
+            key
+        };
+        let subject = Subject { identity, hosts: hosts.iter().map(ToString::to_string).collect() };
+        files.push(NewFile::public(path.with_extension("pem"), self.issuer.sign(&subject, DAYS_DEFAULT, &key)?.pem()));
+        Ok(files)
+    }
+
+    fn listen_environment(&self, replica: &ReplicaConfig, any: &str) -> String {
+        let mut text =
+            "# Listen on all addresses: the host's name may resolve to loopback here, or to the address of a NAT.\n"
+                .to_owned();
+        for (listener, address) in [
+            ("ORDER_SERVICE", &replica.service),
+            ("ORDER_PEERS", &replica.peers),
+            ("ORDER_ADMIN", &replica.admin),
+            ("CATALOG_SERVICE", &self.config.catalog.service),
+        ] {
+            text += &format!("BAZAAR_{listener}={any}:{}\n", address.port());
+        }
+        text
+    }
+
+    fn install_script(&self, replica: &ReplicaConfig, has_catalog: bool) -> String {
+        let ClusterConfig { frontend, catalog, .. } = &self.config;
+        let ports = [&replica.service, &replica.peers, &replica.admin, &catalog.service].map(|address| address.port());
+        let ports: BTreeSet<u16> = ports.into_iter().chain([frontend.internal.port(), frontend.admin.port()]).collect();
+        let ports: Vec<String> = ports.iter().map(ToString::to_string).collect();
+        include_str!("install.sh")
+            .replace("@ID@", &replica.id.to_string())
+            .replace("@CATALOG@", if has_catalog { "catalog" } else { "" })
+            .replace("@HOST@", replica.service.host())
+            .replace("@HOSTS@", &self.hosts().collect::<Vec<_>>().join(" "))
+            .replace("@ALLOW@", &self.operator.allow.join(" "))
+            .replace("@PORTS@", &ports.join(", "))
+    }
+}
+
+/// The listen address that accepts connections to all of these hosts. A name may resolve to either IP version, and on
+/// Linux `[::]` accepts both.
+pub(super) fn wildcard<'a>(hosts: impl IntoIterator<Item = &'a str>) -> &'static str {
+    if hosts.into_iter().all(|host| host.parse::<Ipv4Addr>().is_ok()) { "0.0.0.0" } else { "[::]" }
+}

@@ -1,0 +1,119 @@
+#!/bin/sh
+# Installs this bundle into /etc/bazaar and starts its services. Written by 'bazaar setup'. Safe to run again.
+set -eu
+id='@ID@'
+catalog='@CATALOG@'
+own_host='@HOST@'
+hosts='@HOSTS@'
+allow='@ALLOW@'
+internal_ports='@PORTS@'
+
+processes="replica-$id $catalog frontend"
+units="bazaar-order-raft@$id ${catalog:+bazaar-catalog} bazaar-frontend"
+
+fail() {
+  echo "error: $*" >&2
+  exit 1
+}
+
+# Prints rules that concern only the internal ports, so they cannot lock out SSH or clients.
+firewall_rules() {
+  sources=$allow used='' unknown=''
+  for host in $hosts; do
+    case $host in
+      *:*) addresses=$host ;;
+      *[!0-9.]*) addresses=$(getent ahosts "$host" | cut -d' ' -f1 | sort -u) ;;
+      *) addresses=$host ;;
+    esac
+    [ -n "$addresses" ] || fail "cannot resolve $host for the firewall; add it to DNS or /etc/hosts"
+    sources="$sources $addresses"
+    versions=$(echo "$addresses" | sed 's/.*:.*/6/; s/.*\..*/4/')
+    for version in 4 6; do
+      case $versions in
+        *$version*) used=$used$version ;;
+        *) [ "$host" = "$own_host" ] || unknown=$unknown$version ;;
+      esac
+    done
+  done
+  # The first two lines remove earlier rules, whether or not there are any.
+  printf 'add table inet bazaar\ndelete table inet bazaar\ntable inet bazaar {\n  chain input {\n'
+  printf '    type filter hook input priority filter; policy accept;\n    iifname "lo" accept\n'
+  # A host that is known only by its IPv4 address reaches an IPv6 host from an unknown address, and vice versa.
+  for version in 4 6; do
+    case $used/$unknown in *$version*/*$version*)
+      echo "warning: only some hosts have a known IPv$version address, so the firewall stays open for IPv$version" >&2
+      echo "    meta nfproto ipv$version accept" ;;
+    esac
+  done
+  for source in $sources; do
+    case $source in
+      *:*) echo "    ip6 saddr $source accept" ;;
+      *) echo "    ip saddr $source accept" ;;
+    esac
+  done
+  printf '    tcp dport { %s } drop\n  }\n}\n' "$internal_ports"
+}
+
+if [ $# -gt 1 ] || [ ! -f "${1:-$0}" ] || [ "$(id -u)" != 0 ]; then
+  fail "usage: sudo $0 [PACKAGE.deb]"
+fi
+package=${1:+$(realpath "$1")}
+cd "$(dirname "$0")"
+umask 022
+
+for key in /etc/bazaar/certs/replica-*.key; do
+  if [ -e "$key" ] && ! cmp -s "$key" "certs/${key##*/}"; then
+    fail "$key belongs to another host or cluster than this bundle; to replace it, move /etc/bazaar/certs away first"
+  fi
+done
+
+if [ -n "$package" ]; then
+  apt-get install --yes --option Dpkg::Options::=--force-confold "$package"
+fi
+command -v bazaar >/dev/null || fail "the package is not installed; run: sudo $0 PACKAGE.deb"
+# A kernel without IPv6 cannot listen on [::].
+[ -e /proc/net/if_inet6 ] || sed -i 's/\[::\]/0.0.0.0/' cluster.toml listen.environment
+bazaar config check --config cluster.toml $processes >/dev/null
+
+if [ -n "$allow" ]; then
+  if ! command -v nft >/dev/null; then
+    apt-get update
+    apt-get install --yes nftables
+  fi
+  rules=$(firewall_rules)
+  echo "$rules" >/etc/bazaar/firewall.nft
+  systemctl enable bazaar-firewall
+  systemctl reload-or-restart bazaar-firewall
+else
+  systemctl disable --now bazaar-firewall
+fi
+
+# Running processes load new certificates and tokens by themselves.
+action=restart
+if [ -z "$package" ] && cmp -s cluster.toml /etc/bazaar/cluster.toml &&
+  cmp -s listen.environment /etc/bazaar/listen.environment; then
+  action=start
+fi
+
+# Replaces a file in one step, because processes may read it at any time.
+put() {
+  install -D --owner="$1" --mode="$2" "$3" "/etc/bazaar/$3.new"
+  mv "/etc/bazaar/$3.new" "/etc/bazaar/$3"
+}
+for process in $processes; do
+  put bazaar 600 "certs/$process.key"
+  put root 644 "certs/$process.pem"
+done
+put bazaar 600 tokens.toml
+for file in certs/authority.pem ${catalog:+stocks.toml} listen.environment cluster.toml; do
+  put root 644 "$file"
+done
+
+# A cluster has exactly one catalog, and it may have moved away from this host.
+if [ -z "$catalog" ]; then
+  systemctl disable --now bazaar-catalog
+  rm -f /etc/bazaar/certs/catalog.pem
+fi
+systemctl enable $units
+systemctl "$action" $units
+echo "installed host $id; read its logs with: journalctl --unit 'bazaar-*'"

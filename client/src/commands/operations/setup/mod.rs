@@ -1,0 +1,192 @@
+//! `bazaar setup`: the files of a cluster on several machines, as one bundle for each host and one for the operator.
+//!
+//! The first run creates the authority and the operator's bundle, which the operator may edit afterwards. Every run
+//! derives the bundles of the hosts from these two.
+
+mod bundles;
+mod hosts;
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Result, bail};
+use bazaar_domain::{Address, KeyScope};
+use bazaar_service::security::auth::tokens::Permission;
+use clap::Args;
+use serde::Serialize;
+
+use self::{
+    bundles::{Bundle, CONFIG, OPERATOR, STOCKS, Source, TOKENS},
+    hosts::{Host, parse_network},
+};
+use super::{
+    certs::{
+        AUTHORITY, AUTHORITY_KEY,
+        files::{self, NewFile},
+        issue::Issuer,
+    },
+    tokens::{self, NewArgs},
+};
+use crate::{
+    api::operator::OPERATOR_FILE,
+    context::Context,
+    output::{
+        Report,
+        exit::{CliError, Exit},
+    },
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar setup 10.0.0.1 10.0.0.2 10.0.0.3 --allow 10.0.0.9
+  bazaar setup 10.0.0.1=a.example 10.0.0.2=b.example 10.0.0.3=c.example --allow 203.0.113.0/24
+  bazaar setup       update the bundles from the files in bundles/operator, and renew the certificates
+
+Each host runs a replica and a frontend; the first also runs the catalog. Existing keys and tokens are never replaced.";
+
+const SECURITY: &str = r#"[tls]
+authority = "certs/authority.pem"
+certificate = "certs/{process}.pem"
+key = "certs/{process}.key"
+
+[auth]
+tokens = "tokens.toml"
+"#;
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct SetupArgs {
+    /// Name or IP address under which the other hosts reach each host. If clients and operators use another one, add it
+    /// after '='.
+    #[arg(value_name = "HOST[=PUBLIC]")]
+    hosts: Vec<Host>,
+    /// Addresses or networks of operators and monitoring. A firewall closes the internal ports to all but these and the
+    /// hosts [default: no firewall; the ports still require a certificate].
+    #[arg(long, value_name = "NETWORK,...", value_delimiter = ',', value_parser = parse_network, requires = "hosts")]
+    allow: Vec<String>,
+    /// Directory of the bundles.
+    #[arg(long, default_value = "bundles", value_name = "DIR")]
+    dir: PathBuf,
+}
+
+pub fn run(context: &Context, args: &SetupArgs) -> Result<()> {
+    context.printer.print(&setup(args)?);
+    Ok(())
+}
+
+fn setup(args: &SetupArgs) -> Result<SetupReport> {
+    let config = args.dir.join(OPERATOR).join(CONFIG);
+    let is_new = !args.hosts.is_empty();
+    let shown = config.display();
+    match (is_new, config.exists()) {
+        (true, false) => create(args)?,
+        (false, true) => {}
+        (true, true) => {
+            let next = "edit it and run 'bazaar setup' without hosts, or choose another --dir for a new cluster";
+            bail!(CliError::new(Exit::Usage, format!("{shown} already exists; {next}")))
+        }
+        (false, false) => {
+            let next = "name the hosts of a new cluster, or the --dir of existing bundles";
+            bail!(CliError::new(Exit::Usage, format!("{shown} does not exist; {next}")))
+        }
+    }
+    let hosts = Source::read(&args.dir)?.write_bundles()?;
+    Ok(SetupReport { config, authority_key: args.dir.join(AUTHORITY_KEY), hosts, is_new })
+}
+
+/// Creates the authority and the files that the operator may edit. Fails if one of them exists.
+fn create(args: &SetupArgs) -> Result<()> {
+    let mut seen = BTreeSet::new();
+    for host in &args.hosts {
+        for name in [&host.address].into_iter().chain(&host.public).collect::<BTreeSet<_>>() {
+            if !seen.insert(name) {
+                bail!(CliError::new(Exit::Usage, format!("two hosts are called {name}; give each its own address")));
+            }
+        }
+    }
+    let issuer = Issuer::new()?;
+    let scopes = vec![Permission::Admin, Permission::Trade];
+    let token = tokens::made(&NewArgs { name: KeyScope::new(OPERATOR)?, scopes, days: None });
+    let operator = args.dir.join(OPERATOR);
+    let certs = operator.join("certs");
+    let files = [
+        NewFile::secret(args.dir.join(AUTHORITY_KEY), issuer.key_pem()),
+        NewFile::public(certs.join(AUTHORITY), issuer.certificate_pem()?),
+        NewFile::secret(operator.join(OPERATOR_FILE), operator_toml(args, &token.token)),
+        NewFile::public(operator.join(TOKENS), token.entry),
+        NewFile::public(operator.join(STOCKS), include_str!("../../../../../config/stocks.toml").to_owned()),
+        NewFile::public(operator.join(CONFIG), cluster_toml(&args.hosts)),
+    ];
+    files::create_private_dir(&certs)?;
+    files::create(&args.dir, &files)
+}
+
+fn cluster_toml(hosts: &[Host]) -> String {
+    let all = hosts.iter().flat_map(|host| [&host.address].into_iter().chain(&host.public));
+    let any = bundles::wildcard(all.map(String::as_str));
+    let catalog = Address::new(&hosts[0].address, 8087);
+    let mut text = format!(
+        "# Change this file in the operator's bundle, run 'bazaar setup', and install the bundles again.\n\n\
+         {SECURITY}\n[frontend]\npublic = \"{any}:8080\"\n\n[catalog]\nservice = \"{catalog}\"\n"
+    );
+    for (id, host) in (1..).zip(hosts) {
+        text += &format!("\n[[replica]]\nid = {id}\n");
+        for (listener, port) in [("service", 16006), ("peers", 16016), ("admin", 16026)] {
+            text += &format!("{listener} = \"{}\"\n", Address::new(&host.address, port));
+        }
+    }
+    text
+}
+
+fn operator_toml(args: &SetupArgs, token: &str) -> String {
+    let mut text = format!("# 'bazaar' reads this file together with cluster.toml.\ntoken = \"{token}\"\n");
+    if !args.allow.is_empty() {
+        text += &format!("\n# Who reaches the internal ports, besides the hosts.\nallow = {:?}\n", args.allow);
+    }
+    let line = |host: &Host| Some(format!("\"{}\" = \"{}\"\n", host.address, host.public.as_ref()?));
+    let public: String = args.hosts.iter().filter_map(line).collect();
+    if !public.is_empty() {
+        text += &format!("\n# How clients and operators reach the hosts.\n[public]\n{public}");
+    }
+    text
+}
+
+#[derive(Debug, Serialize)]
+struct SetupReport {
+    /// The operator's configuration.
+    config: PathBuf,
+    authority_key: PathBuf,
+    hosts: Vec<Bundle>,
+    #[serde(skip)]
+    is_new: bool,
+}
+
+impl Report for SetupReport {
+    fn to_text(&self, _colour: bool) -> String {
+        let package = if self.is_new { " bazaar_*.deb" } else { "" };
+        let mut text = "Wrote the bundles. Install them, one host after the other:\n\n".to_owned();
+        for Bundle { id, host, dir } in &self.hosts {
+            let target = if host.contains(':') { format!("'[{host}]:'") } else { format!("{host}:") };
+            text += &format!("  scp -r {}{package} {target}\n", quoted(dir));
+            text += &format!("  ssh -t {host} sudo host-{id}/install{package}\n");
+        }
+        if !self.is_new {
+            return text + "\nOn a new host, also copy the package, and pass it to 'install'.";
+        }
+        format!(
+            "{text}\nThen create the cluster:\n\n  bazaar --config {} init\n\n\
+             Keep {} safe: renewals need it, and anybody who has it can create valid certificates.",
+            quoted(&self.config),
+            self.authority_key.display()
+        )
+    }
+}
+
+fn quoted(path: &Path) -> String {
+    crate::local_cluster::quoted(&path.to_string_lossy())
+}
+
+#[cfg(test)]
+mod tests;

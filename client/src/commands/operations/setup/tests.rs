@@ -1,0 +1,108 @@
+use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt as _};
+
+use clap::Parser;
+use tempfile::TempDir;
+
+use super::*;
+use crate::commands::operations::certs::issue::names_of_file;
+
+#[derive(Parser)]
+struct Line {
+    #[command(flatten)]
+    args: SetupArgs,
+}
+
+fn run_in(dir: &TempDir, arguments: &str) -> Result<SetupReport> {
+    let words = ["setup", "--dir", dir.path().to_str().unwrap()].into_iter().chain(arguments.split_whitespace());
+    setup(&Line::try_parse_from(words)?.args)
+}
+
+/// The contents of all files below a directory.
+fn contents(dir: &Path) -> BTreeMap<PathBuf, String> {
+    let mut all = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            all.extend(contents(&path));
+        } else {
+            all.insert(path.clone(), fs::read_to_string(path).unwrap());
+        }
+    }
+    all
+}
+
+fn secrets(dir: &TempDir) -> BTreeMap<PathBuf, String> {
+    let mut files = contents(dir.path());
+    files.retain(|_, text| text.contains("PRIVATE KEY") || text.contains("\"bazaar_"));
+    files
+}
+
+fn edit(dir: &TempDir, file: &str, from: &str, to: &str) {
+    let path = dir.path().join(OPERATOR).join(file);
+    fs::write(&path, fs::read_to_string(&path).unwrap().replace(from, to)).unwrap();
+}
+
+#[test]
+fn each_secret_is_private_and_in_one_bundle() {
+    let dir = TempDir::new().unwrap();
+    run_in(&dir, "10.0.0.1=A.example. [fd00:0::2]").unwrap();
+    let secrets = secrets(&dir);
+    let names: Vec<_> = secrets.keys().map(|path| path.strip_prefix(&dir).unwrap().to_str().unwrap()).collect();
+    assert_eq!(
+        names.join(" "),
+        "authority.key host-1/certs/catalog.key host-1/certs/frontend.key host-1/certs/replica-1.key \
+         host-2/certs/frontend.key host-2/certs/replica-2.key operator/certs/operator.key operator/operator.toml"
+    );
+    assert_eq!(secrets.values().collect::<BTreeSet<_>>().len(), secrets.len());
+    assert!(secrets.keys().all(|path| path.metadata().unwrap().permissions().mode() & 0o777 == 0o600));
+    let hosts = |file| Vec::from_iter(names_of_file(&dir.path().join(file)).unwrap());
+    assert_eq!(hosts("host-1/certs/replica-1.pem"), ["10.0.0.1", "a.example", "replica-1.bazaar.internal"]);
+    assert_eq!(hosts("host-2/certs/replica-2.pem"), ["fd00::2", "replica-2.bazaar.internal"]);
+}
+
+#[test]
+fn later_runs_apply_changes_and_keep_all_secrets() {
+    let dir = TempDir::new().unwrap();
+    run_in(&dir, "a b c").unwrap();
+    let (all, before) = (contents(dir.path()), secrets(&dir));
+    assert!(run_in(&dir, "a b d").unwrap_err().to_string().contains("already exists"));
+    assert_eq!(contents(dir.path()), all);
+
+    edit(&dir, CONFIG, "\"c:", "\"d:");
+    edit(&dir, CONFIG, "a:8087", "b:8087");
+    run_in(&dir, "").unwrap();
+    let mut after = secrets(&dir);
+    after.remove(&dir.path().join("host-2/certs/catalog.key")).unwrap();
+    assert_eq!(after, before);
+    assert!(names_of_file(&dir.path().join("host-3/certs/replica-3.pem")).unwrap().contains("d"));
+    assert!(!dir.path().join("host-1/certs/catalog.pem").exists());
+}
+
+#[test]
+fn invalid_arguments_write_nothing() {
+    let dir = TempDir::new().unwrap();
+    for arguments in
+        ["", "a A", "a=p b=p", "a:80", "root@a", "a,b", "0.0.0.0", "10.0.0.256", "a=", "a'b", "a --allow 10.0.0.0/33"]
+    {
+        assert!(run_in(&dir, arguments).is_err(), "{arguments}");
+        assert!(contents(dir.path()).is_empty(), "{arguments}");
+    }
+}
+
+#[test]
+fn invalid_edits_are_named_and_change_no_bundle() {
+    for (file, from, to) in [
+        (CONFIG, "b:16016", "d:16016"),
+        (CONFIG, "a:8087", "d:8087"),
+        (OPERATOR_FILE, "\"a\"", "\"d\""),
+        (OPERATOR_FILE, "10.0.0.9", "'; reboot"),
+        (TOKENS, "admin", "root"),
+        (STOCKS, "price", "cost"),
+    ] {
+        let dir = TempDir::new().unwrap();
+        run_in(&dir, "a=p b c --allow 10.0.0.9").unwrap();
+        edit(&dir, file, from, to);
+        let before = contents(dir.path());
+        assert!(run_in(&dir, "").unwrap_err().to_string().ends_with(file), "{to}");
+        assert_eq!(contents(dir.path()), before);
+    }
+}

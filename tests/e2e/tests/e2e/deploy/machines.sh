@@ -1,0 +1,72 @@
+#!/bin/bash
+# Stands in for ssh, scp, sudo, apt and systemctl in machines.rs, under their names. Machine N has a network namespace,
+# and its own /etc, /var/lib and home directory in $MACHINES/N.
+set -euo pipefail
+
+# Runs a command line on the machine whose address is 10.0.0.N.
+enter() {
+  export MACHINE=$MACHINES/${1##*.}
+  shift
+  unset BAZAAR_CONFIG
+  if [ ! -d "$MACHINE/etc" ]; then
+    mkdir -p "$MACHINE"/{etc,lib,home,bin}
+    cp -a /etc/{alternatives,ld.so.cache} "$MACHINE/etc"
+    # As on Debian, its own name resolves to loopback.
+    for n in 1 2 3; do echo "10.0.0.$n host$n"; done | sed "s/10.0.0.${MACHINE##*/} /127.0.1.1 /" >"$MACHINE/etc/hosts"
+    echo 'multi on' >"$MACHINE/etc/host.conf"
+    echo 'hosts: files' >"$MACHINE/etc/nsswitch.conf"
+  fi
+  cd "$MACHINE/home"
+  exec $(cat "$MACHINE/enter") unshare --mount bash -euo pipefail -c "
+    mount -n --bind $MACHINE/etc /etc; mount -n --bind $MACHINE/lib /var/lib; mount -n --bind $MACHINE/bin /usr/local/bin
+    $*"
+}
+
+install_package() {
+  [ -f "${!#}" ]
+  mkdir -p /etc/bazaar
+  printf '%s::/:/bin/false\n' root:x:0:0 bazaar:x:10001:10001 >/etc/passwd
+  echo 'bazaar:x:10001:' >/etc/group
+  cp -P "$MACHINES"/links/* /usr/local/bin
+}
+
+setting() { sed -n "s/^$1=-\?//p" "$UNITS/${unit/@*/@}.service" | sed "s/%i/${unit#*@}/g"; }
+is_running() { ! flock --nonblock "$MACHINE/$unit.pid" true; }
+
+# The process holds a lock on the file with its id for as long as it runs.
+start() {
+  if [ "$(setting Type)" = oneshot ]; then $(setting ExecStart); return; fi
+  ! is_running || return 0
+  local user variables
+  user=$(setting User)
+  variables=$(setting Environment; grep -hsv '^#' $(setting EnvironmentFile) || true)
+  for folder in $(setting StateDirectory); do install -d -o "$user" "/var/lib/$folder"; done
+  {
+    flock 9
+    setpriv --reuid="$user" --regid="$user" --clear-groups env -iC / $variables $(setting ExecStart) &>>"$MACHINE/$unit.log" &
+    echo $! >&9
+  } 9>"$MACHINE/$unit.pid"
+}
+
+stop() {
+  ! is_running || kill "-$1" "$(cat "$MACHINE/$unit.pid")"
+  flock "$MACHINE/$unit.pid" true
+}
+
+case ${0##*/} in
+  sudo) exec "$@" ;;
+  apt | apt-get) install_package "$@" ;;
+  ssh) [ "$1" != -t ] || shift; enter "$@" ;;
+  scp) host=${!#}; ssh "${host%:}" "cd $PWD; cp ${*:1:$#-1} \$MACHINE/home" ;;
+  systemctl)
+    for unit in "${@:2}"; do
+      case $1/$unit in
+        */--now | enable/*) ;;
+        start/*) start ;;
+        *restart/*) stop TERM; start ;;
+        disable/*) stop TERM ;;
+        kill/*) stop KILL ;;
+        *) echo "unknown command: systemctl $*" >&2; exit 1 ;;
+      esac
+    done ;;
+esac
