@@ -71,8 +71,6 @@ if [ -n "$package" ]; then
   apt-get install --yes --option Dpkg::Options::=--force-confold "$package"
 fi
 command -v bazaar >/dev/null || fail "the package is not installed; run: sudo $0 PACKAGE.deb"
-# A kernel without IPv6 cannot listen on [::].
-[ -e /proc/net/if_inet6 ] || sed -i 's/\[::\]/0.0.0.0/' cluster.toml listen.environment
 bazaar config check --config cluster.toml $processes >/dev/null
 
 if [ -n "$allow" ]; then
