@@ -11,6 +11,8 @@ use crate::output::exit::Failure;
 
 /// How long a killed process may take to exit.
 const EXIT_TIME: Duration = Duration::from_millis(100);
+/// How often a request is repeated after its connection broke.
+const RETRIES_MAX: usize = 4;
 
 /// Why a process needs the operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,15 +27,16 @@ pub(super) enum Outage {
     NotPermitted,
 }
 
-/// Asks again if the connection broke: perhaps the process was just killed, and now refuses connections.
+/// Asks again if the connection broke: perhaps the process was just killed, and now refuses connections. Or it has
+/// rejected the certificate so quickly that the HTTP client saw only the closed connection.
 pub(super) async fn settled<T, F: Future<Output = Result<T, Failure>>>(ask: impl Fn() -> F) -> Result<T, Failure> {
-    match ask().await {
-        Err(Failure::Broken(_)) => {
-            tokio::time::sleep(EXIT_TIME).await;
-            ask().await
+    for _ in 0..RETRIES_MAX {
+        match ask().await {
+            Err(Failure::Broken(_)) => tokio::time::sleep(EXIT_TIME).await,
+            response => return response,
         }
-        response => response,
     }
+    ask().await
 }
 
 /// What is wrong with a process after a failed request, or `None` if it answered.

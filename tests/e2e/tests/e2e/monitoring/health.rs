@@ -125,11 +125,17 @@ async fn an_idle_frontend_learns_of_a_new_leader_without_a_health_check() -> Res
 }
 
 #[tokio::test]
-async fn without_a_certificate_the_status_says_not_permitted() -> Result<()> {
-    let cluster = Cluster::start_with_tls(1, "").await?;
+async fn with_a_foreign_certificate_or_none_the_status_says_not_permitted() -> Result<()> {
+    let (cluster, mut other) = (Cluster::start_with_tls(1, "").await?, Cluster::prepare("")?);
+    other.enable_tls()?;
+    for file in ["operator.pem", "operator.key"] {
+        std::fs::copy(other.certificate(file), cluster.certificate(file))?;
+    }
+    let foreign = cluster.status().await?;
     std::fs::remove_file(cluster.certificate("operator.key"))?;
-    let status = cluster.status().await?;
-    ensure!(status.contains("Unknown: replica 1: not permitted") && status.contains("--certificate"), "{status}");
-    ensure!(!status.contains("down"), "{status}");
+    for status in [foreign, cluster.status().await?] {
+        ensure!(status.contains("Unknown: replica 1: not permitted") && status.contains("--certificate"), "{status}");
+        ensure!(!status.contains("down"), "{status}");
+    }
     Ok(())
 }
