@@ -19,6 +19,8 @@ use super::{outages::TradeCounts, state::Effect};
 pub const CONCURRENT_CALLS_MAX: usize = 2;
 /// A call with at most this many requests does not delay the next one.
 pub const SMALL_CALL_REQUESTS_MAX: usize = 4;
+/// Calls of this total size can fill a narrow link for longer than a health check may take.
+const BULK_SIZE_MIN: usize = 256;
 /// Timeout of a call to the leader, in addition to the time that distance and size explain.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -219,6 +221,12 @@ impl<I: Item> Batcher<I> {
     /// When the oldest unanswered call was sent.
     pub fn oldest_call(&self) -> Option<MonotonicTime> {
         self.calls.values().map(|call| call.sent).min()
+    }
+
+    /// Whether clients wait for so much data that it can delay other messages.
+    pub fn has_bulk_in_flight(&self) -> bool {
+        let open = self.calls.values().flat_map(|call| &call.requests[call.expired..]);
+        open.flat_map(|request| &request.items).map(I::size).sum::<usize>() >= BULK_SIZE_MIN
     }
 
     pub fn has(&self, call: CallId) -> bool {

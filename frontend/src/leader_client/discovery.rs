@@ -234,6 +234,11 @@ impl LeaderProbe {
         self.route.map(|_| self.next_probe_of_others)
     }
 
+    /// If this is the regular check of the leader, makes its result count for nothing.
+    pub fn forget_check(&mut self, id: ProbeId) {
+        self.probes.retain(|known, probe| *known != id || probe.purpose != Purpose::Check);
+    }
+
     /// Handles the result of a health check.
     pub fn probe_done(
         &mut self,

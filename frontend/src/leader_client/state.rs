@@ -123,6 +123,13 @@ impl Machine {
                 self.leader_probe.start_search(None, now, &mut effects);
             }
             Event::ProbeDone { probe, result } => {
+                // On a narrow link, the check waits behind this frontend's own data. If the leader is really gone, the
+                // call fails too, or another replica reports that it leads.
+                if matches!(result, Err(CallError::Timeout))
+                    && (self.operations.has_bulk_in_flight() || self.queries.has_bulk_in_flight())
+                {
+                    self.leader_probe.forget_check(probe);
+                }
                 let before = self.leader_probe.cluster().cloned();
                 self.leader_probe.probe_done(probe, result, now, &mut effects);
                 if before.is_some() && before.as_ref() != self.leader_probe.cluster() {

@@ -303,3 +303,14 @@ fn a_distant_leader_gets_the_time_that_its_responses_need() {
     harness.run_to(1_100);
     assert_eq!(harness.asked(), [3], "only the regular check");
 }
+
+#[test]
+fn a_health_check_that_waits_behind_a_large_batch_does_not_end_the_route() {
+    for (trades, leader) in [(1, None), (8_192, Some(3))] {
+        let mut harness = Harness::with_leader();
+        harness.submit(vec![Work::Trades(vec![trade("k"); trades])]);
+        harness.run_to(CHECK_EVERY_MS);
+        harness.probe_answers(3, Err(CallError::Timeout));
+        assert_eq!(harness.machine.leader(), leader);
+    }
+}
