@@ -29,10 +29,16 @@ impl Cluster {
         )?;
         self.write_config(&REPLICAS)?;
         self.uses_tls = true;
+        self.send_token(None)
+    }
+
+    /// Sets the token for all later requests and commands of the test. The cluster must have TLS.
+    pub(crate) fn send_token(&mut self, token: Option<&'static str>) -> Result<()> {
+        self.token = token;
         let operator = (self.certificate("operator.pem"), self.certificate("operator.key"));
         let connector = Connector::load(self.certificate("authority.pem"), Some(operator))?;
         let mut headers = HeaderMap::new();
-        if let Some(token) = self.token {
+        if let Some(token) = token {
             headers.insert(AUTHORIZATION, format!("Bearer {token}").parse()?);
         }
         self.client = connector.client_builder().default_headers(headers).timeout(REQUEST_TIMEOUT).build()?;
@@ -41,11 +47,12 @@ impl Cluster {
 
     /// Like [`Self::enable_tls`], and requires tokens. The test uses one that may trade and administer.
     pub fn enable_tls_and_tokens(&mut self) -> Result<()> {
-        let hash = hash(self.token.insert("test"));
+        let hash = hash("test");
         let entry = format!("[[token]]\nname = \"test\"\nhash = \"{hash}\"\nscopes = [\"trade\", \"admin\"]\n");
         fs::write(self.folder().join("tokens.toml"), entry)?;
         self.extra_config.push_str("\n[auth]\ntokens = \"tokens.toml\"");
-        self.enable_tls()
+        self.enable_tls()?;
+        self.send_token(Some("test"))
     }
 
     /// Path of a file in the folder `certs`.

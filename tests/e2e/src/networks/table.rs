@@ -187,6 +187,8 @@ impl Site {
                 cluster.leader().await?
             }
             System::Etcd => {
+                // etcd rejects tokens that it has not issued.
+                cluster.send_token(None)?;
                 for id in REPLICAS {
                     etcd_members.insert(id, etcd::launch(&cluster, id)?);
                 }
@@ -228,9 +230,11 @@ impl Site {
     }
 
     async fn distance(&self, apart: Apart) -> Result<String> {
-        let writes = Probe::start(self.write());
         self.separate(apart)?;
-        sleep(4 * SECOND).await;
+        // An idle cluster depends on its heartbeats alone. Constant writes would hide it if those time out.
+        sleep(2 * SECOND).await;
+        let writes = Probe::start(self.write());
+        sleep(2 * SECOND).await;
         let since = Instant::now();
         sleep(4 * SECOND).await;
         let mut text = latency("writes", &writes, since);

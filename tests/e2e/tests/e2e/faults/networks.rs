@@ -1,5 +1,7 @@
 //! Distant machines and narrow links, with TLS and tokens. `scripts/chaos` judges the speed on such networks.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use bazaar_tests::{
     Cluster, Name,
@@ -11,6 +13,8 @@ use bazaar_tests::{
     wait_until,
 };
 
+/// Longer than leases and elections. Without trades, only heartbeats keep the leader in contact with its followers.
+const IDLE_TIME: Duration = Duration::from_millis(1_500);
 const MISSED_ORDERS: u64 = 20_000;
 /// The missed orders take several seconds, which is longer than any timeout between replicas.
 const NARROW_KBIT_PER_S: u64 = 3_000;
@@ -49,11 +53,8 @@ async fn trades_go_on_when_only_the_leader_is_far_away() -> Result<()> {
     let Some(mut cluster) = prepare(None, "")? else { return Ok(()) };
     cluster.launch_all().await?;
     separate(&cluster, &alone(&cluster, Name::Replica(cluster.leader().await?)), 60)?;
-    // Enough round trips to outlast the leases and acknowledgements from before the delay.
-    for stock in ["S0", "S1", "S2", "S3"] {
-        trade_and_look_up(&cluster, stock).await?;
-    }
-    Ok(())
+    tokio::time::sleep(IDLE_TIME).await;
+    trade_and_look_up(&cluster, "S0").await
 }
 
 async fn catches_up_without_sending_everything_twice(transfer: Transfer) -> Result<()> {
