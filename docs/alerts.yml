@@ -157,7 +157,7 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: A frontend does not acknowledge cache invalidations
-          description: Trades wait until its lease ends. The catalog's log names the frontend. Check that the catalog reaches its internal port.
+          description: It has delayed trades, and works without its cache. The catalog's log names it. Check its host and its link to the catalog.
           runbook_url: docs/operations.md#when-something-breaks
       - alert: CacheLeaseLost
         expr: bazaar_frontend_cache_leased < 1 and bazaar_frontend_cache_capacity > 0
@@ -173,7 +173,7 @@ groups:
         labels: { severity: warn }
         annotations:
           summary: The leader cannot send trades to the catalog
-          description: Trades continue once the catalog's lease has ended, and the order leader answers the lookups. Check that the catalog runs and that the leader reaches it.
+          description: Trades continue once the catalog's lease has ended, and the order leader answers the lookups. Check that the catalog runs and reaches the leader.
           runbook_url: docs/operations.md#when-something-breaks
   - name: processes
     rules:

@@ -1,4 +1,4 @@
-//! Finds the order leader, requests leases from it and submits listing changes to it.
+//! Finds the order leader and submits listing changes to it.
 
 use std::time::{Duration, Instant};
 
@@ -6,27 +6,18 @@ use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, IdempotencyKey, Listing, Operation, ReplicaId,
     api::{Data, Health, ServiceAddress},
     config::ClusterConfig,
-    internal::{LeaseGrant, LeaseRequest, Submitted},
+    internal::{LeaseGrant, Submitted},
 };
 use bazaar_service::{CallError, Caller, RequestId};
-use futures::{
-    future::join_all,
-    stream::{FuturesUnordered, StreamExt},
-};
+use futures::future::join_all;
 use parking_lot::RwLock;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
-/// About a third of the default lease.
-const LEASE_TIMEOUT: Duration = Duration::from_millis(300);
+/// Enough for the three round trips of a request on a new connection with TLS.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause before a listing change is submitted again.
 const SUBMIT_PAUSE: Duration = Duration::from_millis(100);
-
-pub(crate) struct Granted {
-    /// The lease starts when the catalog sent its request.
-    pub(crate) asked_at: Instant,
-    pub(crate) grant: LeaseGrant,
-}
 
 /// The client for the order replicas.
 pub(crate) struct Leader {
@@ -34,8 +25,10 @@ pub(crate) struct Leader {
     replicas: RwLock<Vec<ServiceAddress>>,
     configured: Vec<ServiceAddress>,
     caller: Caller,
-    /// The last known leader. The lease requests keep it current.
+    /// The last known leader. Its grants keep it current.
     known: RwLock<Option<ReplicaId>>,
+    /// The term of the newest grant since [`Self::take_granted`].
+    granted_in: RwLock<Option<u64>>,
 }
 
 impl Leader {
@@ -43,10 +36,16 @@ impl Leader {
         let replicas = config.replicas.iter();
         let replicas = replicas.map(|r| ServiceAddress { id: r.id, service: r.service.to_string() }).collect();
         let configured = highest_first(replicas);
-        Self { replicas: RwLock::new(configured.clone()), configured, caller, known: RwLock::new(None) }
+        Self {
+            replicas: RwLock::new(configured.clone()),
+            configured,
+            caller,
+            known: RwLock::new(None),
+            granted_in: RwLock::new(None),
+        }
     }
 
-    fn replicas(&self) -> Vec<ServiceAddress> {
+    pub(crate) fn replicas(&self) -> Vec<ServiceAddress> {
         self.replicas.read().clone()
     }
 
@@ -69,43 +68,20 @@ impl Leader {
         }
     }
 
-    /// Requests a lease from the known leader. If that fails, asks all other replicas at once. A lease from another
-    /// cluster than `own` is returned only if there is no other.
-    pub(crate) async fn ask_lease(&self, incarnation: u64, own: Option<&str>) -> Option<Granted> {
-        let is_foreign = |granted: &Granted| own.is_some_and(|own| own != granted.grant.cluster_id);
-        let mut foreign = None;
-        let known = self.known();
-        if let Some(id) = known
-            && let Some(granted) = self.ask_replica(id, incarnation).await
-        {
-            if !is_foreign(&granted) {
-                self.set_replicas(&granted.grant.voters);
-                return Some(granted);
-            }
-            foreign = Some(granted);
+    /// Learns the leader and the voters from a grant.
+    pub(crate) fn granted(&self, grant: &LeaseGrant) {
+        let mut newest = self.granted_in.write();
+        // A leader that has just been replaced can still grant leases (R1, R4).
+        if *newest <= Some(grant.term) {
+            *newest = Some(grant.term);
+            self.set_replicas(&grant.voters);
+            self.set_known(Some(grant.leader));
         }
-        // Asking in turn would let each silent replica use up a part of the current lease. The first grant is good enough,
-        // even from a leader that has just been replaced: its successor waits for that lease (R1, R4).
-        let replicas = self.replicas();
-        let others = replicas.iter().map(|replica| replica.id).filter(|id| Some(*id) != known);
-        let mut responses: FuturesUnordered<_> = others.map(|id| self.ask_replica(id, incarnation)).collect();
-        while let Some(response) = responses.next().await {
-            match response {
-                Some(granted) if is_foreign(&granted) => foreign = Some(granted),
-                Some(granted) => {
-                    self.set_replicas(&granted.grant.voters);
-                    self.set_known(Some(granted.grant.leader));
-                    return Some(granted);
-                }
-                None => {}
-            }
-        }
-        self.set_known(None);
-        if foreign.is_some() {
-            return foreign;
-        }
-        self.discover().await;
-        None
+    }
+
+    /// Whether there was a grant since the last call.
+    pub(crate) fn take_granted(&self) -> bool {
+        self.granted_in.write().take().is_some()
     }
 
     /// Whether the configured replicas now belong to this cluster: a majority does, and none belongs to the earlier
@@ -120,34 +96,29 @@ impl Leader {
     async fn healths(&self, replicas: &[ServiceAddress]) -> Vec<Health> {
         let healths = replicas.iter().map(async |replica| {
             let url = self.caller.url(&replica.service, "/health");
-            self.caller.get_json::<Data<Health>>(&url, LEASE_TIMEOUT).await.ok()
+            self.caller.get_json::<Data<Health>>(&url, HEALTH_TIMEOUT).await.ok()
         });
         join_all(healths).await.into_iter().flatten().map(|Data { data }| data).collect()
     }
 
-    /// Asks the replicas for their leader. It may have been added after the configuration was written.
-    async fn discover(&self) {
-        let mut replicas = self.replicas();
-        for health in self.healths(&replicas).await {
-            let leader = health.voters.into_iter().find(|voter| Some(voter.id) == health.leader);
-            if let Some(leader) = leader {
-                replicas.retain(|known| known.id != leader.id);
-                replicas.push(leader);
-            }
+    /// Asks the replicas for their leader. It may have been added after the configuration was written. If only replicas
+    /// of another cluster than `own` know a leader, returns the id of that cluster.
+    pub(crate) async fn discover(&self, own: Option<&str>) -> Option<String> {
+        let mut asked = self.replicas();
+        asked.retain(|replica| !self.configured.contains(replica));
+        asked.extend_from_slice(&self.configured);
+        let is_own = |health: &Health| own.is_none() || health.cluster_id.as_deref() == own;
+        let led = self.healths(&asked).await.into_iter().filter(|health| health.leader.is_some());
+        let newest = led.max_by_key(|health| (is_own(health), health.term, health.committed))?;
+        if !is_own(&newest) {
+            return newest.cluster_id;
         }
-        self.set_replicas(&replicas);
-    }
-
-    async fn ask_replica(&self, id: ReplicaId, incarnation: u64) -> Option<Granted> {
-        let url = self.url(id, "lease")?;
-        let asked_at = Instant::now();
-        match self.caller.post(&url, &LeaseRequest { incarnation }, LEASE_TIMEOUT, None).await {
-            Ok(grant) => Some(Granted { asked_at, grant }),
-            Err(error) => {
-                tracing::debug!(replica = id, %error, "the replica granted no lease");
-                None
-            }
+        // A grant that has arrived meanwhile is newer than these responses.
+        if self.granted_in.read().is_none() {
+            self.set_replicas(&newest.voters);
+            self.set_known(newest.leader);
         }
+        None
     }
 
     fn url(&self, id: ReplicaId, path: &str) -> Option<String> {

@@ -50,12 +50,12 @@ pub async fn run(
     // A child token, so that a failure stops the catalog's tasks but not the caller's other tasks.
     let shutdown = shutdown.child_token();
     let (fatal, mut failure) = mpsc::channel(1);
-    let catalog = Arc::new(Catalog::new(ledger, clock, tls.caller(), Arc::new(store), shutdown.clone(), fatal));
-    let leader = Arc::new(Leader::new(&config, catalog.caller.clone()));
+    let catalog = Arc::new(Catalog::new(ledger, clock, config.leases, Arc::new(store), shutdown.clone(), fatal));
+    let leader = Arc::new(Leader::new(&config, tls.caller()));
 
     let tasks = TaskTracker::new();
-    let every = config.leases.renew_every();
-    let mut lease = tasks.spawn(lease::run(Arc::clone(&catalog), Arc::clone(&leader), every, shutdown.clone()));
+    let mut lease =
+        tasks.spawn(lease::run(Arc::clone(&catalog), Arc::clone(&leader), tls.connector(), shutdown.clone()));
     tasks.spawn(initial::list_stocks(Arc::clone(&catalog), Arc::clone(&leader), options.stocks, shutdown.clone()));
     tasks.close();
     let app = http::AppState {

@@ -9,13 +9,10 @@ use std::{
 
 use crate::{
     Playground,
-    startup::{Listeners, Options, advertised, run},
+    startup::{Listeners, Options, run},
 };
 use anyhow::{Context, Result};
-use bazaar_domain::{
-    Address,
-    config::{ClusterConfig, ReadConsistency},
-};
+use bazaar_domain::config::{ClusterConfig, ReadConsistency};
 use bazaar_service::{
     CommonArgs, bind, check,
     process::{output, start::main_with},
@@ -42,12 +39,12 @@ struct Args {
     /// Address of the public listener, for clients.
     #[arg(long, env = "BAZAAR_FRONTEND_PUBLIC", value_name = "ADDRESS")]
     public: Option<SocketAddr>,
-    /// Address of the internal listener, for the catalog's invalidations.
+    /// Address of the internal listener, on which operators remove stocks from the cache.
     #[arg(long, env = "BAZAAR_FRONTEND_INTERNAL", value_name = "ADDRESS")]
     internal: Option<SocketAddr>,
-    /// Address at which the catalog reaches the internal listener, if it differs from --internal.
-    #[arg(long, env = "BAZAAR_FRONTEND_INTERNAL_ADVERTISED", value_name = "ADDRESS")]
-    internal_advertised: Option<Address>,
+    /// Has no effect. Earlier versions needed it, and their command lines must still work.
+    #[arg(long = "internal-advertised", hide = true)]
+    _internal_advertised: Option<String>,
     /// Address of the admin listener, for metrics.
     #[arg(long, env = "BAZAAR_FRONTEND_ADMIN", value_name = "ADDRESS")]
     admin: Option<SocketAddr>,
@@ -90,7 +87,6 @@ pub fn main() -> ExitCode {
         let playground = playground(&args, &config)?;
         if args.common.check {
             let part = &config.frontend;
-            advertised(part.internal, part.internal_advertised.as_deref())?;
             let listeners = [("public", part.public), ("internal", part.internal), ("admin", part.admin)];
             return check(Identity::Frontend, &config, &listeners.map(|(name, address)| (name, address.into())));
         }
@@ -121,12 +117,6 @@ fn configured(args: &Args) -> Result<ClusterConfig> {
     for address in [&mut part.public, &mut part.internal, &mut part.admin] {
         *address = of_instance(*address, args.instance)?;
     }
-    if let Some(advertised) = &mut part.internal_advertised {
-        *advertised = advertised_by_instance(advertised, args.instance)?;
-    }
-    if let Some(advertised) = &args.internal_advertised {
-        part.internal_advertised = Some(advertised.to_string());
-    }
     let beside_config = part.cache_log.as_ref().map(|path| args.common.beside_config(path));
     let cache_log = args.cache_log.clone().or(beside_config);
     part.cache_log = cache_log.map(|path| numbered(&path, args.instance).to_string_lossy().into_owned());
@@ -145,16 +135,6 @@ fn configured(args: &Args) -> Result<ClusterConfig> {
 fn of_instance(mut address: SocketAddr, instance: u16) -> Result<SocketAddr> {
     address.set_port(port_of_instance(address.port(), instance)?);
     Ok(address)
-}
-
-fn advertised_by_instance(advertised: &str, instance: u16) -> Result<String> {
-    let (host, port) = advertised
-        .rsplit_once(':')
-        .with_context(|| format!("frontend.internal_advertised: expected host:port, got '{advertised}'"))?;
-    let port = port
-        .parse()
-        .with_context(|| format!("frontend.internal_advertised: expected host:port, got '{advertised}'"))?;
-    Ok(format!("{host}:{}", port_of_instance(port, instance)?))
 }
 
 fn port_of_instance(port: u16, instance: u16) -> Result<u16> {
@@ -187,8 +167,6 @@ mod tests {
         assert_eq!(of_instance(address, 1).unwrap(), address);
         assert_eq!(of_instance(address, 3).unwrap().port(), 8280);
         assert!(of_instance("127.0.0.1:65500".parse().unwrap(), 2).is_err());
-        assert_eq!(advertised_by_instance("shop.example:8081", 2).unwrap(), "shop.example:8181");
-        assert!(advertised_by_instance("shop.example", 2).is_err());
         assert_eq!(numbered(Path::new("logs/cache.log"), 1), Path::new("logs/cache.log"));
         assert_eq!(numbered(Path::new("logs/cache.log"), 2), Path::new("logs/cache-2.log"));
         assert_eq!(numbered(Path::new("cache"), 3), Path::new("cache-3"));

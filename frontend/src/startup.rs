@@ -1,7 +1,6 @@
 //! Starts the frontend, runs it, and shuts it down in order.
 
 use std::{
-    net::SocketAddr,
     path::Path,
     sync::{
         Arc,
@@ -12,18 +11,22 @@ use std::{
 
 use anyhow::{Context, Result};
 use bazaar_domain::config::ClusterConfig;
-use bazaar_service::{Auth, Clock, HttpLimits, Tls, ended_early, process::open_files, security::tls::Identity, serve};
+use bazaar_service::{
+    Auth, Clock, HttpLimits, Tls, ended_early, link::Dialer, process::open_files, security::tls::Identity, serve,
+};
 use tokio::{net::TcpListener, task::JoinHandle};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use crate::{
-    dashboard::{self, Collector, Ui, control::Playground},
-    http::{self, App, Timings, origin_policy::OriginPolicy},
+    dashboard,
+    dashboard::{Collector, Ui, control::Playground},
+    http,
+    http::{App, Timings, origin_policy::OriginPolicy},
     leader_client::Gateway,
-    lookup::{Lookups, cache_log::CacheLog, catalog_client::Catalog, lease::LeaseRenewer},
+    lookup::{Lookups, cache_log::CacheLog, catalog_client::Catalog, link::LinkTask},
     memory::BodyMemory,
-    metrics,
-    order_stream::{self, Streams},
+    metrics, order_stream,
+    order_stream::Streams,
 };
 
 /// The default of `frontend.connections_max`.
@@ -34,7 +37,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct Listeners {
     pub public: TcpListener,
-    /// Receives the catalog's invalidations.
+    /// Operators remove stocks from the cache here.
     pub internal: TcpListener,
     pub admin: TcpListener,
 }
@@ -81,7 +84,7 @@ pub async fn run(
     let tls = Tls::load(config.tls.as_ref(), Identity::Frontend)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let clock = Clock::start();
-    let catalog = Catalog::new(tls.caller(), config.catalog.service.clone(), config.frontend.read_consistency);
+    let (catalog, queue) = Catalog::new(tls.caller(), config.catalog.service.clone(), config.frontend.read_consistency);
     let log = match &config.frontend.cache_log {
         Some(path) => Some(CacheLog::open(Path::new(path)).await?),
         None => None,
@@ -89,11 +92,18 @@ pub async fn run(
     let lookups = Arc::new(Lookups::new(config.frontend.cache_size, clock, catalog.clone(), log));
     let public_address = listeners.public.local_addr().context("cannot read the address of the public listener")?;
     let (gateway, contact, mut gateway_task) = Gateway::start(&config, tls.caller(), clock);
-    let internal = listeners.internal.local_addr().context("cannot read the address of the internal listener")?;
-    let internal_address = advertised(internal, config.frontend.internal_advertised.as_deref())?;
-    let lease = LeaseRenewer::new(Arc::clone(&lookups), tls.caller(), Arc::clone(&config), internal_address);
     let streams =
         Arc::new(Streams::new(gateway.clone(), options.streams_max, options.keep_alive_every, shutdown.clone()));
+    let woken = Arc::clone(&streams);
+    let link = LinkTask {
+        lookups: Arc::clone(&lookups),
+        dialer: Dialer::new(tls.connector(), "the catalog".into(), config.catalog.service.to_string()),
+        queue,
+        public: public_address,
+        renew_every: config.leases.renew_every(),
+        // Wake the order streams early: a read that starts now waits until these trades are released, and returns them.
+        on_change: Box::new(move || woken.wake()),
+    };
     let app = Arc::new(App {
         lookups,
         catalog,
@@ -138,9 +148,19 @@ pub async fn run(
     let admin = serve(tls.internal(listeners.admin), http::admin_routes(app), limits, shutdown.clone());
     let serving = async {
         let contact = contact.run(public_address, shutdown.clone());
-        let (public, internal, admin, (), ()) =
-            tokio::join!(public, internal, admin, contact, lease.run(shutdown.clone()));
-        public.and(internal).and(admin).context("a listener failed")
+        // Lookups need the catalog until the last one has its response.
+        let drained = CancellationToken::new();
+        let public = async {
+            let _cancels = drained.clone().drop_guard();
+            public.await
+        };
+        let listeners = async {
+            let (public, internal, admin, ()) = tokio::join!(public, internal, admin, contact);
+            public.and(internal).and(admin).context("a listener failed")
+        };
+        // In a task of its own, so that a cache miss does not poll the listeners.
+        let link = AbortOnDropHandle::new(tokio::spawn(link.run(drained.clone())));
+        tokio::try_join!(listeners, async { link.await.context("the connection to the catalog failed") }).map(drop)
     };
     let result = tokio::select! {
         biased;
@@ -175,18 +195,4 @@ fn connections_max(config: &ClusterConfig) -> usize {
         );
     }
     config.frontend.connections_max.unwrap_or(CONNECTIONS_MAX).min(allowed)
-}
-
-/// The address at which the catalog reaches the internal listener.
-pub(crate) fn advertised(internal: SocketAddr, configured: Option<&str>) -> Result<String> {
-    if let Some(address) = configured {
-        return Ok(address.to_owned());
-    }
-    // The catalog would send the invalidations to itself, and every trade would wait until a lease has ended.
-    anyhow::ensure!(
-        !internal.ip().is_unspecified(),
-        "frontend.internal listens on all addresses ({internal}); set frontend.internal_advertised to the host:port at \
-         which the catalog reaches this frontend"
-    );
-    Ok(internal.to_string())
 }

@@ -37,7 +37,9 @@ metric_table! {
         APPLY_SECONDS: histogram_named "bazaar_order_apply_seconds"
             "Time to apply a batch of committed log entries.";
         PUBLISH_SECONDS: histogram_named "bazaar_order_publish_seconds" "Time of a call that publishes trades, until the catalog has exposed them.";
-        PUBLISH_FAILURES: counter_named "bazaar_order_publish_failures_total" "Failed calls to publish trades to the catalog.";
+        PUBLISH_FAILURES: counter_named "bazaar_order_publish_failures_total" "Times that the leader could not publish trades, because the catalog was not connected.";
+        REFUSED_LEASES: counter_named "bazaar_order_refused_leases_total"
+            "Lease requests that were refused because the catalog has delayed trades.";
         RELEASE_SECONDS: histogram_named "bazaar_order_release_seconds" "Time from applying a log entry until its requests are answered.";
         DIVERGENCES: counter_named "bazaar_order_divergences_total" "Batches that did not fit the catalog's copy, so that it asked for the inventory.";
         LOG_APPEND_SECONDS: histogram_named "bazaar_log_append_seconds"

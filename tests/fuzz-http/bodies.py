@@ -77,14 +77,6 @@ def over_limit(random, request):
     return request.plain() if random.random() < 0.5 else request.in_chunks([random.randint(1, 5_000)])
 
 
-def of_another_cluster(random, request):
-    """A publish from the leader of another cluster (common/domain/src/internal.rs)."""
-    request.target = "/orders"
-    request.headers = [("content-type", "application/vnd.bazaar.record.v4")]
-    request.body = b"\x01\x05other" + bytes([random.randrange(128), random.randrange(128), 0])
-    return request.plain()
-
-
 def with_bad_key(random, request):
     """An invalid idempotency key, or two."""
     if request.target == "/orders/batch":
@@ -185,5 +177,3 @@ BODIES = [
     Kind("another media type", NEVER, MAYBE, with_header("content-type", MEDIA_TYPES)),
     Kind("an invalid idempotency key", NEVER, MAYBE, with_bad_key),
 ]
-# For the catalog, which receives records from the leader.
-PUBLISHED = [Kind("a record of another cluster", NEVER, MUST, of_another_cluster)]

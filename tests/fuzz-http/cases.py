@@ -3,7 +3,7 @@
 import random
 from dataclasses import dataclass, field
 
-from bodies import BODIES, PUBLISHED
+from bodies import BODIES
 from ends import ENDS
 from heads import HEADS, mutant
 from kinds import MAYBE, MUST, NEVER, Kind
@@ -72,8 +72,7 @@ class Generator:
             return self.split(case, chance)
         kinds = HEADS + (ENDS if listener.reads_body else [])
         if listener.takes_json and way < 0.50:
-            kinds = BODIES + (PUBLISHED if listener.takes_records else [])
-            kinds = [kind for kind in kinds if kind.name not in listener.skips]
+            kinds = [kind for kind in BODIES if kind.name not in listener.skips]
         return self.around(case, chance, chance.choice(kinds))
 
     def name(self, case, part):

@@ -71,8 +71,6 @@ class Listener:
     # Whether its POST takes JSON; whether it reads a body at all.
     takes_json = True
     reads_body = True
-    # Whether the leader publishes to it.
-    takes_records = False
     # Kinds of broken bodies that are valid here.
     skips = ()
     paths = ("/livez",)
@@ -122,7 +120,6 @@ class Catalog(Listener):
     """The catalog's listener."""
 
     weight = 3.0
-    takes_records = True
     paths = ("/livez", "/stocks", "/stocks/GameStart", "/query?stock_name=BoarCo", "/readyz")
 
     def post(self, random, request_id, key):

@@ -1,6 +1,7 @@
 //! The shared state of the catalog, and the path of every change: store, invalidate, expose.
 
-mod push;
+mod connection;
+mod frontends;
 
 use std::{
     collections::HashMap,
@@ -9,25 +10,29 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use anyhow::anyhow;
 use bazaar_domain::{
     ApiError, ErrorKind, MonotonicTime,
+    api::leases::FrontendStatus,
+    config::LeaseConfig,
     internal::{InventorySnapshot, PublishBatch, PublishReply},
 };
 use bazaar_service::{
-    Caller, Clock, RequestContext, RequestId, offload, process::supervise::AbortOnPanic, telemetry::request_log,
+    Clock, RequestContext, RequestId, offload,
+    process::supervise::AbortOnPanic,
+    telemetry::{request_log, traces::Span},
 };
-use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use uuid::Uuid;
 
-use self::push::push;
+use self::frontends::Frontends;
 use crate::{
-    ledger::{Advance, BatchVerdict, Change, Ledger, Serving, StockUpdate},
+    ledger::{Advance, BatchVerdict, Change, FRONTENDS_MAX, Ledger, Serving, StockUpdate},
     metrics,
     store::Store,
 };
@@ -35,19 +40,26 @@ use crate::{
 /// Most publish requests at a time: one in progress, and waiting ones such as a leader's retry.
 const PUBLISHES_MAX: usize = 8;
 
+/// The reply for the leader, and how long the change has waited for frontends.
+pub(crate) type Published = (PublishReply, Duration);
+
 /// Shared by the listener and the background tasks.
 pub(crate) struct Catalog {
     /// Locked only briefly, and never across an await.
     ledger: RwLock<Ledger>,
     pub(crate) clock: Clock,
-    pub(crate) caller: Caller,
+    pub(crate) leases: LeaseConfig,
+    /// If both are needed, this is locked before the ledger.
+    frontends: parking_lot::Mutex<Frontends>,
+    /// One permit for each connection of a frontend.
+    links: Arc<Semaphore>,
     /// Locked by the change in progress, so that there is only one. `None` once the catalog stops.
     store: Mutex<Option<Arc<dyn Store>>>,
     publishes: Arc<Semaphore>,
     /// The stocks of the first start are listed, so trades can succeed.
     pub(crate) has_first_stocks: AtomicBool,
-    /// An acknowledgement may no longer be needed, for example because a frontend unsubscribed.
-    ack_waived: Notify,
+    /// An acknowledgement has arrived, or may no longer be needed because its session has ended.
+    acks_changed: Notify,
     /// The copy was cleared for another cluster.
     pub(crate) was_reset: Notify,
     tasks: TaskTracker,
@@ -60,7 +72,7 @@ impl Catalog {
     pub(crate) fn new(
         ledger: Ledger,
         clock: Clock,
-        caller: Caller,
+        leases: LeaseConfig,
         store: Arc<dyn Store>,
         shutdown: CancellationToken,
         fatal: mpsc::Sender<anyhow::Error>,
@@ -68,11 +80,13 @@ impl Catalog {
         Self {
             ledger: RwLock::new(ledger),
             clock,
-            caller,
+            leases,
+            frontends: parking_lot::Mutex::new(Frontends::new(leases)),
+            links: Arc::new(Semaphore::new(FRONTENDS_MAX)),
             store: Mutex::new(Some(store)),
             publishes: Arc::new(Semaphore::new(PUBLISHES_MAX)),
             has_first_stocks: AtomicBool::new(false),
-            ack_waived: Notify::new(),
+            acks_changed: Notify::new(),
             was_reset: Notify::new(),
             tasks: TaskTracker::new(),
             shutdown,
@@ -97,32 +111,42 @@ impl Catalog {
         self.read().reply(self.clock.now())
     }
 
-    /// Checks again which acknowledgements are needed. Called after a frontend subscribed or unsubscribed.
-    pub(crate) fn recheck_acks(&self) {
-        self.ack_waived.notify_one();
+    /// Call this once per renewal interval.
+    pub(crate) fn tick(&self) {
+        self.frontends.lock().tick(self.clock.now());
+    }
+
+    /// The frontends that are connected or were lost recently.
+    pub(crate) fn frontends(&self) -> Vec<FrontendStatus> {
+        self.frontends.lock().status(self.clock.now())
     }
 
     /// Updates the gauges; called for each scrape.
     pub(crate) fn update_gauges(&self) {
         metrics::PUBLISHES_UNDER_WAY.gauge().set((PUBLISHES_MAX - self.publishes.available_permits()) as f64);
+        metrics::SUSPENDED_FRONTENDS.gauge().set(self.frontends.lock().suspended() as f64);
         let ledger = self.read();
         metrics::APPLIED_INDEX.gauge().set(ledger.applied() as f64);
         metrics::EXPOSED_INDEX.gauge().set(ledger.exposed() as f64);
         metrics::STOCKS.gauge().set(ledger.stock_count() as f64);
         metrics::FRONTENDS.gauge().set(ledger.frontends() as f64);
-        metrics::SUSPENDED_FRONTENDS.gauge().set(ledger.suspended() as f64);
         let serves = ledger.serving(self.clock.now()) == Serving::Yes;
         metrics::SERVING.gauge().set(f64::from(u8::from(serves)));
     }
 
     /// Applies a published batch, and returns once it is exposed.
-    pub(crate) async fn publish(self: &Arc<Self>, batch: PublishBatch) -> Result<PublishReply, ApiError> {
+    pub(crate) async fn publish(
+        self: &Arc<Self>,
+        batch: PublishBatch,
+        commit_time: Duration,
+    ) -> Result<Published, ApiError> {
+        self.frontends.lock().commit_time = commit_time;
         let catalog = Arc::clone(self);
         self.detached(async move { catalog.apply_batch(batch).await }).await
     }
 
     /// Replaces the whole inventory, and returns once the new one is exposed.
-    pub(crate) async fn replace(self: &Arc<Self>, snapshot: InventorySnapshot) -> Result<PublishReply, ApiError> {
+    pub(crate) async fn replace(self: &Arc<Self>, snapshot: InventorySnapshot) -> Result<Published, ApiError> {
         let catalog = Arc::clone(self);
         self.detached(async move { catalog.apply_inventory(snapshot).await }).await
     }
@@ -131,8 +155,8 @@ impl Catalog {
     /// dropped halfway would stay pending, and no other one could begin.
     async fn detached(
         &self,
-        change: impl Future<Output = Result<PublishReply, ApiError>> + Send + 'static,
-    ) -> Result<PublishReply, ApiError> {
+        change: impl Future<Output = Result<Published, ApiError>> + Send + 'static,
+    ) -> Result<Published, ApiError> {
         let permit = Arc::clone(&self.publishes).try_acquire_owned().map_err(|_| {
             ApiError::new(ErrorKind::Overloaded, "too many publish requests are waiting; try again later")
         })?;
@@ -151,7 +175,7 @@ impl Catalog {
         task.await.unwrap_or_else(|error| Err(self.fail(anyhow!("a publish task failed: {error}"))))
     }
 
-    async fn apply_batch(&self, batch: PublishBatch) -> Result<PublishReply, ApiError> {
+    async fn apply_batch(&self, batch: PublishBatch) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
         let store = store.as_ref().ok_or_else(stopping)?;
         // Only the holder of the store changes the stocks, so the verdict stays true after the ledger is unlocked.
@@ -167,7 +191,7 @@ impl Catalog {
                     ?change,
                     "a published change does not fit the catalog's copy; asking the leader for the inventory"
                 );
-                return Ok(PublishReply { needs_inventory: true, ..self.reply() });
+                return Ok((PublishReply { needs_inventory: true, ..self.reply() }, Duration::ZERO));
             }
         };
         if batch.previous > applied {
@@ -180,18 +204,19 @@ impl Catalog {
             metrics::WRITE_SECONDS.histogram().record(started.elapsed());
             metrics::APPLIED_ITEMS.counter().increment(batch.changes.len() as u64);
         }
-        self.expose(change).await;
-        Ok(self.reply())
+        let waited = self.expose(change).await;
+        Ok((self.reply(), waited))
     }
 
-    async fn apply_inventory(self: Arc<Self>, snapshot: InventorySnapshot) -> Result<PublishReply, ApiError> {
+    async fn apply_inventory(self: Arc<Self>, snapshot: InventorySnapshot) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
         let store = Arc::clone(store.as_ref().ok_or_else(stopping)?);
         let catalog = Arc::clone(&self);
-        if let Some(change) = offload(move || catalog.store_inventory(&*store, snapshot)).await? {
-            self.expose(change).await;
-        }
-        Ok(self.reply())
+        let waited = match offload(move || catalog.store_inventory(&*store, snapshot)).await? {
+            Some(change) => self.expose(change).await,
+            None => Duration::ZERO,
+        };
+        Ok((self.reply(), waited))
     }
 
     /// Clears the copy, because the replicas now belong to another cluster, which was restored from a backup or newly
@@ -223,19 +248,28 @@ impl Catalog {
     }
 
     /// Invalidates the changed stocks that may be cached, waits until every frontend with a lease has acknowledged or its
-    /// lease has expired, and exposes the change.
-    async fn expose(&self, change: Change) {
+    /// lease has expired, and exposes the change. Returns how long it has waited for frontends.
+    async fn expose(&self, change: Change) -> Duration {
         let started = std::time::Instant::now();
         let sends = self.update(|ledger, now| ledger.begin(change, now));
         let waits_for_acks = !sends.is_empty();
-        let mut pushes: FuturesUnordered<_> = sends.into_iter().map(|send| push(self, send)).collect();
-        while let Advance::Waits(until) = self.update(Ledger::advance) {
-            let wake_at = self.clock.instant(until);
-            // The wait for a frontend ends with its acknowledgement, with its session, or with its lease.
-            tokio::select! {
-                Some(()) = pushes.next() => {}
-                () = self.ack_waived.notified() => {}
-                () = tokio::time::sleep_until(wake_at.into()) => {}
+        let context = RequestContext::current().filter(|_| waits_for_acks);
+        let span = Span::call("invalidate", context.as_ref().and_then(|context| context.trace.clone()));
+        let context = context.map(|context| context.within(span.as_ref()));
+        self.frontends.lock().invalidate(sends, context.as_ref(), self.clock.now());
+        let mut waited = Duration::ZERO;
+        loop {
+            let advance = self.update(Ledger::advance);
+            let now = self.clock.now();
+            self.frontends.lock().end_waits(&self.read(), now);
+            let Advance::Waits(until) = advance else { break };
+            // The wait for a frontend ends with its acknowledgement, with its session, or with its lease. It is taken
+            // in short steps, so that a stall of the catalog is noticed and not blamed on the frontends.
+            let wake_at = self.clock.instant(until.min(now.plus(self.leases.renew_every())));
+            let _ = tokio::time::timeout_at(wake_at.into(), self.acks_changed.notified()).await;
+            let step = self.clock.now().since(now);
+            if waits_for_acks && !self.leases.is_stall(step) {
+                waited += step;
             }
         }
         metrics::EXPOSURE_SECONDS.histogram().record(started.elapsed());
@@ -255,6 +289,7 @@ impl Catalog {
         } else {
             tracing::debug!(request, index, "exposed a batch");
         }
+        waited
     }
 
     /// Stops the catalog: [`crate::run`] returns the error.
@@ -286,7 +321,7 @@ pub(crate) fn new_incarnation() -> u64 {
 mod tests {
     use std::path::PathBuf;
 
-    use bazaar_domain::{codec::DecodeError, config::LeaseConfig};
+    use bazaar_domain::codec::DecodeError;
 
     use super::*;
     use crate::{ledger::InventoryCopy, store::StoreError};
@@ -304,10 +339,16 @@ mod tests {
         let clock = Clock::start();
         let ledger = Ledger::new(1, LeaseConfig::default(), InventoryCopy::default(), clock.now());
         let (fatal, mut failure) = mpsc::channel(1);
-        let catalog =
-            Arc::new(Catalog::new(ledger, clock, Caller::new(), Arc::new(FullDisk), CancellationToken::new(), fatal));
+        let catalog = Arc::new(Catalog::new(
+            ledger,
+            clock,
+            LeaseConfig::default(),
+            Arc::new(FullDisk),
+            CancellationToken::new(),
+            fatal,
+        ));
         let batch = PublishBatch { cluster_id: "c1".into(), previous: 0, through: 1, changes: Vec::new() };
-        assert_eq!(catalog.publish(batch).await.unwrap_err().kind, ErrorKind::Internal);
+        assert_eq!(catalog.publish(batch, Duration::ZERO).await.unwrap_err().kind, ErrorKind::Internal);
         assert_eq!(catalog.read().applied(), 0);
         assert!(failure.recv().await.unwrap().to_string().contains("remove the catalog's data directory"));
     }

@@ -6,15 +6,18 @@ mod reads;
 use std::{path::PathBuf, sync::Arc};
 
 use axum::{
-    extract::State,
-    http::uri::Authority,
-    routing::{get, post},
+    extract::{Request, State},
+    response::Response,
+    routing::get,
 };
-use bazaar_domain::internal::{
-    InventorySnapshot, PublishBatch, PublishReply, SubscribeReply, SubscribeRequest, UnsubscribeRequest,
+use bazaar_domain::{
+    api::{Data, leases::FrontendStatus},
+    internal::LINK_PATH,
 };
 use bazaar_service::{
-    ApiFailure, Auth, Postcard, Routes, Tls, openapi,
+    ApiFailure, Auth, JsonResponse, Routes, Tls,
+    link::Link,
+    openapi,
     security::{auth::tokens::Permission, tls::Identity},
     server::probes::liveness_and_metrics,
     telemetry::process::note_disk,
@@ -22,10 +25,6 @@ use bazaar_service::{
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use crate::{catalog::Catalog, leader::Leader};
-
-const FRONTEND_BODY_BYTES_MAX: usize = 4 * 1024;
-/// Longest `host:port`.
-const ADDRESS_BYTES_MAX: usize = 256;
 
 #[derive(Clone)]
 pub(crate) struct AppState {
@@ -41,9 +40,7 @@ pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
         note_disk(&scraped.data);
         scraped.catalog.update_gauges();
     };
-    let published = OpenApiRouter::default().route("/orders", post(publish)).route("/inventory", post(replace));
-    let published = tls.only(|who| matches!(who, Identity::Replica(_)), published);
-    let leased = OpenApiRouter::default().route("/subscribe", post(subscribe)).route("/unsubscribe", post(unsubscribe));
+    let leased = OpenApiRouter::default().route(LINK_PATH, get(connect));
     let leased = tls.only(|who| who == Identity::Frontend, leased);
     let changed = OpenApiRouter::default().routes(routes!(admin::change_listing));
     let changed = auth.guard(|_| Some(Permission::Admin), changed);
@@ -53,7 +50,7 @@ pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
         .routes(routes!(reads::lookup))
         .routes(routes!(reads::ready))
         .route("/query", get(reads::query))
-        .merge(published)
+        .routes(routes!(frontends))
         .merge(leased)
         .merge(changed)
         .with_state(app);
@@ -61,39 +58,22 @@ pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
     openapi::finish(routes.merge(liveness_and_metrics(update_gauges)), "Stock bazaar: catalog", about)
 }
 
-async fn publish(
-    State(app): State<AppState>,
-    Postcard(batch): Postcard<PublishBatch>,
-) -> Result<Postcard<PublishReply>, ApiFailure> {
-    Ok(Postcard(app.catalog.publish(batch).await?))
+async fn connect(State(app): State<AppState>, request: Request) -> Result<Response, ApiFailure> {
+    let (response, link) = Link::accept(&request)?;
+    app.catalog.serve_frontend(link)?;
+    Ok(response)
 }
 
-async fn replace(
-    State(app): State<AppState>,
-    Postcard(snapshot): Postcard<InventorySnapshot>,
-) -> Result<Postcard<PublishReply>, ApiFailure> {
-    Ok(Postcard(app.catalog.replace(snapshot).await?))
-}
-
-async fn subscribe(
-    State(app): State<AppState>,
-    Postcard(request): Postcard<SubscribeRequest, FRONTEND_BODY_BYTES_MAX>,
-) -> Result<Postcard<SubscribeReply>, ApiFailure> {
-    let address = &request.internal_address;
-    let is_address = address.parse::<Authority>().is_ok_and(|authority| authority.port_u16().is_some());
-    if address.len() > ADDRESS_BYTES_MAX || !is_address {
-        return Err(ApiFailure::invalid("invalid internal_address: expected host:port"));
-    }
-    let reply = app.catalog.update(|ledger, now| ledger.subscribe(&request, now));
-    app.catalog.recheck_acks();
-    Ok(Postcard(reply))
-}
-
-async fn unsubscribe(
-    State(app): State<AppState>,
-    Postcard(request): Postcard<UnsubscribeRequest, FRONTEND_BODY_BYTES_MAX>,
-) -> Postcard<()> {
-    app.catalog.update(|ledger, _| ledger.unsubscribe(request));
-    app.catalog.recheck_acks();
-    Postcard(())
+/// List the frontends
+///
+/// Those that are connected, and those that were lost in the last minute without a clean exit.
+#[utoipa::path(
+    get, path = "/frontends", tag = "probes",
+    responses((
+        status = 200, description = "The frontends, sorted by address.", body = Data<Vec<FrontendStatus>>,
+        example = json!({"data": [{"public": "10.0.0.1:8080", "link": {"round_trip_micros": 240, "problem": null}}]}),
+    )),
+)]
+async fn frontends(State(app): State<AppState>) -> JsonResponse<Data<Vec<FrontendStatus>>> {
+    JsonResponse(Data { data: app.catalog.frontends() })
 }

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ApiError, Cents, ErrorKind, Position, Rejection, Stock, StockName,
+    Cents, ErrorKind, Position, Rejection, Stock, StockName,
     api::{Consistency, Data, LookupQuery, StockView, position::is_cluster_id, schemas::stock_example},
     internal::headers,
 };
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::AppState;
 use crate::{
-    ledger::{Ledger, Reading, Serving},
+    ledger::{Ledger, Reading},
     metrics::REFUSED_LOOKUPS,
 };
 
@@ -48,7 +48,7 @@ struct LegacyStock {
     params(LookupQuery, ("name" = inline(StockName), Path, description = "The name of the stock.")),
     responses((
         status = 200, description = "The stock.", body = Data<StockView>,
-        headers(("ETag"), ("X-Log-Index"), ("X-Cacheable"), ("X-Consistency"), ("X-Cluster-Id")),
+        headers(("ETag"), ("X-Log-Index"), ("X-Consistency"), ("X-Cluster-Id")),
         example = json!({"data": stock_example()}),
     )),
     extensions(("x-errors" = json!([READ_ERRORS, ErrorKind::StockNotFound]))),
@@ -82,9 +82,7 @@ fn stock_response(
     body: impl FnOnce(&Stock) -> Response,
 ) -> Result<Response, ApiFailure> {
     let name = StockName::new(name)?;
-    let (reading, cluster) = if consistency.is_none() {
-        app.catalog.update(|ledger, now| (ledger.lookup(name, now), cluster_of(ledger)))
-    } else {
+    let (reading, cluster) = {
         let ledger = app.catalog.read();
         (ledger.peek(name, app.catalog.clock.now()), cluster_of(&ledger))
     };
@@ -121,7 +119,7 @@ fn stock_not_found() -> ApiFailure {
     params(LookupQuery),
     responses((
         status = 200, description = "The stocks.", body = Data<Vec<StockView>>,
-        headers(("X-Log-Index"), ("X-Cacheable"), ("X-Consistency"), ("X-Cluster-Id")),
+        headers(("X-Log-Index"), ("X-Consistency"), ("X-Cluster-Id")),
         example = json!({"data": [stock_example()]}),
     )),
     extensions(("x-errors" = json!([READ_ERRORS]))),
@@ -153,7 +151,7 @@ pub(super) async fn list(
     extensions(("x-errors" = json!([READ_ERRORS]))),
 )]
 pub(super) async fn ready(State(app): State<AppState>) -> Result<(StatusCode, &'static str), ApiFailure> {
-    refuse_unless_current(app.catalog.read().serving(app.catalog.clock.now()))?;
+    app.catalog.read().serving(app.catalog.clock.now()).check()?;
     if !app.catalog.has_first_stocks.load(Ordering::Acquire) {
         return Err(ApiFailure::new(ErrorKind::CatalogUnavailable, "the initial stocks are not listed yet"));
     }
@@ -163,31 +161,11 @@ pub(super) async fn ready(State(app): State<AppState>) -> Result<(StatusCode, &'
 fn read_headers<T>(reading: &Reading<T>, consistency: Option<Consistency>) -> Result<HeaderMap, ApiFailure> {
     let mut extra = HeaderMap::new();
     if consistency == Some(Consistency::Stale) {
-        if reading.index == 0 {
-            // An empty copy would answer 404 for every stock.
-            return Err(ApiFailure::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again"));
-        }
+        reading.check_has_stocks()?;
         extra.insert(HeaderName::from_static(headers::CONSISTENCY), HeaderValue::from_static("stale"));
     } else {
-        refuse_unless_current(reading.serving).inspect_err(|_| REFUSED_LOOKUPS.counter().increment(1))?;
+        reading.serving.check().inspect_err(|_| REFUSED_LOOKUPS.counter().increment(1))?;
     }
-    let cacheable = if reading.cacheable { "yes" } else { "no" };
-    extra.insert(HeaderName::from_static(headers::CACHEABLE), HeaderValue::from_static(cacheable));
     extra.insert(HeaderName::from_static(headers::LOG_INDEX), HeaderValue::from(reading.index));
     Ok(extra)
-}
-
-fn refuse_unless_current(serving: Serving) -> Result<(), ApiFailure> {
-    let (kind, message) = match serving {
-        Serving::Yes => return Ok(()),
-        Serving::Silent => {
-            (ErrorKind::CatalogUnavailable, "the catalog has just started and waits until earlier leases have expired")
-        }
-        Serving::NoLease => {
-            (ErrorKind::NoLeader, "the catalog has no lease from an order leader, so its values may be old")
-        }
-        Serving::Behind => (ErrorKind::CatalogUnavailable, "the catalog has not caught up with the order leader yet"),
-    };
-    let message = format!("{message}; try again, or add consistency=stale to accept an old value");
-    Err(ApiFailure(ApiError { stale_available: true, ..ApiError::new(kind, message) }))
 }

@@ -59,37 +59,11 @@ impl StockUpdate {
     }
 }
 
-/// An invalidation to send. Repeat it while [`super::Ledger::awaits_ack`] returns true.
+/// An invalidation to send. Repeat it on a new connection while [`super::Ledger::awaits_ack`] returns true.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SendInvalidation {
     pub frontend: u128,
-    /// The frontend's internal listener, as `host:port`.
-    pub address: String,
     pub batch: InvalidationBatch,
-}
-
-/// Whether the catalog answers reads with current values, and if not, why.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Serving {
-    Yes,
-    /// Leases from before the start may still be valid (R6).
-    Silent,
-    /// The catalog has no valid lease.
-    NoLease,
-    /// The catalog has a lease, but has not exposed the lease's floor yet (R2).
-    Behind,
-}
-
-/// The result of a read.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Reading<T> {
-    pub value: T,
-    /// The exposed log index of the value.
-    pub index: u64,
-    /// Whether a frontend may cache the value: a single stock of which no change is pending.
-    pub cacheable: bool,
-    /// Whether the value is current.
-    pub serving: Serving,
 }
 
 /// The result of [`super::Ledger::advance`].

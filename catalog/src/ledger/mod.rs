@@ -14,7 +14,7 @@ mod subscriptions;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     time::Duration,
 };
 
@@ -27,8 +27,9 @@ use bazaar_domain::{
     },
 };
 
+pub use bazaar_domain::internal::{Reading, Serving};
 use grants::Grants;
-pub use messages::{Advance, BatchVerdict, Change, InventoryCopy, Reading, SendInvalidation, Serving, StockUpdate};
+pub use messages::{Advance, BatchVerdict, Change, InventoryCopy, SendInvalidation, StockUpdate};
 pub use subscriptions::FRONTENDS_MAX;
 use subscriptions::{SubscriptionState, Subscriptions};
 
@@ -59,8 +60,6 @@ pub struct Ledger {
     batches: u64,
     grants: Grants,
     frontends: Subscriptions,
-    /// Stocks that a frontend may have cached: looked up since their last invalidation. Only they need another one (R12).
-    cached: BTreeSet<StockName>,
     /// Until then, frontends may hold leases from before the start (R6).
     silent_until: MonotonicTime,
 }
@@ -80,7 +79,6 @@ impl Ledger {
             batches: 0,
             grants: Grants::default(),
             frontends: Subscriptions::default(),
-            cached: BTreeSet::new(),
             silent_until: now.plus(silence),
         }
     }
@@ -130,11 +128,6 @@ impl Ledger {
         self.frontends.len()
     }
 
-    /// The number of frontends that get no lease because they acknowledged too slowly.
-    pub fn suspended(&self) -> usize {
-        self.frontends.suspended()
-    }
-
     /// An exposed stock, even if it was removed.
     pub fn record(&self, name: StockName) -> Option<&Stock> {
         self.stocks.get(&name)
@@ -158,44 +151,43 @@ impl Ledger {
         self.applied = change.through;
         self.batches += 1;
         self.forget_lapsed(now);
-        let sends = match &change.update {
-            // Any stock may differ in a new inventory, or be missing from it (R10).
-            StockUpdate::All(_) => {
-                self.cached.clear();
-                self.invalidations(&InvalidatedStocks::All)
-            }
-            // A stock that nobody has looked up since its last invalidation is in no cache (R12). The others can leave
-            // `cached` already, because they are not cacheable while the change is pending.
-            StockUpdate::Changed(stocks) => {
-                let names = stocks.iter().map(|stock| stock.name);
-                let cached: Vec<StockName> = names.filter(|name| self.cached.remove(name)).collect();
-                if cached.is_empty() { Vec::new() } else { self.invalidations(&InvalidatedStocks::Named(cached)) }
-            }
-        };
+        let sends = self.invalidations(&change.update);
         let waiting = sends.iter().map(|send| (send.frontend, send.batch.session)).collect();
         self.pending = Some(Pending { number: self.batches, update: change.update, started: now, waiting });
         sends
     }
 
-    /// One invalidation for each frontend with a lease, because the catalog does not know which of them has a stock.
-    fn invalidations(&self, stocks: &InvalidatedStocks) -> Vec<SendInvalidation> {
-        let send = |(frontend, known): (u128, &subscriptions::Subscription)| SendInvalidation {
-            frontend,
-            address: known.internal_address.clone(),
-            batch: InvalidationBatch {
-                incarnation: self.incarnation,
-                session: known.session,
-                batch: self.batches,
-                index: self.applied,
-                stocks: stocks.clone(),
-            },
-        };
-        self.frontends.iter().map(send).collect()
+    /// One invalidation for each frontend that may have cached one of the stocks.
+    fn invalidations(&mut self, update: &StockUpdate) -> Vec<SendInvalidation> {
+        let (incarnation, batch, index) = (self.incarnation, self.batches, self.applied);
+        let mut sends = Vec::new();
+        for (frontend, known) in self.frontends.iter_mut() {
+            let stocks = match update {
+                // Any stock may differ in a new inventory, or be missing from it (R10).
+                StockUpdate::All(_) => {
+                    known.cached.clear();
+                    InvalidatedStocks::All
+                }
+                // A stock that the frontend has not looked up since its last invalidation is not in its cache (R12). The
+                // others can leave `cached` already, because they are not cacheable while the change is pending.
+                StockUpdate::Changed(stocks) => {
+                    let names = stocks.iter().map(|stock| stock.name);
+                    let cached: Vec<StockName> = names.filter(|name| known.cached.remove(name)).collect();
+                    if cached.is_empty() {
+                        continue;
+                    }
+                    InvalidatedStocks::Named(cached)
+                }
+            };
+            let batch = InvalidationBatch { incarnation, session: known.session, batch, index, stocks };
+            sends.push(SendInvalidation { frontend, batch });
+        }
+        sends
     }
 
     /// Handles an acknowledgement. It counts only for this incarnation, the invalidated session and the pending change
     /// (R7). Returns whether it counts.
-    pub fn acknowledge(&mut self, ack: InvalidationAck, now: MonotonicTime) -> bool {
+    pub fn acknowledge(&mut self, ack: InvalidationAck) -> bool {
         let Some(pending) = &mut self.pending else { return false };
         // Batch numbers start again in each incarnation, so a late acknowledgement needs both to be told apart. A frontend
         // that names another session has ignored the invalidation.
@@ -204,7 +196,6 @@ impl Ledger {
             && pending.waiting.get(&ack.frontend) == Some(&ack.session);
         if counts {
             pending.waiting.remove(&ack.frontend);
-            self.frontends.acked_after(ack.frontend, now.since(pending.started), self.leases.ttl(), now);
         }
         counts
     }
@@ -247,21 +238,12 @@ impl Ledger {
     /// A frontend without a valid lease does not use its cache, so the change need not wait for it.
     fn forget_lapsed(&mut self, now: MonotonicTime) {
         self.frontends.forget_lapsed(now);
-        self.forget_cached();
         let Some(pending) = &mut self.pending else { return };
         pending.waiting.retain(|frontend, _| self.frontends.get(*frontend).is_some());
     }
 
-    /// Without a lease, no frontend has a cached stock.
-    fn forget_cached(&mut self) {
-        if self.frontends.len() == 0 {
-            self.cached.clear();
-        }
-    }
-
     fn forget(&mut self, frontend: u128) {
         self.frontends.forget(frontend);
-        self.forget_cached();
         if let Some(pending) = &mut self.pending {
             pending.waiting.remove(&frontend);
         }
@@ -293,20 +275,10 @@ impl Ledger {
 
     fn frontend_lease(&mut self, request: &SubscribeRequest, now: MonotonicTime) -> FrontendLease {
         self.forget_lapsed(now);
-        if self.frontends.is_suspended(request.frontend, now) {
-            // This frontend has delayed trades recently. Without a lease it still works, but asks at every lookup.
-            return FrontendLease::Refused;
-        }
         match self.frontends.state(request.frontend, request.session) {
             // The request was delayed. If it replaced the current session, invalidations would name a session that the
             // frontend ignores, and its next renewal would look like a new session with an empty cache (R8).
             SubscriptionState::Older => return FrontendLease::Refused,
-            // The frontend reaches the catalog, but invalidations do not reach the frontend. The change can go on only
-            // if this lease expires. Without the suspension, each new session could delay changes for as long again.
-            SubscriptionState::Same if self.ack_is_overdue(request.frontend, now) => {
-                self.frontends.suspend(request.frontend, self.leases.ttl(), now);
-                return FrontendLease::Refused;
-            }
             // The frontend cleared its cache when the recorded session ended, which is as good as an acknowledgement.
             SubscriptionState::Newer => self.forget(request.frontend),
             SubscriptionState::Same | SubscriptionState::Unknown => {}
@@ -315,6 +287,13 @@ impl Ledger {
         let Some(remaining) = self.own_lease(now) else { return FrontendLease::Refused };
         // After a crash, the next incarnation is silent for only one TTL (R6).
         let duration = remaining.min(self.leases.ttl());
+        // A frontend that renews but does not acknowledge could block the change forever. Its lease therefore ends one
+        // TTL after the invalidation, as if it had crashed at that moment (R14).
+        let unacknowledged = self.unacknowledged_for(request.frontend, now);
+        let duration = duration.min(self.leases.ttl().saturating_sub(unacknowledged));
+        if duration.is_zero() {
+            return FrontendLease::Refused;
+        }
         // The recorded end includes the margin, because the frontend's clock may be slower than this one.
         if self.frontends.record(request, now.plus(self.leases.granted(duration))) {
             FrontendLease::Granted(duration)
@@ -323,12 +302,12 @@ impl Ledger {
         }
     }
 
-    /// After one TTL without an acknowledgement, a frontend's lease is not renewed. Otherwise it could block trades
-    /// forever.
-    fn ack_is_overdue(&self, frontend: u128, now: MonotonicTime) -> bool {
-        self.pending.as_ref().is_some_and(|pending| {
-            pending.waiting.contains_key(&frontend) && now.since(pending.started) > self.leases.ttl()
-        })
+    /// How long the pending change has waited for this frontend; zero if it does not.
+    fn unacknowledged_for(&self, frontend: u128, now: MonotonicTime) -> Duration {
+        match &self.pending {
+            Some(pending) if pending.waiting.contains_key(&frontend) => now.since(pending.started),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Ends a frontend's lease. A late request from an older session is ignored.
@@ -363,15 +342,16 @@ impl Ledger {
     }
 
     /// Reads one exposed stock for a frontend, which may cache it.
-    pub fn lookup(&mut self, name: StockName, now: MonotonicTime) -> Reading<Option<Stock>> {
+    pub fn lookup(&mut self, frontend: u128, name: StockName, now: MonotonicTime) -> Reading<Option<Stock>> {
         let is_changing = self.pending.as_ref().is_some_and(|pending| pending.update.contains(name));
         let Reading { value, serving, .. } = self.peek(name, now);
         // The invalidation of a changing stock has been sent already, so nothing would remove the old value from a cache
-        // again (R9). And while no frontend has a lease, there is no cache to keep track of.
-        let cacheable = value.is_some() && !is_changing && serving == Serving::Yes && self.frontends.len() > 0;
-        if cacheable {
+        // again (R9). And a frontend without a lease gets no invalidations at all.
+        let known = self.frontends.get_mut(frontend);
+        let cacheable = value.is_some() && !is_changing && serving == Serving::Yes && known.is_some();
+        if cacheable && let Some(known) = known {
             // From now on, the next change of this stock needs an invalidation (R12).
-            self.cached.insert(name);
+            known.cached.insert(name);
         }
         Reading { value, index: self.exposed, cacheable, serving }
     }

@@ -16,20 +16,24 @@ impl Ledger {
         }
     }
 
+    /// When the pending change began.
+    pub fn pending_since(&self) -> Option<MonotonicTime> {
+        self.pending.as_ref().map(|pending| pending.started)
+    }
+
     /// The number of the pending change, and the frontends that it waits for.
     pub fn pending(&self) -> Option<(u64, Vec<u128>)> {
         self.pending.as_ref().map(|pending| (pending.number, pending.waiting.keys().copied().collect()))
     }
 }
 
-/// Leaves out the settings and the cluster, which do not change. Includes the delays of slow frontends, because they
-/// decide whether a frontend gets a lease.
+/// Leaves out the settings and the cluster, which do not change.
 impl Hash for Ledger {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.incarnation, self.applied, self.exposed, self.batches, self.silent_until).hash(state);
         hash_stocks(self.stocks.values(), state);
         self.grants.hash(state);
-        (&self.frontends, &self.cached).hash(state);
+        self.frontends.hash(state);
         self.pending.is_some().hash(state);
         if let Some(pending) = &self.pending {
             (pending.number, pending.started).hash(state);

@@ -7,13 +7,14 @@ use std::{
 
 use bazaar_domain::{
     StockName,
-    internal::{FrontendLease, InvalidatedStocks, PublishBatch, SubscribeReply, SubscribeRequest},
+    internal::{
+        CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, InvalidationAck, PublishBatch, SubscribeRequest,
+    },
 };
-use bazaar_service::{CallError, Caller};
+use bazaar_service::Caller;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 
-use crate::support::{Cluster, FakeFrontend, RunningCatalog, TTL_MS, eventually};
+use crate::support::{Cluster, RunningCatalog, eventually};
 
 fn header<'a>(response: &'a reqwest::Response, name: &str) -> &'a str {
     response.headers().get(name).unwrap_or_else(|| panic!("no {name}")).to_str().unwrap()
@@ -71,59 +72,52 @@ async fn invalid_requests_get_an_error() {
     for (path, status) in cases {
         assert_eq!(catalog.get(path).await.status(), status, "{path}");
     }
-    // The leader's binary route has no description against which its responses could be checked.
-    let (caller, url) = (Caller::new(), format!("{}/orders", catalog.url));
-    assert_eq!(caller.http().get(&url).send().await.unwrap().status(), 405);
-    assert_eq!(caller.http().post(&url).json(&()).send().await.unwrap().status(), 415);
+    // The route for frontends has no description against which its responses could be checked.
+    let (caller, url) = (Caller::new(), format!("{}/link", catalog.url));
+    assert_eq!(caller.http().get(&url).send().await.unwrap().status(), 400);
+    assert_eq!(caller.http().post(&url).json(&()).send().await.unwrap().status(), 405);
 
     let gap = PublishBatch { cluster_id: "c1".into(), previous: 50, through: 51, changes: Vec::new() };
     let reply = cluster.leader.send(&gap).await.unwrap();
     assert_eq!((reply.applied, reply.needs_inventory), (1, false));
     let foreign = PublishBatch { cluster_id: "c2".into(), ..gap };
-    let refused = cluster.leader.send(&foreign).await;
-    assert!(matches!(refused, Err(CallError::Api(error)) if error.code == 421));
+    assert_eq!(cluster.leader.send(&foreign).await, None);
     catalog.stop().await;
 }
 
 #[tokio::test]
-async fn a_trade_is_exposed_only_after_the_subscribed_frontend_has_acknowledged() {
+async fn a_trade_is_exposed_only_after_the_subscribed_frontend_has_acknowledged_on_any_connection() {
     let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
-    let mut frontend = FakeFrontend::start(9).await;
-    let (leased, mut is_leased) = watch::channel(false);
-    let renewing = tokio::spawn(keep_subscribed(catalog.url.clone(), frontend.id, frontend.address.clone(), leased));
-    is_leased.wait_for(|leased| *leased).await.unwrap();
+    let (frontend, session, name) = (9, 1, StockName::new("GameStart").unwrap());
+    let mut link = catalog.connect(frontend).await;
+    let request = Some(SubscribeRequest { frontend, session });
+    link.send(&FrontendToCatalog::Renew { asked_at: Duration::ZERO, request }, None);
     // Only stocks that a frontend may have cached are invalidated.
-    assert_eq!(header(&catalog.get("/stocks/GameStart").await, "x-cacheable"), "yes");
+    link.send(&FrontendToCatalog::Fetch([false, true].map(|for_cache| Fetch { name, for_cache }).into()), None);
+    link.receive().await.unwrap();
+    let Some((CatalogToFrontend::Fetched { readings, .. }, _)) = link.receive().await else { panic!("no stocks") };
+    assert_eq!((readings[0].cacheable, readings[1].cacheable), (false, true));
 
     let leader = Arc::clone(&cluster.leader);
     let publish = tokio::spawn(async move { leader.buy("GameStart", 30).await });
-    let pushed = frontend.invalidated.wait_for(|all| !all.is_empty()).await.unwrap().clone();
-    assert_eq!((pushed[0].session, pushed[0].index), (1, 2));
-    assert_eq!(pushed[0].stocks, InvalidatedStocks::Named(vec![StockName::new("GameStart").unwrap()]));
+    let Some((CatalogToFrontend::Invalidate(pushed), _)) = link.receive().await else { panic!("no invalidation") };
+    assert_eq!((pushed.session, pushed.index, &pushed.stocks), (1, 2, &InvalidatedStocks::Named(vec![name])));
+    // A closed connection does not end the lease.
+    drop(link);
+    let mut link = catalog.connect(frontend).await;
+    assert_eq!(link.receive().await.unwrap().0, CatalogToFrontend::Invalidate(pushed.clone()));
     let before = catalog.get("/stocks/GameStart?consistency=stale").await;
-    assert_eq!((header(&before, "x-cacheable"), header(&before, "x-log-index")), ("no", "1"));
+    assert_eq!(header(&before, "x-log-index"), "1");
     assert_eq!(body(before).await["data"]["quantity"], 100);
     assert!(!publish.is_finished());
 
-    frontend.may_ack.send_replace(true);
+    let ack = InvalidationAck { frontend, incarnation: pushed.incarnation, session, batch: pushed.batch };
+    link.send(&FrontendToCatalog::Acknowledge(ack), None);
     assert_eq!(publish.await.unwrap().exposed, 2);
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 70);
-    renewing.abort();
     catalog.stop().await;
-}
-
-/// Renews the lease of one session until the task is aborted.
-async fn keep_subscribed(url: String, frontend: u128, internal_address: String, leased: watch::Sender<bool>) {
-    let (caller, url) = (Caller::new(), format!("{url}/subscribe"));
-    let request = SubscribeRequest { frontend, session: 1, internal_address };
-    let mut ticks = tokio::time::interval(Duration::from_millis(TTL_MS / 8));
-    loop {
-        ticks.tick().await;
-        let reply: Result<SubscribeReply, _> = caller.post(&url, &request, Duration::from_secs(1), None).await;
-        leased.send_replace(reply.is_ok_and(|reply| reply.lease != FrontendLease::Refused));
-    }
 }
 
 #[tokio::test]
@@ -140,7 +134,7 @@ async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
         assert_eq!(catalog.get(path).await.status(), 503, "{path}");
     }
     let stale = catalog.get("/stocks/GameStart?consistency=stale").await;
-    assert_eq!((header(&stale, "x-consistency"), header(&stale, "x-cacheable")), ("stale", "no"));
+    assert_eq!(header(&stale, "x-consistency"), "stale");
     assert_eq!(catalog.get("/stocks/nope?consistency=stale").await.status(), 404);
     assert_eq!(catalog.get("/livez").await.status(), 200);
     catalog.stop().await;

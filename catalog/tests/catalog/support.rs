@@ -13,7 +13,8 @@ use std::{
 
 use axum::{
     Json, Router,
-    extract::State,
+    extract::{Request, State},
+    response::Response,
     routing::{get, post},
 };
 use bazaar_catalog::{Options, run};
@@ -21,18 +22,25 @@ use bazaar_domain::{
     ApiError, ErrorKind, Operation, Outcome, Rejection, Stock, StockChange, StockName,
     api::{Data, Health, Role},
     config::{ClusterConfig, stocks_file::parse_stocks},
-    internal::{InvalidationAck, InvalidationBatch, LeaseGrant, LeaseRequest, PublishBatch, PublishReply, Submitted},
+    internal::{
+        CatalogToFrontend, CatalogToReplica, FrontendToCatalog, LINK_PATH, LeaseGrant, PublishBatch, PublishReply,
+        ReplicaToCatalog, Submitted,
+    },
     inventory::decide_listing,
     order::Decision,
 };
-use bazaar_service::{ApiFailure, Caller, Postcard};
+use bazaar_service::{
+    ApiFailure, Caller, HttpLimits, Postcard,
+    link::{Dialer, Link, LinkSender},
+    security::tls::Connector,
+};
 use bazaar_tests::openapi;
 use parking_lot::Mutex;
-use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+use tokio::{net::TcpListener, sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
 /// Short, but longer than scheduling delays.
-pub(crate) const TTL_MS: u64 = 800;
+const TTL_MS: u64 = 800;
 const WAIT_MAX: Duration = Duration::from_secs(20);
 
 const STOCKS: &str = r#"
@@ -61,7 +69,7 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut
 async fn serve(routes: Router) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move { axum::serve(listener, routes).await });
+    tokio::spawn(bazaar_service::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
     address
 }
 
@@ -70,8 +78,8 @@ pub(crate) struct FakeLeader {
     pub(crate) grants: AtomicBool,
     stocks: Mutex<HashMap<StockName, Stock>>,
     pub(crate) committed: AtomicU64,
-    catalog: watch::Sender<String>,
-    caller: Caller,
+    /// The newest connection of the catalog, and the replies that arrive on it.
+    catalog: tokio::sync::Mutex<Option<(LinkSender<ReplicaToCatalog>, mpsc::Receiver<PublishReply>)>>,
 }
 
 impl FakeLeader {
@@ -112,28 +120,37 @@ impl FakeLeader {
         self.committed.store(0, Ordering::SeqCst);
     }
 
-    pub(crate) async fn send(&self, batch: &PublishBatch) -> Result<PublishReply, bazaar_service::CallError> {
-        let url = format!("{}/orders", *self.catalog.borrow());
-        self.caller.post(&url, batch, WAIT_MAX, None).await
+    /// Returns `None` if the catalog closes the connection instead of replying.
+    pub(crate) async fn send(&self, batch: &PublishBatch) -> Option<PublishReply> {
+        let connected = || async { Some(self.catalog.lock().await).filter(|catalog| catalog.is_some()) };
+        let mut catalog = eventually("the catalog is connected", connected).await;
+        let (link, replies) = catalog.as_mut().unwrap();
+        link.send(&ReplicaToCatalog::Batch { batch: batch.clone(), commit_time: Duration::ZERO }, None);
+        replies.recv().await
+    }
+
+    fn grant(&self) -> LeaseGrant {
+        let (cluster_id, floor) = (self.cluster_id.lock().clone(), self.committed.load(Ordering::SeqCst));
+        LeaseGrant { cluster_id, leader: 3, term: 1, duration_micros: TTL_MS * 1_000, floor, voters: Vec::new() }
     }
 }
 
-async fn grant(
-    State(leader): State<Arc<FakeLeader>>,
-    Postcard(_): Postcard<LeaseRequest>,
-) -> Result<Postcard<LeaseGrant>, ApiFailure> {
-    if !leader.grants.load(Ordering::SeqCst) {
-        return Err(ApiFailure::new(ErrorKind::NoLeader, "no leader"));
-    }
-    let floor = leader.committed.load(Ordering::SeqCst);
-    Ok(Postcard(LeaseGrant {
-        cluster_id: leader.cluster_id.lock().clone(),
-        leader: 3,
-        term: 1,
-        duration_micros: TTL_MS * 1_000,
-        floor,
-        voters: Vec::new(),
-    }))
+async fn connect(State(leader): State<Arc<FakeLeader>>, request: Request) -> Response {
+    let (response, mut link) = Link::accept(&request).unwrap();
+    let (replied, replies) = mpsc::channel(1);
+    *leader.catalog.lock().await = Some((link.sender(), replies));
+    tokio::spawn(async move {
+        while let Some((message, _)) = link.receive().await {
+            match message {
+                CatalogToReplica::Published { reply, .. } => replied.send(reply).await.unwrap(),
+                CatalogToReplica::Renew { asked_at } if leader.grants.load(Ordering::SeqCst) => {
+                    link.offer(&ReplicaToCatalog::Granted { asked_at, grant: leader.grant() });
+                }
+                CatalogToReplica::Renew { .. } => {}
+            }
+        }
+    });
+    response
 }
 
 /// Both replicas return this; only the cluster id matters.
@@ -184,6 +201,13 @@ impl RunningCatalog {
         openapi::send(request.header("content-type", "application/json").body(body.to_owned())).await.unwrap()
     }
 
+    pub(crate) async fn connect(&self, frontend: u128) -> Link<FrontendToCatalog, CatalogToFrontend> {
+        let mut dialer = Dialer::new(Connector::default(), "the catalog".into(), self.url.replace("http://", ""));
+        let link = dialer.dial(LINK_PATH, None).await.unwrap();
+        link.send(&FrontendToCatalog::Hello { frontend, public: "127.0.0.1:8080".parse().unwrap() }, None);
+        link
+    }
+
     pub(crate) async fn until_ready(&self) {
         eventually("lookups are answered", || async { (self.get("/readyz").await.status() == 200).then_some(()) })
             .await;
@@ -204,16 +228,14 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn start() -> Self {
-        let (catalog, _) = watch::channel(String::new());
         let leader = Arc::new(FakeLeader {
             cluster_id: Mutex::new("c1".into()),
             grants: AtomicBool::new(true),
             stocks: Mutex::default(),
             committed: AtomicU64::new(0),
-            catalog,
-            caller: Caller::new(),
+            catalog: tokio::sync::Mutex::default(),
         });
-        let routes = Router::new().route("/lease", post(grant)).route("/operations", post(take_listings));
+        let routes = Router::new().route(LINK_PATH, get(connect)).route("/operations", post(take_listings));
         let leads = serve(routes.route("/health", get(health)).with_state(Arc::clone(&leader))).await;
         let routes = Router::new().route("/health", get(health)).fallback(not_leader);
         let follows = serve(routes.with_state(Arc::clone(&leader))).await;
@@ -230,44 +252,10 @@ impl Cluster {
     pub(crate) async fn catalog(&self, data: &Path) -> RunningCatalog {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        self.leader.catalog.send_replace(url.clone());
+        self.leader.catalog.lock().await.take();
         let shutdown = CancellationToken::new();
         let options = Options { data: data.to_owned(), stocks: parse_stocks(STOCKS).unwrap() };
         let task = tokio::spawn(run(listener, Arc::clone(&self.config), options, shutdown.clone()));
         RunningCatalog { url, shutdown, task }
     }
-}
-
-/// A frontend that acknowledges invalidations once `may_ack` is true.
-pub(crate) struct FakeFrontend {
-    pub(crate) address: String,
-    pub(crate) id: u128,
-    pub(crate) invalidated: watch::Receiver<Vec<InvalidationBatch>>,
-    pub(crate) may_ack: watch::Sender<bool>,
-}
-
-struct FrontendState {
-    id: u128,
-    invalidated: watch::Sender<Vec<InvalidationBatch>>,
-    may_ack: watch::Receiver<bool>,
-}
-
-impl FakeFrontend {
-    pub(crate) async fn start(id: u128) -> Self {
-        let (sender, invalidated) = watch::channel(Vec::new());
-        let (may_ack, acks) = watch::channel(false);
-        let state = Arc::new(FrontendState { id, invalidated: sender, may_ack: acks });
-        let routes = Router::new().route("/invalidation", post(invalidate)).with_state(state);
-        Self { address: serve(routes).await, id, invalidated, may_ack }
-    }
-}
-
-async fn invalidate(
-    State(state): State<Arc<FrontendState>>,
-    Postcard(batch): Postcard<InvalidationBatch>,
-) -> Postcard<InvalidationAck> {
-    let InvalidationBatch { incarnation, session, batch: number, .. } = batch;
-    state.invalidated.send_modify(|all| all.push(batch));
-    state.may_ack.clone().wait_for(|may| *may).await.unwrap();
-    Postcard(InvalidationAck { frontend: state.id, incarnation, session, batch: number })
 }

@@ -1,13 +1,15 @@
-//! Messages between the processes. They are sent as records (see [`crate::codec`]) in HTTP bodies.
+//! Messages between the processes. They are sent as records (see [`crate::codec`]) in HTTP bodies, or
+//! over the connection that the holder of a lease opens at [`LINK_PATH`].
 //!
 //! `docs/leases.md` explains the numbered lease rules (R1, R2 and so on).
 
-use std::time::Duration;
+use std::{net::SocketAddr, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     api::ServiceAddress,
+    error::{ApiError, ErrorKind},
     inventory::{Stock, StockChange},
     order::Decision,
     values::{ReplicaId, StockName},
@@ -28,7 +30,7 @@ impl From<Submitted> for Vec<Decision> {
     }
 }
 
-/// Leader to catalog, `POST /orders`: the stocks that the committed entries in `(previous, through]` have changed.
+/// The stocks that the committed entries in `(previous, through]` have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishBatch {
     pub cluster_id: String,
@@ -47,7 +49,7 @@ impl PublishBatch {
     }
 }
 
-/// Leader to catalog, `POST /inventory`: all stocks at one log index (R10).
+/// All stocks at one log index (R10).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InventorySnapshot {
     pub cluster_id: String,
@@ -70,11 +72,37 @@ pub struct PublishReply {
     pub needs_inventory: bool,
 }
 
-/// Catalog to replicas, `POST /lease`. The catalog's lease starts when it sends this request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaseRequest {
+/// The query with which the catalog connects to a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+pub struct CatalogHello {
     /// The incarnation of the catalog.
     pub incarnation: u64,
+}
+
+/// What the catalog sends over its connection to a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CatalogToReplica {
+    /// Sent at fixed intervals. The lease starts at `asked_at`, a time of the catalog's clock. A replica that grants
+    /// none does not respond.
+    Renew { asked_at: Duration },
+    /// The response to a batch or an inventory. The time for which the catalog waited for frontends is not its fault.
+    Published { reply: PublishReply, waited_for_frontends: Duration },
+}
+
+/// What the leader sends over the catalog's connection. At most one batch or inventory is in flight.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReplicaToCatalog {
+    /// The response to [`CatalogToReplica::Renew`], with its `asked_at`.
+    Granted {
+        asked_at: Duration,
+        grant: LeaseGrant,
+    },
+    /// `commit_time` is what recent commits took. The catalog compares the delays of frontends with it (R15).
+    Batch {
+        batch: PublishBatch,
+        commit_time: Duration,
+    },
+    Inventory(InventorySnapshot),
 }
 
 /// Leader to a joining replica, `POST /admin/join` on its admin listener.
@@ -126,15 +154,13 @@ pub struct LeaseGrant {
     pub voters: Vec<ServiceAddress>,
 }
 
-/// Frontend to catalog, `POST /subscribe`: requests or renews the lease of a session (R8).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Requests or renews the lease of a session (R8).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscribeRequest {
     /// The frontend's incarnation: a random number chosen at its start.
     pub frontend: u128,
     /// Later sessions have larger numbers.
     pub session: u64,
-    /// Where the frontend receives invalidations, as `host:port`.
-    pub internal_address: String,
 }
 
 /// The catalog's response to [`SubscribeRequest`]. The frontend's lease starts when it sends the request.
@@ -155,7 +181,7 @@ pub enum FrontendLease {
     Refused,
 }
 
-/// Frontend to catalog, `POST /unsubscribe`: the frontend stops, so the catalog need not wait for its acks.
+/// The frontend stops, so the catalog need not wait for its acks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnsubscribeRequest {
     /// The frontend's incarnation.
@@ -163,7 +189,7 @@ pub struct UnsubscribeRequest {
     pub session: u64,
 }
 
-/// Catalog to frontend, `POST /invalidation`: these stocks are about to change.
+/// These stocks are about to change.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct InvalidationBatch {
     /// The incarnation of the catalog.
@@ -196,6 +222,110 @@ pub struct InvalidationAck {
     pub batch: u64,
 }
 
+/// What a frontend sends over its connection to the catalog.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FrontendToCatalog {
+    /// The first message: the frontend's incarnation, and the address of its public listener.
+    Hello {
+        frontend: u128,
+        public: SocketAddr,
+    },
+    /// Sent at fixed intervals. `asked_at` is a time of the frontend's clock. Without a cache, there is no `request`.
+    Renew {
+        asked_at: Duration,
+        request: Option<SubscribeRequest>,
+    },
+    Acknowledge(InvalidationAck),
+    /// At most [`FETCHES_MAX`] lookups. The catalog responds to these messages in order.
+    Fetch(Vec<Fetch>),
+    /// The last message. The catalog closes the connection.
+    Leave(UnsubscribeRequest),
+}
+
+/// What the catalog sends over a frontend's connection.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CatalogToFrontend {
+    /// The response to [`FrontendToCatalog::Renew`], with its `asked_at`.
+    Renewed {
+        asked_at: Duration,
+        reply: Option<SubscribeReply>,
+        serving: Serving,
+    },
+    Invalidate(InvalidationBatch),
+    /// The response to [`FrontendToCatalog::Fetch`]: one reading for each lookup, in order.
+    Fetched {
+        cluster_id: Option<String>,
+        readings: Vec<Reading<Option<Stock>>>,
+    },
+}
+
+/// A lookup that a frontend's cache cannot serve.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fetch {
+    pub name: StockName,
+    /// Whether the frontend wants to cache the response.
+    pub for_cache: bool,
+}
+
+/// The result of a read at the catalog.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reading<T> {
+    pub value: T,
+    /// The exposed log index of the value.
+    pub index: u64,
+    /// Whether the frontend may cache the value: a single stock of which no change is pending.
+    pub cacheable: bool,
+    /// Whether the value is current.
+    pub serving: Serving,
+}
+
+impl<T> Reading<T> {
+    /// Fails with `catalog_unavailable` if the value is useless even for a client that accepts an old one.
+    pub fn check_has_stocks(&self) -> Result<(), ApiError> {
+        if self.index == 0 {
+            // An empty copy would report every stock as not found.
+            return Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again"));
+        }
+        Ok(())
+    }
+}
+
+/// Whether the catalog answers reads with current values, and if not, why.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Serving {
+    Yes,
+    /// Leases from before the start may still be valid (R6).
+    Silent,
+    /// The catalog has no valid lease.
+    NoLease,
+    /// The catalog has a lease, but has not exposed the lease's floor yet (R2).
+    Behind,
+}
+
+impl Serving {
+    /// Fails with `no_leader` or `catalog_unavailable` unless the catalog's values are current.
+    pub fn check(self) -> Result<(), ApiError> {
+        let (kind, message) = match self {
+            Self::Yes => return Ok(()),
+            Self::Silent => (
+                ErrorKind::CatalogUnavailable,
+                "the catalog has just started and waits until earlier leases have expired",
+            ),
+            Self::NoLease => {
+                (ErrorKind::NoLeader, "the catalog has no lease from an order leader, so its values may be old")
+            }
+            Self::Behind => (ErrorKind::CatalogUnavailable, "the catalog has not caught up with the order leader yet"),
+        };
+        let message = format!("{message}; try again, or add consistency=stale to accept an old value");
+        Err(ApiError { stale_available: true, ..ApiError::new(kind, message) })
+    }
+}
+
+/// Most lookups in one [`FrontendToCatalog::Fetch`].
+pub const FETCHES_MAX: usize = 256;
+
+/// Where the catalog connects to a replica, with a [`CatalogHello`], and a frontend to the catalog.
+pub const LINK_PATH: &str = "/link";
 /// Takes a list of [`crate::Operation`]s, and returns [`Submitted`].
 pub const OPERATIONS_PATH: &str = "/operations";
 /// Takes a list of [`crate::query::Query`]s, and returns a [`crate::query::QueryResult`] for each.
@@ -208,8 +338,6 @@ pub const FROM_FRONTEND: &str = "from=frontend";
 pub mod headers {
     /// On the catalog's responses: the log index at which the response was current.
     pub const LOG_INDEX: &str = "x-log-index";
-    /// On the catalog's responses: `yes` if a frontend may cache the response, `no` if the stock is about to change.
-    pub const CACHEABLE: &str = "x-cacheable";
     /// `stale` on responses that may be outdated.
     pub const CONSISTENCY: &str = "x-consistency";
     /// On requests: the cluster that they are meant for. On responses with orders: the cluster that the orders belong to.

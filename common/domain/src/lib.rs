@@ -6,6 +6,7 @@
 pub mod api;
 pub mod codec;
 pub mod config;
+pub mod delay_budget;
 pub mod error;
 pub mod internal;
 pub mod inventory;

@@ -2,11 +2,12 @@
 //! between processes, and graceful shutdown.
 //!
 //! Each module uses only those before it: `dns`, `storage`, `backup`, `telemetry`, `security`, `client`, `process`,
-//! `server`, `openapi`.
+//! `server`, `link`, `openapi`.
 
 pub mod backup;
 pub mod client;
 pub mod dns;
+pub mod link;
 pub mod openapi;
 pub mod process;
 pub mod security;

@@ -177,8 +177,7 @@ fn name_envelopes(mut document: Value) -> String {
 /// The response that all errors refer to. Each error has some of its headers.
 fn error_response() -> Value {
     let error = ApiError::from(Rejection::InsufficientQuantity { available: 2 });
-    let headers =
-        "Retry-After Allow WWW-Authenticate Idempotency-Key Idempotency-Replayed X-Cacheable X-Consistency X-Log-Index";
+    let headers = "Retry-After Allow WWW-Authenticate Idempotency-Key Idempotency-Replayed X-Consistency X-Log-Index";
     json!({
         "description": "An error.",
         "headers": header_references(headers.split(' ')),
@@ -211,7 +210,6 @@ fn headers() -> Value {
             "^(hit|miss|bypass)$",
             "`hit`: from the cache. `miss`: from the catalog, now cached. `bypass`: the cache was not used.",
         ),
-        "X-Cacheable": text("^(yes|no)$", "Whether a frontend may cache the response."),
         "X-Cluster-Id": text("^.+$", "The cluster of the order numbers and versions. A restore changes it."),
         "X-Consistency": text("^stale$", "The value may be outdated."),
         "X-Log-Index": integer(0, "The log index at which the response was current."),

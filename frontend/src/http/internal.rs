@@ -1,4 +1,4 @@
-//! Routes of the internal listener: the catalog and operators remove stocks from the cache.
+//! Routes of the internal listener: operators remove stocks from the cache.
 
 use std::sync::Arc;
 
@@ -6,14 +6,10 @@ use axum::{
     extract::{Path, State, rejection::PathRejection},
     http::StatusCode,
     response::Response,
-    routing::{get, post},
+    routing::get,
 };
-use bazaar_domain::{
-    StockName,
-    api::Data,
-    internal::{InvalidationAck, InvalidationBatch},
-};
-use bazaar_service::{ApiFailure, Postcard, Routes, Tls, openapi, security::tls::Identity, server::probes::liveness};
+use bazaar_domain::{StockName, api::Data};
+use bazaar_service::{ApiFailure, Routes, Tls, openapi, security::tls::Identity, server::probes::liveness};
 use serde::Serialize;
 use utoipa::ToSchema;
 use utoipa_axum::{router::OpenApiRouter, routes};
@@ -21,22 +17,11 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 use super::{App, json, legacy, path_stock, probes};
 
 pub(crate) fn routes(app: Arc<App>, tls: &Tls) -> Routes {
-    let batch = OpenApiRouter::default().route("/invalidation", post(invalidate));
-    let batch = tls.only(|who| who == Identity::Catalog, batch);
     let single = OpenApiRouter::default().routes(routes!(drop_one)).route("/rm", get(legacy::remove));
     let single = tls.only(|who| matches!(who, Identity::Catalog | Identity::Operator), single);
-    let routes = batch.merge(single).routes(routes!(probes::readyz)).with_state(app);
+    let routes = single.routes(routes!(probes::readyz)).with_state(app);
     let about = "Operators remove stocks from the cache.";
     openapi::finish(routes.merge(liveness()), "Stock bazaar: frontend, internal", about)
-}
-
-async fn invalidate(
-    State(app): State<Arc<App>>,
-    Postcard(batch): Postcard<InvalidationBatch>,
-) -> Postcard<InvalidationAck> {
-    // Wake the order streams early: a read that starts now waits until these trades are released, and returns them.
-    app.streams.wake();
-    Postcard(app.lookups.invalidate(&batch))
 }
 
 #[derive(Serialize, ToSchema)]

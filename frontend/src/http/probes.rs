@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::Bound,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -21,6 +22,7 @@ use tokio::sync::Mutex;
 use utoipa::IntoParams;
 
 use super::{App, LEADER_ERRORS, Timer, json};
+use crate::lookup::fallback;
 
 /// How long a frontend that was ready looks for the leader before it says that it is not. A busy leader can miss a health
 /// check, and balancers would then drop all frontends at once. Shorter than their usual timeout of a second.
@@ -126,7 +128,23 @@ async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
             "the cache has no lease from the catalog yet; trades work",
         ));
     }
+    let error = match app.catalog.check_ready(id).await {
+        // Until the next renewal, lookups would still go to the leader and bypass the cache.
+        Ok(()) if app.catalog.routing().is_outdated() => {
+            return Err(ApiFailure::new(
+                ErrorKind::CatalogUnavailable,
+                "the catalog has only just become ready; try again",
+            ));
+        }
+        Ok(()) => return Ok(()),
+        Err(error) => error,
+    };
+    // A catalog that is slow, or of another version than the leader, can be without a lease for a long time.
+    if error.kind == ErrorKind::NoLeader
+        && fallback::read(&app.gateway, Bound::Unbounded, 1).await.is_ok_and(|(stocks, ..)| !stocks.is_empty())
+    {
+        return Ok(());
+    }
     // Always return this kind, because trades still work.
-    let ready = app.catalog.check_ready(id).await;
-    ready.map_err(|error| ApiFailure::new(ErrorKind::CatalogUnavailable, error.message))
+    Err(ApiFailure::new(ErrorKind::CatalogUnavailable, error.message))
 }

@@ -13,11 +13,11 @@ use bazaar_domain::{
     api::{Data, LookupQuery, StockView, schemas::stock_example},
     internal::headers,
 };
-use bazaar_service::{ApiFailure, Query, RequestId, server::extract::add_cluster_header};
+use bazaar_service::{ApiFailure, Query, server::extract::add_cluster_header};
 use serde::Deserialize;
 
 use super::{App, Timer, json_bytes, legacy, mark_if_stale, path_stock};
-use crate::lookup::{LookupResult, catalog_client::Consistency, fallback};
+use crate::lookup::{LookupResult, catalog_client::Consistency};
 
 // A name that is given as a string would be parsed and copied for each response.
 const CLUSTER_ID: HeaderName = HeaderName::from_static(headers::CLUSTER_ID);
@@ -99,19 +99,7 @@ pub(crate) async fn look_up(app: &App, name: StockName, consistency: Consistency
         return Ok(found);
     }
     // On the heap, because the state of the two calls is large. Otherwise every cache hit would allocate and copy it.
-    Box::pin(fetch(app, name, consistency)).await
-}
-
-async fn fetch(app: &App, name: StockName, consistency: Consistency) -> Result<LookupResult, ApiError> {
-    let id = &RequestId::current_or_fresh();
-    let catalog = async {
-        match consistency {
-            Consistency::Current => app.lookups.stock(name, id).await,
-            Consistency::Stale => app.lookups.stale_stock(name, id).await,
-        }
-    };
-    let leader = async { app.lookups.count(fallback::stock(&app.gateway, name).await) };
-    fallback::catalog_or_leader(fallback::STOCK_PATIENCE, catalog, leader).await
+    Box::pin(app.lookups.fetch(&app.gateway, name, consistency)).await
 }
 
 /// The response to a lookup: `body`, or 304 if the client already has this version.
@@ -169,16 +157,13 @@ pub(super) async fn list(
     Query(query): Query<ListQuery>,
     request: Request,
 ) -> Result<Response, ApiFailure> {
-    let id = RequestId::current_or_fresh();
     let consistency = ConsistencyQuery { consistency: query.consistency }.read()?;
     if let Some(name) = query.stock_name {
         return legacy::flat_stock(&app, &name, consistency, request.headers()).await;
     }
     let _timer = Timer::start(&app.timings.list);
     let memory = app.lists.reserve(app.list_bytes.load(Ordering::Relaxed)).await?;
-    let stocks = app.catalog.stocks(consistency, &id);
-    let leader = fallback::stocks(&app.gateway);
-    let stocks = fallback::catalog_or_leader(fallback::LIST_PATIENCE, stocks, leader).await?;
+    let stocks = app.lookups.list(&app.gateway, consistency).await?;
     app.list_bytes.store(stocks.body.len(), Ordering::Relaxed);
     let mut response = json_bytes(StatusCode::OK, memory.until_sent(stocks.body));
     if let Some(log_index) = stocks.log_index {

@@ -1,16 +1,16 @@
 //! Client for the catalog, which serves lookups that the cache cannot.
+//!
+//! Single stocks go over the connection in [`super::link`]. Lists use HTTP, because a long one would hold up invalidations.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::{HeaderMap, HeaderValue};
 use bazaar_domain::{
-    Address, ApiError, ErrorKind, StockName,
-    api::{Data, ErrorBody, StockView},
+    Address, ApiError, ErrorKind, Rejection, Stock,
+    api::{ErrorBody, StockView},
     config::ReadConsistency,
-    internal::headers,
+    internal::{Fetch, Reading, headers},
+    limits::INTERNAL_BODY_BYTES_MAX,
 };
 use bazaar_service::{
     CallError, Caller, RequestContext, RequestId,
@@ -19,23 +19,21 @@ use bazaar_service::{
     telemetry::traces::{Span, TRACEPARENT},
 };
 use bytes::Bytes;
-use tokio::sync::Semaphore;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
 
-use crate::lookup::cache::StockResponse;
+use crate::lookup::{cache::StockResponse, routing::Routing};
 
-/// The catalog's path for all stocks.
-const STOCKS: &str = "/stocks";
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longer than for one stock: there can be 200,000.
-const LIST_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How long to retry a lookup while the catalog has no lease. An election and a new lease take less.
-const RETRY_TIME_MAX: Duration = Duration::from_secs(3);
-const RETRY_PAUSE: Duration = Duration::from_millis(25);
-/// Other lookups wait for their turn, so that the retries do not overload the catalog.
-const CONCURRENT_RETRIES_MAX: usize = 16;
-/// Each request needs a connection. Without a limit, lookups could take those that the catalog needs for the leader and
-/// for leases.
+/// The longest wait for the next part of an HTTP response. The catalog can need seconds for lists of 200,000 stocks.
+const STALL_MAX: Duration = Duration::from_secs(5);
+/// Enough for the three round trips of a request on a new connection with TLS.
+const READY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Further lookups go to the leader.
+const QUEUED_FETCHES_MAX: usize = 32_768;
+/// Each request needs a connection. Without a limit, lists could take all that the catalog accepts.
 const CONCURRENT_REQUESTS_MAX: usize = 256;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +53,17 @@ pub(crate) struct FetchedStock {
     pub(crate) stale: bool,
 }
 
+/// A lookup that waits for the connection. Dropping it fails the lookup.
+#[derive(Debug)]
+pub(crate) struct QueuedFetch {
+    pub(crate) fetch: Fetch,
+    pub(crate) context: Option<RequestContext>,
+    pub(crate) reply: oneshot::Sender<ClusterReading>,
+}
+
+/// A stock, and the cluster that it was read from.
+type ClusterReading = (Reading<Option<Stock>>, Option<Arc<str>>);
+
 /// The catalog's response to `GET /stocks`.
 #[derive(Debug)]
 pub(crate) struct StockList {
@@ -71,118 +80,109 @@ pub(crate) struct Catalog {
     caller: Caller,
     address: Address,
     requests: Pool,
-    retries: Arc<Semaphore>,
+    fetches: mpsc::Sender<QueuedFetch>,
+    routing: Arc<Mutex<Routing>>,
     /// The configured response to lookups while the catalog has no lease.
     fallback: ReadConsistency,
 }
 
 impl Catalog {
-    pub(crate) fn new(caller: Caller, address: Address, fallback: ReadConsistency) -> Self {
+    /// Also returns the lookups that the connection must send.
+    pub(crate) fn new(
+        caller: Caller,
+        address: Address,
+        fallback: ReadConsistency,
+    ) -> (Self, mpsc::Receiver<QueuedFetch>) {
         let requests = Pool::new(open_files::percent(8).min(CONCURRENT_REQUESTS_MAX));
-        Self { caller, address, requests, retries: Arc::new(Semaphore::new(CONCURRENT_RETRIES_MAX)), fallback }
+        let (fetches, queue) = mpsc::channel(QUEUED_FETCHES_MAX);
+        (Self { caller, address, requests, fetches, routing: Arc::default(), fallback }, queue)
+    }
+
+    pub(crate) fn routing(&self) -> MutexGuard<'_, Routing> {
+        self.routing.lock()
+    }
+
+    /// Whether the client or the configuration accepts old values.
+    pub(crate) fn accepts_stale(&self, consistency: Consistency) -> bool {
+        consistency == Consistency::Stale || self.fallback == ReadConsistency::StaleOk
     }
 
     /// # Errors
-    /// The catalog's error, or `catalog_unavailable`.
-    pub(crate) async fn stock(
-        &self,
-        name: &StockName,
-        consistency: Consistency,
-        id: &RequestId,
-    ) -> Result<FetchedStock, ApiError> {
-        let (head, body) = self.get(&format!("/stocks/{name}"), consistency, id).await?;
-        let stock: Data<StockView> = serde_json::from_slice(&body).map_err(|error| unavailable(&error))?;
-        if stock.data.name != *name {
+    /// `stock_not_found`, `no_leader` or `catalog_unavailable`.
+    pub(crate) async fn stock(&self, fetch: Fetch, consistency: Consistency) -> Result<FetchedStock, ApiError> {
+        if self.routing().is_disconnected() {
+            return Err(unavailable(&"not connected"));
+        }
+        let (reply, response) = oneshot::channel();
+        let queued = QueuedFetch { fetch, context: RequestContext::current(), reply };
+        self.fetches.try_send(queued).map_err(|_| unavailable(&"too many lookups are waiting"))?;
+        let (reading, cluster) = response.await.map_err(|_| unavailable(&"not connected"))?;
+        let stale = match (consistency, reading.serving.check()) {
+            (Consistency::Stale, _) => reading.check_has_stocks().map(|()| true)?,
+            (Consistency::Current, Ok(())) => false,
+            // An old copy can lack a listed stock, so only the leader may report it as missing.
+            (Consistency::Current, Err(_)) if self.accepts_stale(consistency) && reading.value.is_some() => true,
+            (Consistency::Current, Err(error)) => return Err(error),
+        };
+        let stock = reading.value.ok_or_else(not_found)?;
+        if stock.name != fetch.name {
             return Err(unavailable(&"it returned another stock"));
         }
-        let log_index = head.get(headers::LOG_INDEX).and_then(|value| value.to_str().ok()?.parse().ok());
-        let stale = is_stale(&head);
-        let marked_cacheable = head.get(headers::CACHEABLE).is_some_and(|value| value == "yes");
-        Ok(FetchedStock {
-            response: StockResponse::new(stock.data, log_index.unwrap_or(0), named_cluster(&head).unwrap_or(None)),
-            cacheable: marked_cacheable && log_index.is_some() && !stale,
-            stale,
-        })
+        let response = StockResponse::new(StockView::from(&stock), reading.index, cluster);
+        Ok(FetchedStock { response, cacheable: reading.cacheable && !stale, stale })
     }
 
     pub(crate) async fn stocks(&self, consistency: Consistency, id: &RequestId) -> Result<StockList, ApiError> {
-        let (head, body) = self.get(STOCKS, consistency, id).await?;
+        let stale = self.get("/stocks?consistency=stale", id);
+        let (head, body) = match consistency {
+            Consistency::Stale => stale.await?,
+            Consistency::Current => match self.get("/stocks", id).await {
+                Err(error) if error.stale_available && self.accepts_stale(consistency) => stale.await.or(Err(error))?,
+                result => result?,
+            },
+        };
         let cluster = named_cluster(&head).unwrap_or(None);
         Ok(StockList { body, cluster, log_index: head.get(headers::LOG_INDEX).cloned(), stale: is_stale(&head) })
     }
 
     /// Fails with the reason if the catalog cannot serve lookups with [`Consistency::Current`].
     pub(crate) async fn check_ready(&self, id: &RequestId) -> Result<(), ApiError> {
-        match self.ask("/readyz", Consistency::Current, id).await {
-            Ok(_) => Ok(()),
-            Err(AskError::Temporary(error) | AskError::Final(error)) => Err(error),
-        }
+        let ready = timeout(READY_TIMEOUT, self.get("/readyz", id)).await;
+        ready.map_err(|_| unavailable(&CallError::Timeout))?.map(drop)
     }
 
-    /// Retries while the catalog has no lease, so that a failover delays lookups but does not fail them.
-    async fn get(&self, path: &str, consistency: Consistency, id: &RequestId) -> Result<(HeaderMap, Bytes), ApiError> {
-        let deadline = Instant::now() + RETRY_TIME_MAX;
-        let mut last_error = match self.ask(path, consistency, id).await {
-            Err(AskError::Temporary(error)) if self.fallback == ReadConsistency::StaleOk => {
-                // If this fails too, return the first error: an old copy can report a listed stock as missing.
-                return self.ask(path, Consistency::Stale, id).await.map_err(|_| error);
-            }
-            Err(AskError::Temporary(error)) => error,
-            Err(AskError::Final(error)) => return Err(error),
-            Ok(response) => return Ok(response),
-        };
-        loop {
-            // A failed retry keeps its permit during the pause. This limits the rate of all retries together.
-            let Ok(Ok(_permit)) = tokio::time::timeout_at(deadline.into(), self.retries.acquire()).await else {
-                return Err(last_error);
-            };
-            match self.ask(path, consistency, id).await {
-                Err(AskError::Temporary(error)) => last_error = error,
-                Err(AskError::Final(error)) => return Err(error),
-                Ok(response) => return Ok(response),
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-            if Instant::now() >= deadline {
-                return Err(last_error);
-            }
-        }
-    }
-
-    async fn ask(&self, path: &str, consistency: Consistency, id: &RequestId) -> Result<(HeaderMap, Bytes), AskError> {
-        let _turn =
-            self.requests.take(1).await.ok_or_else(|| AskError::Final(unavailable(&"too many lookups are waiting")))?;
-        let query = if consistency == Consistency::Stale { "?consistency=stale" } else { "" };
-        let url = self.caller.url(&self.address, &format!("{path}{query}"));
-        let timeout = if path == STOCKS { LIST_TIMEOUT } else { LOOKUP_TIMEOUT };
-        let mut request = self.caller.http().get(url).timeout(timeout).header(headers::REQUEST_ID, id.0.clone());
+    async fn get(&self, path: &str, id: &RequestId) -> Result<(HeaderMap, Bytes), ApiError> {
+        let _turn = self.requests.take(1).await.ok_or_else(|| unavailable(&"too many lookups are waiting"))?;
+        let url = self.caller.url(&self.address, path);
+        let mut request = self.caller.http().get(url).header(headers::REQUEST_ID, id.0.clone());
         let span = Span::call("call the catalog", RequestContext::current().and_then(|context| context.trace));
         if let Some(span) = &span {
             request = request.header(TRACEPARENT, span.point().header());
         }
-        let called = async {
-            let mut response = request.send().await?;
-            let head = std::mem::take(response.headers_mut());
-            let status = response.status();
-            Ok((status, head, response.bytes().await?))
-        };
-        let (status, head, body) =
-            called.await.map_err(|error: reqwest::Error| AskError::Final(unavailable(&CallError::from(error))))?;
-        if status.is_success() {
-            return Ok((head, body));
+        let mut response = unless_stalled(request.send()).await?;
+        let length = response.content_length().and_then(|length| length.try_into().ok()).unwrap_or(0);
+        let mut body = Vec::with_capacity(INTERNAL_BODY_BYTES_MAX.min(length));
+        while let Some(part) = unless_stalled(response.chunk()).await? {
+            body.extend_from_slice(&part);
+        }
+        if response.status().is_success() {
+            return Ok((std::mem::take(response.headers_mut()), body.into()));
         }
         Err(match serde_json::from_slice::<ErrorBody>(&body) {
-            Ok(ErrorBody { error }) if status == StatusCode::SERVICE_UNAVAILABLE => AskError::Temporary(error),
-            Ok(ErrorBody { error }) => AskError::Final(error),
-            Err(_) => AskError::Final(unavailable(&format_args!("unexpected response with status {status}"))),
+            Ok(ErrorBody { error }) => error,
+            Err(_) => unavailable(&format_args!("unexpected response with status {}", response.status())),
         })
     }
 }
 
-enum AskError {
-    /// The catalog has no lease. It gets one from the next leader.
-    Temporary(ApiError),
-    /// A retry does not help.
-    Final(ApiError),
+async fn unless_stalled<T>(step: impl Future<Output = reqwest::Result<T>>) -> Result<T, ApiError> {
+    let result = timeout(STALL_MAX, step).await.map_err(|_| unavailable(&CallError::Timeout))?;
+    result.map_err(|error| unavailable(&CallError::from(error)))
+}
+
+/// Without an outcome, because a lookup is not a trade.
+pub(crate) fn not_found() -> ApiError {
+    ApiError { outcome: None, ..Rejection::StockNotFound.into() }
 }
 
 fn is_stale(head: &HeaderMap) -> bool {

@@ -4,7 +4,8 @@ pub mod cache;
 pub(crate) mod cache_log;
 pub(crate) mod catalog_client;
 pub(crate) mod fallback;
-pub(crate) mod lease;
+pub(crate) mod link;
+mod routing;
 
 use std::{
     collections::HashMap,
@@ -17,7 +18,7 @@ use std::{
 use ::metrics::Counter;
 use bazaar_domain::{
     ApiError, MonotonicTime, StockName,
-    internal::{FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, SubscribeReply},
+    internal::{Fetch, FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, SubscribeReply},
 };
 use bazaar_service::{Clock, RequestId, process::supervise::AbortOnPanic};
 use parking_lot::{Mutex, MutexGuard};
@@ -78,7 +79,7 @@ pub(crate) struct Lookups {
     log: Option<CacheLog>,
     /// Random number of this process, by which the catalog knows it.
     frontend: u128,
-    /// Whether the catalog rejected the last lease request.
+    /// Whether the catalog rejected the last lease request, or is not connected.
     is_refused: AtomicBool,
     counters: Counters,
 }
@@ -123,14 +124,6 @@ impl Lookups {
         }
     }
 
-    pub(crate) fn frontend(&self) -> u128 {
-        self.frontend
-    }
-
-    pub(crate) fn clock(&self) -> Clock {
-        self.clock
-    }
-
     pub(crate) fn is_on(&self) -> bool {
         self.state().cache.is_on()
     }
@@ -138,6 +131,10 @@ impl Lookups {
     /// Whether the cache is on and the catalog has not rejected its lease request.
     pub(crate) fn waits_for_lease(&self) -> bool {
         self.is_on() && !self.is_refused.load(Ordering::Relaxed)
+    }
+
+    fn no_lease_expected(&self) {
+        self.is_refused.store(true, Ordering::Relaxed);
     }
 
     /// The end of the current lease.
@@ -162,7 +159,7 @@ impl Lookups {
     ///
     /// # Errors
     /// The catalog's error, or `catalog_unavailable`.
-    pub(crate) async fn stock(&self, name: StockName, id: &RequestId) -> Result<LookupResult, ApiError> {
+    pub(crate) async fn stock(&self, name: StockName) -> Result<LookupResult, ApiError> {
         let mut sharing = Sharing::default();
         loop {
             match self.next(name) {
@@ -171,10 +168,10 @@ impl Lookups {
                     let cache_status = if sharing.has_waited() { CacheStatus::Miss } else { CacheStatus::Hit };
                     return self.count(Ok(LookupResult { response, cache_status, stale: false }));
                 }
-                NextStep::Bypass => return self.fetch_uncached(name, Consistency::Current, id).await,
+                NextStep::Bypass => return self.fetch_uncached(name, Consistency::Current).await,
                 NextStep::Fetch(ticket, sender) => {
                     let fetch = InFlightFetch { lookups: self, name, sender };
-                    return self.count(fetch.run(ticket, id).await);
+                    return self.count(fetch.run(ticket).await);
                 }
                 NextStep::Join(mut receiver) => {
                     let shared = receiver.wait_for(Option::is_some).await.ok().and_then(|result| result.clone());
@@ -189,11 +186,6 @@ impl Lookups {
                 }
             }
         }
-    }
-
-    /// Returns a possibly old stock from the catalog, without using the cache.
-    pub(crate) async fn stale_stock(&self, name: StockName, id: &RequestId) -> Result<LookupResult, ApiError> {
-        self.fetch_uncached(name, Consistency::Stale, id).await
     }
 
     /// Drops the stocks that the catalog is about to change.
@@ -249,13 +241,9 @@ impl Lookups {
         })
     }
 
-    async fn fetch_uncached(
-        &self,
-        name: StockName,
-        consistency: Consistency,
-        id: &RequestId,
-    ) -> Result<LookupResult, ApiError> {
-        let FetchedStock { response, stale, .. } = self.catalog.stock(&name, consistency, id).await?;
+    async fn fetch_uncached(&self, name: StockName, consistency: Consistency) -> Result<LookupResult, ApiError> {
+        let FetchedStock { response, stale, .. } =
+            self.catalog.stock(Fetch { name, for_cache: false }, consistency).await?;
         self.count(Ok(LookupResult { response: Arc::new(response), cache_status: CacheStatus::Bypass, stale }))
     }
 
@@ -307,8 +295,9 @@ struct InFlightFetch<'a> {
 }
 
 impl InFlightFetch<'_> {
-    async fn run(self, ticket: Ticket, id: &RequestId) -> FetchResult {
-        let fetched = self.lookups.catalog.stock(&self.name, Consistency::Current, id).await;
+    async fn run(self, ticket: Ticket) -> FetchResult {
+        let fetched =
+            self.lookups.catalog.stock(Fetch { name: self.name, for_cache: true }, Consistency::Current).await;
         let result = fetched.map(|FetchedStock { response, cacheable, stale }| {
             let response = Arc::new(response);
             let is_cached = self.lookups.change(|state, now| state.cache.fill(ticket, &response, cacheable, now));

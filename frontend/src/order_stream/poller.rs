@@ -10,7 +10,7 @@ use super::{Page, Streams, ring::Ring};
 /// Shortest pause between two reads, unless the first one returned a full page.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// Longest pause between two reads. [`Streams::wake`] ends a pause early, but another frontend's trade causes that only
-/// if it invalidates the caches.
+/// if it invalidates this frontend's cache.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 impl Streams {

@@ -13,8 +13,8 @@ use std::{
 
 use axum::{
     Router,
-    extract::{Path, State},
-    http::{HeaderMap, StatusCode},
+    extract::{Request, State},
+    http::HeaderMap,
     response::{IntoResponse, Response},
     routing::{get, post},
 };
@@ -23,13 +23,19 @@ use bazaar_domain::{
     Timestamp, Trade,
     api::{Data, Health, Role, StockView},
     config::ClusterConfig,
-    internal::{FrontendLease, Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest, headers},
+    internal::{
+        CatalogToFrontend, Fetch, FrontendLease, FrontendToCatalog, InvalidationAck, LINK_PATH, Reading, Serving,
+        Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest, headers,
+    },
     inventory::decide,
     order::{Decision, StoredOutcome},
     query::{Page, Query, QueryResult, TypedQuery},
 };
 use bazaar_frontend::{Listeners, Options, run};
-use bazaar_service::{ApiFailure, HttpLimits, Postcard, RequestId};
+use bazaar_service::{
+    ApiFailure, HttpLimits, Postcard, RequestId,
+    link::{Link, LinkSender},
+};
 use bazaar_tests::openapi;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
@@ -63,6 +69,11 @@ pub(crate) struct World {
     pub(crate) is_overloaded: bool,
     /// The keys of the trades in those calls.
     pub(crate) refused_keys: BTreeSet<String>,
+    /// The frontend's newest connection, and the public address that it has named.
+    pub(crate) link: Option<(LinkSender<CatalogToFrontend>, SocketAddr)>,
+    pub(crate) ack: Option<InvalidationAck>,
+    /// The catalog keeps its connection, but ignores all messages.
+    pub(crate) catalog_is_silent: bool,
     pub(crate) subscribed: Option<SubscribeRequest>,
     pub(crate) unsubscribed: Option<UnsubscribeRequest>,
     /// The number of trades in each call.
@@ -144,6 +155,9 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         lost_answers: 0,
         is_overloaded: false,
         refused_keys: BTreeSet::new(),
+        link: None,
+        ack: None,
+        catalog_is_silent: false,
         subscribed: None,
         unsubscribed: None,
         requests: Vec::new(),
@@ -269,9 +283,7 @@ impl Bazaar {
 fn catalog_routes(shared: Arc<Shared>) -> Router {
     Router::new()
         .route("/stocks", get(catalog_list))
-        .route("/stocks/{name}", get(catalog_stock))
-        .route("/subscribe", post(subscribe))
-        .route("/unsubscribe", post(unsubscribe))
+        .route(LINK_PATH, get(connect))
         .route("/readyz", get(catalog_ready))
         .with_state(shared)
 }
@@ -293,57 +305,52 @@ async fn catalog_list(State(shared): State<Arc<Shared>>) -> Response {
         .into_response()
 }
 
-async fn catalog_stock(
-    State(shared): State<Arc<Shared>>,
-    Path(name): Path<String>,
-    axum::extract::RawQuery(query): axum::extract::RawQuery,
-    id: RequestId,
-) -> Response {
-    shared.fetches.fetch_add(1, Ordering::SeqCst);
+async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Response {
+    let (response, mut link) = Link::accept(&request).unwrap();
+    tokio::spawn(async move {
+        while let Some((message, cause)) = link.receive().await {
+            let mut world = shared.world();
+            if let FrontendToCatalog::Fetch(fetches) = &message {
+                shared.fetches.fetch_add(fetches.len(), Ordering::SeqCst);
+            }
+            match message {
+                _ if world.catalog_is_silent => {}
+                FrontendToCatalog::Hello { public, .. } => world.link = Some((link.sender(), public)),
+                FrontendToCatalog::Renew { asked_at, request } => {
+                    let lease = match world.lease_millis {
+                        0 => FrontendLease::Refused,
+                        millis => FrontendLease::Granted(Duration::from_millis(millis)),
+                    };
+                    let reply =
+                        request.map(|request| SubscribeReply { incarnation: 1, session: request.session, lease });
+                    world.subscribed = request;
+                    link.offer(&CatalogToFrontend::Renewed { asked_at, reply, serving: world.serving() });
+                }
+                FrontendToCatalog::Acknowledge(ack) => world.ack = Some(ack),
+                FrontendToCatalog::Fetch(fetches) => {
+                    tokio::spawn(cause.scope(fetch(Arc::clone(&shared), link.sender(), fetches)));
+                }
+                FrontendToCatalog::Leave(request) => {
+                    world.unsubscribed = Some(request);
+                    return;
+                }
+            }
+        }
+    });
+    response
+}
+
+async fn fetch(shared: Arc<Shared>, link: LinkSender<CatalogToFrontend>, fetches: Vec<Fetch>) {
     let gate = shared.gate.lock().clone();
     if let Some(gate) = gate {
         gate.notified().await;
     }
     let mut world = shared.world();
-    world.ids.push(id.as_str().to_owned());
-    let stale = query.as_deref() == Some("consistency=stale");
-    if !world.catalog_is_current && !stale {
-        return ApiFailure::new(ErrorKind::NoLeader, "no lease from an order leader").into_response();
-    }
-    let Some(stock) = world.stocks.get(&StockName::new(&name).unwrap()) else {
-        return ApiFailure::new(ErrorKind::StockNotFound, "stock not found").into_response();
-    };
-    let cacheable = if world.cacheable && !stale { "yes" } else { "no" };
-    let body = axum::Json(Data { data: StockView::from(stock) });
-    let head = [
-        (headers::LOG_INDEX, world.log_index.to_string()),
-        (headers::CLUSTER_ID, world.cluster_id.clone()),
-        (headers::CACHEABLE, cacheable.into()),
-    ];
-    let mut response = (head, body).into_response();
-    if stale {
-        response.headers_mut().insert(headers::CONSISTENCY, "stale".parse().unwrap());
-    }
-    response
-}
-
-async fn subscribe(
-    State(shared): State<Arc<Shared>>,
-    Postcard(request): Postcard<SubscribeRequest>,
-) -> Postcard<SubscribeReply> {
-    let mut world = shared.world();
-    let lease = match world.lease_millis {
-        0 => FrontendLease::Refused,
-        millis => FrontendLease::Granted(Duration::from_millis(millis)),
-    };
-    let reply = SubscribeReply { incarnation: 1, session: request.session, lease };
-    world.subscribed = Some(request);
-    Postcard(reply)
-}
-
-async fn unsubscribe(State(shared): State<Arc<Shared>>, Postcard(request): Postcard<UnsubscribeRequest>) -> StatusCode {
-    shared.world().unsubscribed = Some(request);
-    StatusCode::NO_CONTENT
+    world.ids.extend(RequestId::current().map(|id| id.as_str().to_owned()));
+    let (index, cacheable, serving) = (world.log_index, world.cacheable, world.serving());
+    let read = |fetch: &Fetch| Reading { value: world.stocks.get(&fetch.name).copied(), index, cacheable, serving };
+    let readings = fetches.iter().map(read).collect();
+    link.send(&CatalogToFrontend::Fetched { cluster_id: Some(world.cluster_id.clone()), readings }, None);
 }
 
 type Replica = (ReplicaId, Arc<Shared>);
@@ -408,6 +415,10 @@ async fn submit(
 }
 
 impl World {
+    fn serving(&self) -> Serving {
+        if self.catalog_is_current { Serving::Yes } else { Serving::NoLease }
+    }
+
     /// Simulates a restore from a backup with the first `orders` orders.
     pub(crate) fn restore(&mut self, orders: usize) {
         self.cluster_id = "restored-1".into();

@@ -17,7 +17,7 @@ async fn an_operator_can_drop_a_stock() {
 #[tokio::test]
 async fn internal_and_admin_paths_are_not_public() {
     let bazaar = bazaar().await;
-    for path in ["/metrics", "/rm?stock_name=GameStart", "/invalidation", "/admin/raft", "/health", "/subscribe"] {
+    for path in ["/metrics", "/rm?stock_name=GameStart", "/invalidation", "/admin/raft", "/health", "/link"] {
         assert_eq!(bazaar.get(path).await.status, 404, "{path}");
     }
     assert_eq!(bazaar.post("/invalidation/GameStart", "").await.status, 404);
@@ -38,10 +38,10 @@ async fn the_admin_listener_returns_metrics() {
 }
 
 #[tokio::test]
-async fn the_lease_is_requested_with_the_internal_address_and_returned_at_shutdown() {
+async fn the_lease_is_requested_with_the_public_address_and_returned_at_shutdown() {
     let bazaar = bazaar().await;
-    let asked = bazaar.shared.world().subscribed.clone().unwrap();
-    assert_eq!((asked.session, asked.internal_address), (1, bazaar.internal.to_string()));
+    let asked = bazaar.shared.world().subscribed.unwrap();
+    assert_eq!((asked.session, bazaar.shared.world().link.as_ref().unwrap().1), (1, bazaar.public));
     let shared = bazaar.stop().await;
     let world = shared.world();
     let back = world.unsubscribed.expect("the lease is returned");

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bazaar_domain::internal::{InvalidatedStocks, InvalidationBatch};
+use bazaar_domain::internal::{CatalogToFrontend, InvalidatedStocks, InvalidationBatch};
 use bazaar_service::Caller;
 use tokio::sync::Notify;
 
@@ -82,6 +82,20 @@ async fn once_ready_a_frontend_needs_no_catalog_for_lookups() {
     let missing = bazaar.get("/stocks/none").await;
     assert_eq!((missing.status, missing.kind().as_str()), (404, "stock_not_found"));
     assert_eq!(bazaar.get("/stocks").await.json()["data"].as_array().unwrap().len(), 3);
+}
+
+#[tokio::test]
+async fn lookups_skip_a_silent_catalog_until_it_responds_again() {
+    let bazaar = bazaar().await;
+    bazaar.shared.world().catalog_is_silent = true;
+    for path in ["/stocks/GameStart", "/stocks/GameStart?consistency=stale"].repeat(5) {
+        assert_eq!(bazaar.get(path).await.text, GAME_START);
+    }
+    assert!(bazaar.shared.fetches() < 5, "{} lookups waited for the catalog", bazaar.shared.fetches());
+    bazaar.shared.world().link.take().unwrap().0.close();
+    bazaar.shared.world().catalog_is_silent = false;
+    let is_hit = || async { (bazaar.get("/stocks/GameStart").await.header("x-cache") == "hit").then_some(()) };
+    bazaar_tests::wait_until("the cache is filled again", is_hit).await.unwrap();
 }
 
 #[tokio::test]
@@ -215,9 +229,9 @@ async fn an_answer_older_than_an_invalidation_is_returned_but_not_cached() {
         index,
         stocks: InvalidatedStocks::Named(vec!["GameStart".parse().unwrap()]),
     };
-    let url = format!("http://{}/invalidation", bazaar.internal);
-    let ack: bazaar_domain::internal::InvalidationAck =
-        Caller::new().post(&url, &batch, std::time::Duration::from_secs(5), None).await.unwrap();
+    bazaar.shared.world().link.as_ref().unwrap().0.send(&CatalogToFrontend::Invalidate(batch), None);
+    bazaar.until("the acknowledgement", |world| world.ack.is_some()).await;
+    let ack = bazaar.shared.world().ack.unwrap();
     assert_eq!((ack.session, ack.batch, ack.incarnation), (1, 1, 1));
     gate.notify_one();
     for task in tasks {

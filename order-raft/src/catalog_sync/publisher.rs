@@ -4,15 +4,7 @@
 //! stocks that have changed since, or the whole inventory if it no longer knows which ones did. Committed entries never
 //! change, so nothing here depends on the term.
 
-use std::time::Duration;
-
 use bazaar_domain::{MonotonicTime, internal::PublishReply};
-
-/// Pause after a failed call. It doubles with each further failure.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(250);
-/// Pause after the catalog answered that it belongs to another cluster.
-const WRONG_CLUSTER_PAUSE: Duration = Duration::from_secs(5);
 
 /// The input of [`Publisher::step`].
 #[derive(Debug)]
@@ -23,16 +15,10 @@ pub enum Event {
     Applied(u64),
     /// The catalog responded to the call.
     Replied(PublishReply),
-    /// The call failed.
-    Failed,
-    /// The catalog belongs to another cluster. After a restore it detects this cluster by itself and resets its copy.
-    Foreign,
     /// The entries to send are no longer in memory.
     Missing,
-    /// The catalog asked for a lease. A new incarnation may lack entries that the previous one had.
-    CatalogSeen { incarnation: u64 },
-    /// Time has passed.
-    Tick,
+    /// The catalog has opened a new connection, or has none any more. Either ends the call in flight.
+    Connected(bool),
 }
 
 /// The output of [`Publisher::step`].
@@ -53,10 +39,17 @@ pub enum Effect {
 enum CatalogCopy {
     #[default]
     Unknown,
-    /// The copy was at this log index when this incarnation of the catalog replied.
-    At { index: u64, incarnation: u64 },
+    /// The copy was at this log index when the catalog replied.
+    At(u64),
     /// Changes cannot bring the copy up to date.
     NeedsInventory,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Call {
+    sent_at: MonotonicTime,
+    /// What this replica had applied then.
+    applied: u64,
 }
 
 /// At most one call is in flight. Entries that are applied meanwhile share the next one, so batches grow with the load.
@@ -66,93 +59,72 @@ pub struct Publisher {
     /// The last log index that this replica has applied.
     applied: u64,
     copy: CatalogCopy,
-    in_flight: bool,
-    /// The end of the pause after a failed call.
-    retry_at: Option<MonotonicTime>,
-    /// Failed calls in a row.
-    failures: u32,
+    connected: bool,
+    in_flight: Option<Call>,
+    /// Whether the catalog has acknowledged a current state over this connection.
+    caught_up: bool,
 }
 
 impl Publisher {
-    /// Handles an event. For each effect that starts a call, the caller must later report exactly one of
-    /// [`Event::Replied`], [`Event::Failed`], [`Event::Foreign`] and [`Event::Missing`].
+    /// Handles an event. An effect that starts a call must be followed by at most one of [`Event::Replied`] and
+    /// [`Event::Missing`], and by neither after [`Event::Connected`].
     pub fn step(&mut self, event: Event, now: MonotonicTime) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
             Event::Leading(leading) => {
-                // Other leaders may have published since this one last did. A new leader's responses wait for the
-                // catalog (R4), so a pause that is left from an earlier term would prolong the failover.
+                // Other leaders may have published since this one last did. A new leader asks while it commits its
+                // first entry, so the question does not prolong the failover.
                 self.leading = leading;
-                self.copy = CatalogCopy::Unknown;
-                (self.failures, self.retry_at) = (0, None);
+                (self.copy, self.caught_up) = (CatalogCopy::Unknown, false);
+            }
+            Event::Connected(connected) => {
+                // The catalog may have applied the last call or not, or have restarted with an older copy. In an idle
+                // cluster no batch would reveal that, and it would never reach the floor of a lease (R2).
+                self.connected = connected;
+                (self.copy, self.caught_up, self.in_flight) = (CatalogCopy::Unknown, false, None);
             }
             Event::Applied(index) => self.applied = self.applied.max(index),
             Event::Replied(reply) => {
-                self.failures = 0;
-                if reply.needs_inventory {
-                    self.end_call(CatalogCopy::NeedsInventory);
-                } else {
-                    // The position need not be the end of our batch. The catalog may have lost writes in a crash, or a
-                    // late call may have moved it on. Either way, the next batch starts where the catalog is (R13).
-                    self.end_call(CatalogCopy::At { index: reply.applied, incarnation: reply.incarnation });
-                }
+                let call = self.in_flight.take().expect("each call ends once");
+                // An inventory can take minutes, so what was current when it was sent says little.
+                let current =
+                    if matches!(self.copy, CatalogCopy::NeedsInventory) { self.applied } else { call.applied };
+                self.caught_up |= reply.exposed >= current;
+                // The position need not be the end of our batch, because a late call of another leader may have moved
+                // it on. The next batch starts where the catalog is (R13).
+                self.copy =
+                    if reply.needs_inventory { CatalogCopy::NeedsInventory } else { CatalogCopy::At(reply.applied) };
                 effects.push(Effect::Exposed(reply.exposed));
             }
-            Event::Failed => {
-                // The catalog may have applied the call or not. Asking for its position is also the cheapest call to
-                // repeat while it is down. If it still needs the inventory, the next batch will show that again.
-                self.end_call(CatalogCopy::Unknown);
-                self.retry_at = Some(now.plus((RETRY_PAUSE * (1 << self.failures.min(4))).min(RETRY_PAUSE_MAX)));
-                self.failures = self.failures.saturating_add(1);
-            }
-            Event::Foreign => {
-                tracing::error!(
-                    "the catalog belongs to another cluster; it switches to this one if its configuration lists these \
-                     replicas"
-                );
-                self.end_call(CatalogCopy::Unknown);
-                self.retry_at = Some(now.plus(WRONG_CLUSTER_PAUSE));
-            }
-            Event::Missing => self.end_call(CatalogCopy::NeedsInventory),
-            Event::CatalogSeen { incarnation } => {
-                // The catalog is up, so do not wait any longer.
-                self.retry_at = None;
-                // A restarted catalog may have an older copy. In an idle cluster no batch would reveal that, and the
-                // catalog would never reach the floor of its lease (R2).
-                if matches!(self.copy, CatalogCopy::At { incarnation: known, .. } if known != incarnation) {
-                    self.copy = CatalogCopy::Unknown;
-                }
-            }
-            Event::Tick => {}
+            Event::Missing => (self.copy, self.caught_up, self.in_flight) = (CatalogCopy::NeedsInventory, false, None),
         }
         effects.extend(self.next_call(now));
         effects
     }
 
-    /// When to send the next [`Event::Tick`], if at all.
-    pub fn wake_at(&self) -> Option<MonotonicTime> {
-        if self.leading { self.retry_at } else { None }
+    /// When the call in flight was sent, if there is one.
+    pub fn sent_at(&self) -> Option<MonotonicTime> {
+        self.in_flight.map(|call| call.sent_at)
     }
 
-    fn end_call(&mut self, copy: CatalogCopy) {
-        assert!(self.in_flight, "each call ends once");
-        self.in_flight = false;
-        self.copy = copy;
+    /// The catalog has acknowledged everything that was sent before this time, and its lease must end at most one TTL
+    /// later (R14). `None` while it catches up: it could not use a lease, but trades would wait for its end.
+    pub fn acknowledged_until(&self, now: MonotonicTime) -> Option<MonotonicTime> {
+        if self.caught_up { Some(self.sent_at().unwrap_or(now)) } else { None }
     }
 
     fn next_call(&mut self, now: MonotonicTime) -> Option<Effect> {
-        if !self.leading || self.in_flight || self.retry_at.is_some_and(|retry_at| now < retry_at) {
+        if !self.leading || !self.connected || self.in_flight.is_some() {
             return None;
         }
-        self.retry_at = None;
         let effect = match self.copy {
             CatalogCopy::Unknown => Effect::AskPosition,
             CatalogCopy::NeedsInventory => Effect::SendInventory,
-            CatalogCopy::At { index, .. } if index < self.applied => Effect::SendAfter { previous: index },
+            CatalogCopy::At(index) if index < self.applied => Effect::SendAfter { previous: index },
             // The copy is current, or even ahead: another leader published entries that this one has not applied yet.
-            CatalogCopy::At { .. } => return None,
+            CatalogCopy::At(_) => return None,
         };
-        self.in_flight = true;
+        self.in_flight = Some(Call { sent_at: now, applied: self.applied });
         Some(effect)
     }
 }
@@ -167,6 +139,7 @@ mod tests {
 
     fn leading(applied: u64) -> Publisher {
         let mut publisher = Publisher::default();
+        publisher.step(Event::Connected(true), MonotonicTime::ZERO);
         publisher.step(Event::Applied(applied), MonotonicTime::ZERO);
         assert_eq!(publisher.step(Event::Leading(true), MonotonicTime::ZERO), [Effect::AskPosition]);
         publisher
@@ -206,30 +179,27 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_catalog_is_asked_for_its_position() {
+    fn each_new_connection_starts_with_the_catalogs_position() {
         let mut publisher = leading(3);
+        assert_eq!(publisher.step(Event::Connected(true), MonotonicTime::ZERO), [Effect::AskPosition]);
         publisher.step(reply(3), MonotonicTime::ZERO);
-        assert_eq!(publisher.step(Event::CatalogSeen { incarnation: 1 }, MonotonicTime::ZERO), []);
-        let effects = publisher.step(Event::CatalogSeen { incarnation: 2 }, MonotonicTime::ZERO);
-        assert_eq!(effects, [Effect::AskPosition]);
+        assert_eq!(publisher.step(Event::Connected(false), MonotonicTime::ZERO), []);
+        assert_eq!(publisher.step(Event::Applied(4), MonotonicTime::ZERO), []);
+        assert_eq!(publisher.step(Event::Connected(true), MonotonicTime::ZERO), [Effect::AskPosition]);
     }
 
     #[test]
-    fn after_a_failed_call_and_a_pause_the_catalog_is_asked_for_its_position() {
+    fn a_lease_counts_from_what_the_catalog_has_acknowledged_over_its_connection() {
+        let at = MonotonicTime::from_millis;
         let mut publisher = leading(3);
-        assert_eq!(publisher.step(Event::Failed, MonotonicTime::from_millis(100)), []);
-        let wake = publisher.wake_at().unwrap();
-        assert_eq!(publisher.step(Event::Applied(4), MonotonicTime::from_millis(101)), []);
-        assert_eq!(publisher.step(Event::Tick, wake), [Effect::AskPosition]);
-    }
-
-    #[test]
-    fn a_catalog_of_another_cluster_is_called_again_once_it_has_a_new_incarnation() {
-        let mut publisher = leading(3);
-        assert_eq!(publisher.step(Event::Foreign, MonotonicTime::from_millis(100)), []);
-        assert_eq!(publisher.step(Event::Tick, MonotonicTime::from_millis(200)), []);
-        let effects = publisher.step(Event::CatalogSeen { incarnation: 2 }, MonotonicTime::from_millis(200));
-        assert_eq!(effects, [Effect::AskPosition]);
+        publisher.step(reply(1), at(1));
+        assert_eq!(publisher.acknowledged_until(at(2)), None, "it is still behind");
+        publisher.step(reply(3), at(3));
+        assert_eq!(publisher.acknowledged_until(at(4)), Some(at(4)));
+        publisher.step(Event::Applied(4), at(5));
+        assert_eq!(publisher.acknowledged_until(at(900)), Some(at(5)));
+        publisher.step(Event::Connected(true), at(901));
+        assert_eq!(publisher.acknowledged_until(at(902)), None);
     }
 
     #[test]

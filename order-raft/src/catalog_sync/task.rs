@@ -1,30 +1,32 @@
-//! Runs the [`Publisher`]: sends changed stocks to the catalog, and tells the gate what the catalog has exposed.
+//! Serves the catalog's connection: runs the [`Publisher`], renews the lease, and tells the gate what is exposed.
 
 use std::{
-    collections::VecDeque,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bazaar_domain::{
-    Address, ErrorKind, codec,
-    internal::{PublishBatch, PublishReply},
+    MonotonicTime,
+    internal::{CatalogToReplica, LeaseGrant, PublishBatch, PublishReply, ReplicaToCatalog},
 };
 use bazaar_service::{
-    CallError, Caller, Clock, RequestContext, offload,
+    Clock, RequestContext,
+    link::ticks,
+    offload,
     telemetry::{request_log, traces::Span},
 };
-use futures::future::{BoxFuture, OptionFuture};
-use tokio::sync::watch;
+use futures::future::OptionFuture;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     catalog_sync::{
-        gate::{Gate, sleep_until},
+        gate::Gate,
+        holder::{CatalogHolder, CatalogLink},
         publisher::{Effect, Event, Publisher},
     },
     metrics,
-    state_machine::{State, apply::StoreFault, index_of, recent::RecentRange},
+    state_machine::{State, index_of, recent::RecentRange},
 };
 
 /// Most changes that are merged into one call, approximately.
@@ -33,161 +35,188 @@ const PUBLISH_CHANGES_MAX: usize = 16_384;
 pub struct PublishTask {
     pub state: Arc<State>,
     pub gate: Arc<Gate>,
-    /// The incarnation of the catalog that last requested a lease.
-    pub catalog_incarnation: watch::Receiver<u64>,
+    pub holder: Arc<CatalogHolder>,
+    /// Grants a lease that ends at most one TTL after the given time, if this replica may (R1).
+    pub grant: Box<dyn Fn(Instant) -> Option<LeaseGrant> + Send + Sync>,
     pub cluster_id: String,
-    pub caller: Caller,
-    pub catalog: Address,
-    /// Time for one call. The catalog responds after it has exposed the batch, which may take two leases.
-    pub timeout: Duration,
     pub clock: Clock,
 }
 
-/// A call in flight.
-type Call = BoxFuture<'static, Result<PublishReply, CallError>>;
+/// A batch with changes in flight, for logs and traces.
+struct SentBatch {
+    previous: u64,
+    through: u64,
+    sent_at: Instant,
+    context: Option<RequestContext>,
+    span: Option<Span>,
+}
+
+struct Driver {
+    task: PublishTask,
+    publisher: Publisher,
+    link: Option<CatalogLink>,
+    sent: Option<SentBatch>,
+    leads: Option<u64>,
+    /// Since when applied entries wait for the catalog's next reply, across connections.
+    waiting_since: Option<MonotonicTime>,
+}
 
 impl PublishTask {
-    /// Publishes until `shutdown`.
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        let mut publisher = Publisher::default();
+    /// Serves the newest of `links` until `shutdown`.
+    pub async fn run(self, mut links: mpsc::Receiver<CatalogLink>, shutdown: CancellationToken) {
         let mut term = self.gate.watch();
         // This replica may lead already, so handle the current term first.
         term.mark_changed();
         let mut applied = self.state.watch_applied();
-        let mut leads = None;
-        let mut call: OptionFuture<Call> = None.into();
+        let mut ticks = ticks(self.holder.leases.renew_every());
+        let publisher = Publisher::default();
+        let mut driver = Driver { task: self, publisher, link: None, sent: None, leads: None, waiting_since: None };
         loop {
-            let wake = publisher.wake_at().map(|time| self.clock.instant(time).into());
-            let events = tokio::select! {
+            tokio::select! {
                 () = shutdown.cancelled() => return,
                 _ = term.changed() => {
-                    let now = *term.borrow_and_update();
-                    if now == leads {
-                        // The gate also notifies of each release.
-                        continue;
+                    let leads = *term.borrow_and_update();
+                    driver.follow_term(leads);
+                }
+                _ = applied.changed() => {
+                    let index = index_of(*applied.borrow_and_update());
+                    driver.step(Event::Applied(index));
+                }
+                Some(link) = links.recv() => driver.set_link(Some(link)),
+                Some(received) = OptionFuture::from(driver.link.as_mut().map(CatalogLink::receive)) => match received {
+                    Some((CatalogToReplica::Renew { asked_at }, _)) => driver.renew(asked_at),
+                    Some((CatalogToReplica::Published { reply, waited_for_frontends }, _)) => {
+                        driver.replied(reply, waited_for_frontends);
                     }
-                    leads = now;
-                    // The applied index comes first: the publisher needs it for the catalog's first reply.
-                    vec![Event::Applied(self.state.applied_index()), Event::Leading(now.is_some())]
-                }
-                _ = applied.changed() => vec![Event::Applied(index_of(*applied.borrow_and_update()))],
-                Ok(()) = self.catalog_incarnation.changed() => {
-                    vec![Event::CatalogSeen { incarnation: *self.catalog_incarnation.borrow_and_update() }]
-                }
-                Some(result) = &mut call => {
-                    call = None.into();
-                    vec![event_for(result)]
-                }
-                () = sleep_until(wake) => vec![Event::Tick],
-            };
-            let mut events = VecDeque::from(events);
-            while let Some(event) = events.pop_front() {
-                for effect in publisher.step(event, self.clock.now()) {
-                    match effect {
-                        Effect::Exposed(index) => self.gate.exposed(index),
-                        Effect::AskPosition => {
-                            call = Some(self.send_batch(PublishBatch::empty(&self.cluster_id), &[])).into()
-                        }
-                        Effect::SendAfter { previous } => match self.send_after(previous) {
-                            Some(started) => call = Some(started).into(),
-                            None => events.push_front(Event::Missing),
-                        },
-                        Effect::SendInventory => call = Some(self.send_inventory()).into(),
-                    }
-                }
+                    // The lease stays valid: the catalog may still be running and serving lookups.
+                    None => driver.set_link(None),
+                },
+                _ = ticks.tick() => driver.tick(),
             }
         }
     }
+}
 
-    /// Returns `None` if the entries after `previous` are no longer in memory.
-    fn send_after(&self, previous: u64) -> Option<Call> {
-        let RecentRange { through, changes, contexts } = self.state.recent_after(previous, PUBLISH_CHANGES_MAX)?;
-        Some(
-            self.send_batch(
-                PublishBatch { cluster_id: self.cluster_id.clone(), previous, through, changes },
-                &contexts,
-            ),
-        )
+impl Driver {
+    fn tick(&self) {
+        self.task.holder.tick();
+        if self.link.is_none() && self.waiting_since.is_some() {
+            metrics::PUBLISH_FAILURES.counter().increment(1);
+        }
+    }
+
+    fn follow_term(&mut self, leads: Option<u64>) {
+        // The gate also notifies of each release.
+        if leads != self.leads {
+            (self.leads, self.waiting_since) = (leads, None);
+            // The applied index comes first: the publisher needs it for the catalog's first reply.
+            self.step(Event::Applied(self.task.state.applied_index()));
+            self.step(Event::Leading(leads.is_some()));
+        }
+    }
+
+    fn set_link(&mut self, link: Option<CatalogLink>) {
+        self.end_batch(Some("the connection closed"));
+        self.link = link;
+        self.step(Event::Connected(self.link.is_some()));
+    }
+
+    fn renew(&self, asked_at: Duration) {
+        let PublishTask { holder, grant, clock, .. } = &self.task;
+        if !holder.admits() {
+            metrics::REFUSED_LEASES.counter().increment(u64::from(self.leads.is_some()));
+        } else if let Some(link) = self.link.as_ref().filter(|link| link.is_open())
+            && let Some(acknowledged_until) = self.publisher.acknowledged_until(clock.now())
+            && let Some(grant) = grant(clock.instant(acknowledged_until))
+        {
+            holder.granted(Duration::from_micros(grant.duration_micros));
+            link.offer(&ReplicaToCatalog::Granted { asked_at, grant });
+        }
+    }
+
+    fn replied(&mut self, reply: PublishReply, waited_for_frontends: Duration) {
+        if self.publisher.sent_at().is_none() {
+            tracing::warn!("the catalog replied although nothing was published; closing its connection");
+            return self.set_link(None);
+        }
+        self.end_batch(None);
+        if let Some(since) = self.waiting_since.take() {
+            self.task.holder.acknowledged(since.plus(waited_for_frontends));
+        }
+        // The catalog logs which stock differs.
+        metrics::DIVERGENCES.counter().increment(u64::from(reply.needs_inventory));
+        self.step(Event::Replied(reply));
+    }
+
+    fn step(&mut self, event: Event) {
+        let now = self.task.clock.now();
+        for effect in self.publisher.step(event, now) {
+            match effect {
+                Effect::Exposed(index) => self.task.gate.exposed(index),
+                Effect::AskPosition => self.send_batch(PublishBatch::empty(&self.task.cluster_id), &[]),
+                Effect::SendAfter { previous } => match self.task.state.recent_after(previous, PUBLISH_CHANGES_MAX) {
+                    Some(RecentRange { through, changes, contexts }) => {
+                        let cluster_id = self.task.cluster_id.clone();
+                        self.send_batch(PublishBatch { cluster_id, previous, through, changes }, &contexts);
+                    }
+                    None => self.step(Event::Missing),
+                },
+                Effect::SendInventory => self.send_inventory(),
+            }
+        }
+        if self.leads.is_some() && self.task.gate.catalog_exposed() < self.task.state.applied_index() {
+            self.waiting_since.get_or_insert(now);
+        }
+    }
+
+    fn link(&self) -> &CatalogLink {
+        self.link.as_ref().expect("the publisher sends only while the catalog is connected")
     }
 
     /// `contexts` are the requests that wait for the batch. The call appears in their traces.
-    fn send_batch(&self, batch: PublishBatch, contexts: &[Arc<RequestContext>]) -> Call {
-        let (caller, timeout) = (self.caller.clone(), self.timeout);
-        let url = caller.url(&self.catalog, "/orders");
+    fn send_batch(&mut self, batch: PublishBatch, contexts: &[Arc<RequestContext>]) {
         let span = Span::call("publish", contexts.iter().filter_map(|context| context.trace.clone()));
-        let shared = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
-        Box::pin(async move {
-            let started = Instant::now();
-            let posted = caller.post(&url, &batch, timeout, shared.as_ref().map(|context| &context.id));
-            let result = match &shared {
-                Some(context) => context.scope(posted).await,
-                None => posted.await,
-            };
-            metrics::PUBLISH_SECONDS.histogram().record(started.elapsed());
-            log_slow_or_failed(shared.as_ref(), &batch, &result, started.elapsed());
-            if let (Some(mut span), Err(error)) = (span, &result) {
-                span.fail(error.to_string());
-            }
-            result
-        })
-    }
-
-    fn send_inventory(&self) -> Call {
-        let (caller, timeout) = (self.caller.clone(), self.timeout);
-        let (state, cluster_id) = (Arc::clone(&self.state), self.cluster_id.clone());
-        let url = caller.url(&self.catalog, "/inventory");
-        // On this thread, reading and encoding a large inventory would delay the leader's heartbeats.
-        let encoded = offload(move || -> Result<_, StoreFault> {
-            let inventory = state.inventory_snapshot(&cluster_id)?;
-            let (index, stocks) = (inventory.index, inventory.stocks.len());
-            tracing::info!(index, stocks, "sending the inventory to the catalog");
-            Ok(codec::encode(&inventory))
-        });
-        Box::pin(async move {
-            match encoded.await {
-                Ok(body) => caller.post_encoded(&url, body, timeout, None).await,
-                // A storage failure also stops the replica.
-                Err(StoreFault(fault)) => Err(CallError::Broken(fault)),
-            }
-        })
-    }
-}
-
-/// Logs a slow or failed call with the log indexes that it carried.
-fn log_slow_or_failed(
-    shared: Option<&RequestContext>,
-    batch: &PublishBatch,
-    result: &Result<PublishReply, CallError>,
-    took: Duration,
-) {
-    if batch.changes.is_empty() || (result.is_ok() && !request_log::is_slow(took)) || !request_log::may_log() {
-        return;
-    }
-    tracing::warn!(
-        request = shared.map(|context| context.id.as_str()),
-        after = batch.previous,
-        through = batch.through,
-        error = result.as_ref().err().map(ToString::to_string),
-        took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
-        "publishing to the catalog was slow or failed"
-    );
-}
-
-/// Counts the result of a call, and translates it for the publisher.
-fn event_for(result: Result<PublishReply, CallError>) -> Event {
-    match result {
-        Ok(reply) => {
-            // The catalog logs which stock differs.
-            metrics::DIVERGENCES.counter().increment(u64::from(reply.needs_inventory));
-            Event::Replied(reply)
+        let context = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
+        let (previous, through, has_changes) = (batch.previous, batch.through, !batch.changes.is_empty());
+        let commit_time = self.task.holder.commit_time();
+        self.link().send(&ReplicaToCatalog::Batch { batch, commit_time }, context.as_ref());
+        if has_changes {
+            self.sent = Some(SentBatch { previous, through, sent_at: Instant::now(), context, span });
         }
-        Err(error) => {
-            metrics::PUBLISH_FAILURES.counter().increment(1);
-            tracing::debug!(%error, "cannot publish to the catalog");
-            match error {
-                CallError::Api(refusal) if refusal.kind == ErrorKind::WrongCluster => Event::Foreign,
-                _ => Event::Failed,
+    }
+
+    fn send_inventory(&self) {
+        let (state, cluster_id, link) =
+            (Arc::clone(&self.task.state), self.task.cluster_id.clone(), self.link().sender());
+        // On this thread, reading and encoding a large inventory would delay the leader's heartbeats.
+        tokio::spawn(offload(move || match state.inventory_snapshot(&cluster_id) {
+            Ok(inventory) => {
+                let (index, stocks) = (inventory.index, inventory.stocks.len());
+                tracing::info!(index, stocks, "sending the inventory to the catalog");
+                link.send(&ReplicaToCatalog::Inventory(inventory), None);
             }
+            // A storage failure also stops the replica.
+            Err(_) => link.close(),
+        }));
+    }
+
+    /// Logs a slow or failed batch with the log indexes that it carried.
+    fn end_batch(&mut self, error: Option<&'static str>) {
+        let Some(SentBatch { previous, through, sent_at, context, span }) = self.sent.take() else { return };
+        let took = sent_at.elapsed();
+        metrics::PUBLISH_SECONDS.histogram().record(took);
+        if let (Some(mut span), Some(error)) = (span, error) {
+            span.fail(error);
+        }
+        if (error.is_some() || request_log::is_slow(took)) && request_log::may_log() {
+            tracing::warn!(
+                request = context.as_ref().map(|context| context.id.as_str()),
+                after = previous,
+                through,
+                error,
+                took_ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
+                "publishing to the catalog was slow or failed"
+            );
         }
     }
 }

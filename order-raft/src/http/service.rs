@@ -14,13 +14,15 @@ use bazaar_domain::{
         BatchResult, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
         position::is_own, schemas::order_example, trade_result,
     },
-    internal::{FROM_FRONTEND, LeaseRequest, OPERATIONS_PATH, QUERIES_PATH, Submitted, headers},
+    internal::{CatalogHello, FROM_FRONTEND, LINK_PATH, OPERATIONS_PATH, QUERIES_PATH, Submitted, headers},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
     query,
     query::{OrderByNumber, OrdersAfter, QueryResult},
 };
 use bazaar_service::{
-    ApiFailure, JsonResponse, Payload, Postcard, Query, RequestId, Routes, Tls, openapi,
+    ApiFailure, JsonResponse, Payload, Postcard, Query, RequestId, Routes, Tls,
+    link::Link,
+    openapi,
     openapi::{KeyHeader, Ready, SUBMIT_ERRORS, TEXT, TRADE_ERRORS},
     security::tls::{Identity, Peer},
     server::{
@@ -46,7 +48,7 @@ pub fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> Routes 
         .route(QUERIES_PATH, post(queries))
         .route("/lead", post(lead));
     let from_frontends = tls.only(|who| who == Identity::Frontend, from_frontends);
-    let from_catalog = OpenApiRouter::default().route("/lease", post(lease));
+    let from_catalog = OpenApiRouter::default().route(LINK_PATH, get(connect_catalog));
     let from_catalog = tls.only(|who| who == Identity::Catalog, from_catalog);
     let from_both = OpenApiRouter::default().route(OPERATIONS_PATH, post(operations));
     let from_both = tls.only(|who| matches!(who, Identity::Frontend | Identity::Catalog), from_both);
@@ -375,14 +377,15 @@ async fn order_page(
     Ok(JsonResponse(OrderPage { data: page.items.iter().map(OrderView::from).collect(), next_after }))
 }
 
-async fn lease(State(node): Shared, Postcard(request): Postcard<LeaseRequest>) -> Response {
-    match node.grant(request.incarnation) {
-        Ok(grant) => {
-            tracing::debug!(incarnation = request.incarnation, floor = grant.floor, "lease granted");
-            Postcard::<_, 0>(grant).into_response()
-        }
-        Err(error) => ApiFailure(error).into_response(),
-    }
+async fn connect_catalog(
+    State(node): Shared,
+    Query(hello): Query<CatalogHello>,
+    request: Request,
+) -> Result<Response, ApiFailure> {
+    check_cluster(&node, request.headers())?;
+    let (response, link) = Link::accept(&request)?;
+    node.catalog().connect(hello.incarnation, link)?;
+    Ok(response)
 }
 
 #[cfg(test)]

@@ -27,15 +27,15 @@ use bazaar_domain::{
 use bazaar_service::{Caller, RequestContext};
 use openraft::{ReadPolicy, async_runtime::watch::WatchReceiver};
 use parking_lot::Mutex;
-use tokio::sync::{
-    mpsc::{self, error::TrySendError},
-    oneshot, watch,
-};
+use tokio::sync::{mpsc, mpsc::error::TrySendError, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use self::handover::Handover;
 use crate::{
-    catalog_sync::gate::{Gate, LeadershipLost},
+    catalog_sync::{
+        gate::{Gate, LeadershipLost},
+        holder::CatalogHolder,
+    },
     leadership::{followers::Followers, frontends::Frontends, roster::Roster},
     network::{PeerLiveness, PeerNetwork, Reachability},
     proposer::task::{Submission, overloaded},
@@ -82,8 +82,7 @@ pub struct Node {
     frontends: Arc<Frontends>,
     /// The queue of the proposer.
     submissions: mpsc::Sender<Submission>,
-    /// The incarnation of the catalog that last requested a lease.
-    catalog_incarnation: watch::Sender<u64>,
+    catalog: Arc<CatalogHolder>,
     caller: Caller,
     handover: Handover,
     /// The leader's view of its followers; empty on other replicas.
@@ -109,6 +108,10 @@ impl Node {
     /// The port of the service listener in the configuration; 0 if the replica is not in it.
     pub(crate) fn service_port(&self) -> u16 {
         self.config.replica(self.id()).map_or(0, |replica| replica.service.port())
+    }
+
+    pub(crate) fn catalog(&self) -> &CatalogHolder {
+        &self.catalog
     }
 
     /// Records that a frontend contacted this replica.
@@ -278,18 +281,17 @@ impl Node {
         let _ = applied.wait_for(|id| crate::state_machine::index_of(*id) >= index).await;
     }
 
-    /// Grants the catalog a lease (R1, R2) if this replica leads and heard from a quorum recently. Notes the catalog's
-    /// incarnation, because a restarted catalog may lack entries that the previous one had.
+    /// Grants the catalog a lease (R1, R2) if this replica leads and heard from a quorum recently. It ends at most one
+    /// TTL after `acknowledged_until` (R14).
     ///
     /// # Errors
     /// `not_leader`, `no_leader` or `no_quorum`.
-    pub fn grant(&self, incarnation: u64) -> Result<LeaseGrant, ApiError> {
+    fn grant(&self, acknowledged_until: Instant) -> Result<LeaseGrant, ApiError> {
         let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
-        self.catalog_incarnation.send_if_modified(|known| std::mem::replace(known, incarnation) != incarnation);
         let refuse = || ApiError::new(ErrorKind::NoLeader, "cannot grant a lease right now").with_leader(status.leader);
         let ack = status.quorum_ack_at(Instant::now()).ok_or_else(refuse)?;
         let committed = status.committed.map_or(0, |id| id.index);
-        let granted = self.gate.grant(status.term, ack, committed).ok_or_else(refuse)?;
+        let granted = self.gate.grant(status.term, ack.min(acknowledged_until), committed).ok_or_else(refuse)?;
         Ok(LeaseGrant {
             cluster_id: self.cluster_id.clone(),
             leader: self.id(),
@@ -322,7 +324,7 @@ impl Node {
             orders: self.state.totals().orders,
             cluster_version: self.state.cluster_version(),
             program_version: version::NEWEST,
-            catalog: None,
+            catalog: if status.role == Role::Leader { Some(self.catalog.status()) } else { None },
             cluster_id: Some(self.cluster_id.clone()),
             uptime_ms: self.roster().uptime().as_millis() as u64,
             frontends: Vec::new(),

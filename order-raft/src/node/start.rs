@@ -7,16 +7,12 @@ use bazaar_domain::{config::ClusterConfig, status::events::EventDetails};
 use bazaar_service::{Clock, Tls};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
-use tokio::{
-    net::TcpListener,
-    sync::{mpsc, watch},
-    task::JoinSet,
-};
+use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::{Node, auditor, handover::Handover, maintenance, upgrade};
 use crate::{
-    catalog_sync::{gate::Gate, task::PublishTask},
+    catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
     leadership::{detector::Detector, frontends::Frontends},
     membership::{bootstrap, identity::Identity},
     network::{OnSnapshot, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, Reachability, serve_peers},
@@ -89,6 +85,7 @@ pub(crate) async fn start(
     let check_interval = Duration::from_millis(config.frontend.health_check_interval_ms);
     let frontends = Arc::new(Frontends::new(check_interval));
     let gate = Arc::new(Gate::new(config.leases, Arc::clone(&state), clock));
+    let (catalog, links) = CatalogHolder::new(config.leases, clock);
     let (submissions, submitted) = mpsc::channel(SUBMISSIONS_MAX);
     let node = Arc::new(Node {
         raft_id,
@@ -107,32 +104,31 @@ pub(crate) async fn start(
         network: Mutex::new(new_network()),
         frontends: Arc::clone(&frontends),
         submissions,
-        catalog_incarnation: watch::Sender::new(0),
+        catalog: Arc::clone(&catalog),
         caller: tls.caller(),
         handover: Handover::default(),
         followers: Mutex::default(),
         changing_members: tokio::sync::Mutex::new(()),
     });
     node.events.note(node.status().term, EventDetails::Started { starts: identity.starts });
+    let granter = Arc::clone(&node);
     let publish = PublishTask {
         state,
         gate: Arc::clone(&gate),
-        catalog_incarnation: node.catalog_incarnation.subscribe(),
+        holder: Arc::clone(&catalog),
+        grant: Box::new(move |acknowledged_until| granter.grant(acknowledged_until).ok()),
         cluster_id: cluster_id.clone(),
-        caller: tls.caller(),
-        catalog: config.catalog.service.clone(),
-        timeout: config.leases.granted(config.leases.ttl()) * 3,
         clock,
     };
     let mut tasks = JoinSet::new();
-    tasks.spawn(proposer::task::run(raft.clone(), Arc::clone(&node.state), gate, submitted, work.clone()));
+    tasks.spawn(proposer::task::run(raft.clone(), Arc::clone(&node.state), gate, catalog, submitted, work.clone()));
     tasks.spawn(upgrade::run(Arc::clone(&node), work.clone()));
     tasks.spawn(maintenance::run(Arc::clone(&node), work.clone()));
     // With its own dialers, so that its attempts to reach a replica that is down never delay an election.
     tasks.spawn(auditor::run(Arc::clone(&node), new_network().with_reachability(&Arc::default()), work.clone()));
     // Not among the tasks, because it ends while the replica runs.
     tokio::spawn(work.clone().run_until_cancelled_owned(rejoin_or_elect(Arc::clone(&node), is_new)));
-    tasks.spawn(publish.run(work.clone()));
+    tasks.spawn(publish.run(links, work.clone()));
     let peer_server = PeerServerConfig {
         peer: raft.clone(),
         audit: Arc::clone(&node.audit),

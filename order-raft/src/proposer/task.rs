@@ -13,7 +13,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    catalog_sync::gate::{Gate, sleep_until},
+    catalog_sync::{
+        gate::{Gate, sleep_until},
+        holder::CatalogHolder,
+    },
     metrics,
     proposer::{Effect, Event, ProposalKey, Proposer, RequestKey},
     raft::types::{AppliedCommand, LogCommand},
@@ -34,6 +37,7 @@ type Proposal = BoxFuture<'static, (ProposalKey, Result<(u64, AppliedCommand), S
 struct Driver {
     raft: OrderRaft,
     state: Arc<State>,
+    catalog: Arc<CatalogHolder>,
     proposer: Proposer,
     /// The requests that wait for their proposal.
     queued: BTreeMap<RequestKey, (Vec<Operation>, Option<RequestContext>)>,
@@ -49,12 +53,14 @@ pub async fn run(
     raft: OrderRaft,
     state: Arc<State>,
     gate: Arc<Gate>,
+    catalog: Arc<CatalogHolder>,
     mut submissions: mpsc::Receiver<Submission>,
     shutdown: CancellationToken,
 ) {
     let mut driver = Driver {
         raft,
         state,
+        catalog,
         proposer: Proposer::default(),
         queued: BTreeMap::new(),
         replies: BTreeMap::new(),
@@ -164,11 +170,12 @@ impl Driver {
             }
         }
         let command = command.with_context(shared);
-        let raft = self.raft.clone();
+        let (raft, catalog) = (self.raft.clone(), Arc::clone(&self.catalog));
         self.proposals.push(Box::pin(async move {
             let started = Instant::now();
             let result = raft.client_write(command).await;
             metrics::PROPOSE_SECONDS.histogram().record(started.elapsed());
+            catalog.commit_took(started.elapsed());
             let result = result.map(|written| (written.log_id.index, written.data)).map_err(|error| error.to_string());
             end_propose(span, &result);
             (proposal, result)

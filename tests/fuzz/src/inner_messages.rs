@@ -7,9 +7,9 @@ use bazaar_domain::{
     api::ServiceAddress,
     codec,
     internal::{
-        FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, InventorySnapshot, JoinReply,
-        JoinRequest, LeaseGrant, LeaseRequest, PublishBatch, PublishReply, Submitted, SubscribeReply, SubscribeRequest,
-        UnsubscribeRequest,
+        CatalogToFrontend, CatalogToReplica, FrontendLease, FrontendToCatalog, InvalidatedStocks, InvalidationAck,
+        InvalidationBatch, InventorySnapshot, JoinReply, JoinRequest, LeaseGrant, PublishBatch, PublishReply,
+        ReplicaToCatalog, Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest,
     },
     order::{Decision, Outcome, StoredOutcome},
     query::{NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Page, Query, QueryResult, StocksFrom, TypedQuery},
@@ -32,7 +32,7 @@ pub(crate) fn inner_messages(bytes: &[u8]) -> bool {
         5 => round_trip::<PublishBatch>(body).is_some(),
         6 => round_trip::<InventorySnapshot>(body).is_some(),
         7 => round_trip::<PublishReply>(body).is_some(),
-        8 => round_trip::<LeaseRequest>(body).is_some(),
+        8 => link_message(body),
         9 => round_trip::<LeaseGrant>(body).is_some(),
         10 => round_trip::<JoinRequest>(body).is_some() | round_trip::<JoinReply>(body).is_some(),
         11 => round_trip::<SubscribeRequest>(body).is_some(),
@@ -41,6 +41,13 @@ pub(crate) fn inner_messages(bytes: &[u8]) -> bool {
         14 => round_trip::<InvalidationBatch>(body).is_some(),
         _ => round_trip::<InvalidationAck>(body).is_some(),
     }
+}
+
+fn link_message(body: &[u8]) -> bool {
+    round_trip::<CatalogToReplica>(body).is_some()
+        | round_trip::<ReplicaToCatalog>(body).is_some()
+        | round_trip::<FrontendToCatalog>(body).is_some()
+        | round_trip::<CatalogToFrontend>(body).is_some()
 }
 
 /// A [`QueryResult`] only carries bytes. The frontend decodes them as one of these types.
@@ -88,7 +95,7 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
         codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: 7, through: 9, changes }),
         codec::encode(&InventorySnapshot { cluster_id: cluster_id(), index: 9, stocks }),
         codec::encode(&PublishReply { incarnation: 5, applied: 9, exposed: 8, needs_inventory: false }),
-        codec::encode(&LeaseRequest { incarnation: 5 }),
+        codec::encode(&CatalogToReplica::Renew { asked_at: std::time::Duration::from_secs(5) }),
         codec::encode(&LeaseGrant {
             cluster_id: cluster_id(),
             leader: 1,
@@ -98,7 +105,7 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
             voters,
         }),
         codec::encode(&JoinRequest { cluster_id: cluster_id() }),
-        codec::encode(&SubscribeRequest { frontend, session: 2, internal_address: address() }),
+        codec::encode(&SubscribeRequest { frontend, session: 2 }),
         codec::encode(&SubscribeReply { incarnation: 5, session: 2, lease }),
         codec::encode(&UnsubscribeRequest { frontend, session: 2 }),
         codec::encode(&InvalidationBatch { incarnation: 5, session: 2, batch: 1, index: 9, stocks: names }),

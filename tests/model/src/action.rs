@@ -119,7 +119,7 @@ fn add_messages(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
     let may_repeat = state.spent.repeats < bounds.repeats;
     for (position, message) in state.network.messages().iter().enumerate() {
         actions.push(Action::Deliver { position, duplicate: false });
-        // The other kinds are HTTP responses, which arrive only once.
+        // The other kinds are responses, which arrive only once.
         let can_repeat = matches!(message, Message::Request { .. } | Message::Invalidation { .. } | Message::Ack(_));
         if may_repeat && can_repeat {
             actions.push(Action::Deliver { position, duplicate: true });

@@ -9,7 +9,10 @@
 //! |---|---|
 //! | `Gate::released`, `Gate::grant` | `replica.rs` |
 //! | `Node::read`, answers of the proposer | `properties.rs` |
-//! | `catalog/src/catalog/mod.rs`, `frontend/src/lookup/mod.rs`, both `lease.rs` | `step.rs` |
+//! | `catalog/src/{catalog/, lease.rs}`, `frontend/src/lookup/{mod, link}.rs` | `step.rs` |
+//!
+//! The publisher (R14) and the delay budgets (R15) only withhold leases. The model leaves them out, because it tries
+//! every run both with and without each grant.
 //!
 //! After each event, the model gives every response that is possible at that moment and compares it with all earlier
 //! ones. A model in which nothing happens would pass, so each scenario lists goals that the search must reach

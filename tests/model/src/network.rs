@@ -1,4 +1,7 @@
 //! Messages in flight. A message that is never delivered is lost.
+//!
+//! A connection keeps its messages in order, but the holder can replace it at any time, and the old one may still deliver
+//! some. So any order is possible, and closing a connection changes nothing but which messages are lost.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -68,7 +71,7 @@ impl Network {
         self.0.iter().filter(is_request).count()
     }
 
-    /// Drops grants: the catalog's calls end when it crashes.
+    /// Drops grants: the catalog's connections close when it crashes.
     pub fn drop_grants(&mut self) {
         self.0.retain(|message| !matches!(message, Message::Grant { .. }));
     }

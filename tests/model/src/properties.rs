@@ -33,6 +33,8 @@ pub enum Violation {
     ExposureWentBack { from: u64, to: u64 },
     /// The catalog took its correct copy for a wrong one.
     FalseAlarm,
+    /// A change has waited for a frontend for longer than one lease (R14).
+    LongPause,
 }
 
 impl fmt::Display for Violation {
@@ -49,6 +51,7 @@ impl fmt::Display for Violation {
             Self::ExposureWentBack { from, to } => {
                 write!(f, "the catalog's exposed index decreases from {from} to {to}")
             }
+            Self::LongPause => f.write_str("a change waits for a frontend for longer than one lease"),
             Self::FalseAlarm => f.write_str("the catalog asks for the inventory although its copy is correct"),
         }
     }

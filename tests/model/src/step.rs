@@ -22,9 +22,6 @@ use crate::{
     trace::frontend_name,
 };
 
-/// The catalog's push address for frontends. Not used: the model identifies frontends by number.
-const ADDRESS: &str = "f";
-
 impl State {
     /// Returns the state after an event, with all answers given, or `None` if the event changes nothing.
     pub fn after(&self, action: Action, bounds: &Bounds, record: &mut Record) -> Option<Self> {
@@ -76,6 +73,11 @@ impl State {
         self.forget_past(bounds);
         if waited_for_ack && !self.waits_for_ack() {
             record.goals.add(Goal::FreedByLeaseEnd);
+        }
+        let leases = bounds.leases();
+        let waited = self.catalog.ledger.pending_since().map(|since| self.now(Owner::Catalog).since(since));
+        if self.waits_for_ack() && waited >= Some(leases.granted(leases.ttl())) {
+            record.fail(Violation::LongPause);
         }
         Some(())
     }
@@ -254,7 +256,7 @@ impl State {
         record: &mut Record,
     ) {
         let now = self.now(Owner::Catalog);
-        let request = SubscribeRequest { frontend: frontend as u128, session, internal_address: ADDRESS.into() };
+        let request = SubscribeRequest { frontend: frontend as u128, session };
         let reply = self.catalog().ledger.subscribe(&request, now);
         record.note(|| format!("the catalog replies {:?}", reply.lease));
         if reply.lease != FrontendLease::Refused {
@@ -278,8 +280,7 @@ impl State {
     }
 
     fn take_ack(&mut self, ack: InvalidationAck, record: &mut Record) {
-        let now = self.now(Owner::Catalog);
-        let is_accepted = self.catalog().ledger.acknowledge(ack, now);
+        let is_accepted = self.catalog().ledger.acknowledge(ack);
         record.goals.add(if is_accepted { Goal::AckCounted } else { Goal::AckIgnored });
         record.note(|| if is_accepted { "the ack is accepted".into() } else { "the ack is ignored".into() });
     }
@@ -308,7 +309,7 @@ impl State {
     fn answer_fetch(&mut self, frontend: usize, flight: usize) -> Option<()> {
         let now = self.now(Owner::Catalog);
         let stock = self.frontends[frontend].flights[flight].stock;
-        let reading = self.catalog().ledger.lookup(name(stock), now);
+        let reading = self.catalog().ledger.lookup(frontend as u128, name(stock), now);
         let read = reading.value.filter(|_| reading.serving == Serving::Yes)?;
         let answer = StockResponse::new(StockView::from(&read), reading.index, None);
         let flight = &mut self.frontend(frontend).flights[flight];

@@ -10,8 +10,11 @@
 //! | `order-raft/src`: `node/mod.rs`, `proposer/task.rs`, `catalog_sync/{task,gate}.rs` | `replica.rs` |
 //! | the state database and its snapshots | `state.rs` |
 //! | `catalog/src`: `catalog/`, `lease.rs` | `catalog.rs` |
-//! | `frontend/src`: `lookup/{mod,lease}.rs`, `leader_client/task.rs` | `frontend.rs` |
+//! | `frontend/src`: `lookup/{mod,link}.rs`, `leader_client/task.rs` | `frontend.rs` |
 //! | openraft and the log store | `raft.rs`, an abstract Raft |
+//!
+//! Messages of the lease connections are lost, repeated and reordered one by one, which includes all that reconnecting can
+//! do. The delay budgets (R15) are left out: they only withhold leases, and runs without leases would test little.
 //!
 //! `script.rs` draws a run from its seed: clients, network conditions and faults. `faults.rs` carries the faults out,
 //! and `scenarios.rs` combines those that chance alone would rarely combine. `oracle.rs` checks every response. `counters.rs`

@@ -66,8 +66,8 @@ pub enum Request {
     Publish(Rc<PublishBatch>),
     /// Leader to catalog.
     Inventory(Rc<InventorySnapshot>),
-    /// Frontend to catalog.
-    Stock(StockName),
+    /// Frontend to catalog, with the frontend's incarnation.
+    Stock(u128, StockName),
     /// Frontend to catalog.
     Subscribe(SubscribeRequest),
     /// Catalog to frontend.

@@ -43,12 +43,14 @@ fn changed(through: u64, stocks: Vec<Stock>) -> Change {
 
 /// Changes A, which a frontend may have cached.
 fn change_a(ledger: &mut Ledger, through: u64, now_ms: u64) -> Vec<SendInvalidation> {
-    ledger.lookup(name("A"), at(now_ms));
+    for frontend in [1, 2] {
+        ledger.lookup(frontend, name("A"), at(now_ms));
+    }
     ledger.begin(changed(through, vec![stock("A", 90, 2)]), at(now_ms))
 }
 
 fn request(frontend: u128, session: u64) -> SubscribeRequest {
-    SubscribeRequest { frontend, session, internal_address: format!("127.0.0.1:{frontend}") }
+    SubscribeRequest { frontend, session }
 }
 
 fn ack(send: &SendInvalidation) -> InvalidationAck {
@@ -66,20 +68,18 @@ fn a_change_is_exposed_only_when_every_frontend_with_a_lease_has_acknowledged() 
     ledger.subscribe(&request(1, 1), at(2_000));
     ledger.subscribe(&request(2, 9), at(2_000));
     let sends = change_a(&mut ledger, 11, 2_100);
-    let seen: Vec<_> = sends.iter().map(|send| (send.frontend, send.batch.session, send.address.as_str())).collect();
-    assert_eq!(seen, [(1, 1, "127.0.0.1:1"), (2, 9, "127.0.0.1:2")]);
+    let seen: Vec<_> = sends.iter().map(|send| (send.frontend, send.batch.session)).collect();
+    assert_eq!(seen, [(1, 1), (2, 9)]);
     assert_eq!((sends[0].batch.index, &sends[0].batch.stocks), (11, &InvalidatedStocks::Named(vec![name("A")])));
     assert!(!exposed(&ledger.advance(at(2_100))));
-    assert!(
-        ledger.acknowledge(ack(&sends[0]), at(2_000)) && !ledger.awaits_ack(&sends[0]) && ledger.awaits_ack(&sends[1])
-    );
+    assert!(ledger.acknowledge(ack(&sends[0])) && !ledger.awaits_ack(&sends[0]) && ledger.awaits_ack(&sends[1]));
     assert!(!exposed(&ledger.advance(at(2_101))));
     assert_eq!(
         (ledger.applied(), ledger.reply(at(2_101)).exposed),
         (11, 10),
         "R7: the reply contains the exposed index"
     );
-    assert!(ledger.acknowledge(ack(&sends[1]), at(2_000)));
+    assert!(ledger.acknowledge(ack(&sends[1])));
     assert!(exposed(&ledger.advance(at(2_102))));
     assert_eq!(ledger.reply(at(2_102)).exposed, 11);
 }
@@ -89,15 +89,15 @@ fn an_ack_of_another_incarnation_session_batch_or_frontend_does_not_count() {
     let mut ledger = leased_ledger(2_000);
     ledger.subscribe(&request(1, 5), at(2_000));
     let first = change_a(&mut ledger, 11, 2_000);
-    assert!(ledger.acknowledge(ack(&first[0]), at(2_000)) && exposed(&ledger.advance(at(2_000))));
+    assert!(ledger.acknowledge(ack(&first[0])) && exposed(&ledger.advance(at(2_000))));
     let second = change_a(&mut ledger, 12, 2_000);
     let right = ack(&second[0]);
-    assert!(!ledger.acknowledge(ack(&first[0]), at(2_000)), "a repeated ack of the batch before");
-    assert!(!ledger.acknowledge(InvalidationAck { incarnation: INCARNATION + 1, ..right }, at(2_000)));
-    assert!(!ledger.acknowledge(InvalidationAck { session: 6, ..right }, at(2_000)));
-    assert!(!ledger.acknowledge(InvalidationAck { frontend: 2, ..right }, at(2_000)));
+    assert!(!ledger.acknowledge(ack(&first[0])), "a repeated ack of the batch before");
+    assert!(!ledger.acknowledge(InvalidationAck { incarnation: INCARNATION + 1, ..right }));
+    assert!(!ledger.acknowledge(InvalidationAck { session: 6, ..right }));
+    assert!(!ledger.acknowledge(InvalidationAck { frontend: 2, ..right }));
     assert!(!exposed(&ledger.advance(at(2_000))));
-    assert!(ledger.acknowledge(right, at(2_000)) && exposed(&ledger.advance(at(2_000))));
+    assert!(ledger.acknowledge(right) && exposed(&ledger.advance(at(2_000))));
 }
 
 #[test]
@@ -147,9 +147,9 @@ fn only_stocks_that_were_looked_up_since_their_last_invalidation_are_invalidated
     ledger.subscribe(&request(1, 1), at(2_000));
     let both = |through| changed(through, vec![stock("A", 90, through), stock("B", 90, through)]);
     assert_eq!(ledger.begin(both(11), at(2_000)), []);
-    assert!(ledger.lookup(name("A"), at(2_000)).value.is_some_and(|stock| stock.version == 1));
+    assert!(ledger.lookup(1, name("A"), at(2_000)).value.is_some_and(|stock| stock.version == 1));
     assert!(exposed(&ledger.advance(at(2_000))));
-    ledger.lookup(name("B"), at(2_000));
+    ledger.lookup(1, name("B"), at(2_000));
     let sends = ledger.begin(both(12), at(2_000));
     assert_eq!(
         sends[0].batch.stocks,
@@ -157,7 +157,7 @@ fn only_stocks_that_were_looked_up_since_their_last_invalidation_are_invalidated
         "A was looked up while it changed, so it was not cached"
     );
     assert!(!exposed(&ledger.advance(at(2_000))));
-    assert!(ledger.acknowledge(ack(&sends[0]), at(2_000)) && exposed(&ledger.advance(at(2_000))));
+    assert!(ledger.acknowledge(ack(&sends[0])) && exposed(&ledger.advance(at(2_000))));
     assert_eq!(ledger.begin(both(13), at(2_000)), []);
 }
 
@@ -165,13 +165,13 @@ fn only_stocks_that_were_looked_up_since_their_last_invalidation_are_invalidated
 fn while_a_change_is_pending_reads_return_the_old_values_as_not_cacheable() {
     let mut ledger = leased_ledger(2_000);
     ledger.subscribe(&request(1, 1), at(2_000));
-    assert!(ledger.lookup(name("A"), at(2_000)).cacheable);
+    assert!(ledger.lookup(1, name("A"), at(2_000)).cacheable);
     ledger.begin(changed(11, vec![stock("A", 90, 2), stock("C", 5, 1)]), at(2_000));
-    let reading = ledger.lookup(name("A"), at(2_001));
+    let reading = ledger.lookup(1, name("A"), at(2_001));
     assert_eq!((reading.value.unwrap().quantity, reading.index, reading.cacheable), (100, 10, false));
-    let unlisted = ledger.lookup(name("C"), at(2_001));
+    let unlisted = ledger.lookup(1, name("C"), at(2_001));
     assert_eq!((unlisted.value, unlisted.cacheable), (None, false));
-    assert!(ledger.lookup(name("B"), at(2_001)).cacheable);
+    assert!(ledger.lookup(1, name("B"), at(2_001)).cacheable);
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_pending_change_does_not_wait_for_a_frontend_that_subscribes_later() {
     ledger.subscribe(&request(1, 1), at(2_000));
     let sends = change_a(&mut ledger, 11, 2_000);
     assert_ne!(ledger.subscribe(&request(2, 1), at(2_001)).lease, Refused);
-    ledger.acknowledge(ack(&sends[0]), at(2_000));
+    ledger.acknowledge(ack(&sends[0]));
     assert!(exposed(&ledger.advance(at(2_002))));
 }
 
@@ -192,7 +192,7 @@ fn after_its_start_the_catalog_serves_exposes_and_grants_nothing_for_one_ttl_plu
     assert_eq!(ledger.applied(), 11);
     assert_eq!(ledger.reply(at(1_099)).exposed, 0);
     assert_eq!(ledger.serving(at(1_099)), Serving::Silent);
-    assert!(!ledger.lookup(name("B"), at(1_099)).cacheable);
+    assert!(!ledger.lookup(1, name("B"), at(1_099)).cacheable);
     assert_eq!(ledger.subscribe(&request(1, 1), at(1_099)).lease, Refused);
     assert_eq!(ledger.frontends(), 0);
     assert!(exposed(&ledger.advance(at(SILENT_UNTIL_MS))));
@@ -244,21 +244,21 @@ fn a_frontends_lease_never_outlasts_the_catalogs_longest_usable_lease() {
 }
 
 #[test]
-fn without_a_leased_frontend_nothing_is_cached() {
+fn only_frontends_that_looked_a_stock_up_under_their_lease_get_its_invalidation() {
     let mut ledger = leased_ledger(2_000);
-    assert!(!ledger.lookup(name("A"), at(2_000)).cacheable);
+    ledger.subscribe(&request(2, 1), at(2_000));
+    assert!(!ledger.lookup(1, name("A"), at(2_000)).cacheable);
     lease(&mut ledger, 2_000);
-    assert!(ledger.lookup(name("A"), at(2_000)).cacheable);
-    assert!(!ledger.cached.is_empty());
-    ledger.begin(changed(11, Vec::new()), at(3_200));
-    assert!(ledger.cached.is_empty(), "the frontend's lease has ended");
+    assert!(ledger.lookup(2, name("A"), at(2_000)).cacheable);
+    let sends = ledger.begin(changed(11, vec![stock("A", 90, 2)]), at(2_000));
+    assert_eq!(sends.iter().map(|send| send.frontend).collect::<Vec<_>>(), [2]);
 }
 
 #[test]
 fn a_renewal_never_shortens_the_recorded_lease() {
     let mut ledger = leased_ledger(2_000);
     ledger.subscribe(&request(1, 1), at(2_000));
-    ledger.lookup(name("A"), at(2_000));
+    ledger.lookup(1, name("A"), at(2_000));
     assert_eq!(ledger.subscribe(&request(1, 1), at(2_990)).lease, granted(10));
     change_a(&mut ledger, 11, 2_995);
     assert_eq!(ledger.advance(at(2_995)), Advance::Waits(at(3_100)));
@@ -275,55 +275,15 @@ fn a_request_from_an_older_session_is_ignored() {
 }
 
 #[test]
-fn a_frontend_that_acknowledges_slowly_is_suspended() {
-    let mut ledger = leased_ledger(2_000);
-    assert_ne!(ledger.subscribe(&request(1, 5), at(2_000)).lease, Refused);
-    for (round, begun) in [2_000, 2_300, 2_600, 2_900, 3_200].into_iter().enumerate() {
-        ledger.lease_granted("c1", at(begun), Duration::from_secs(1), 10, at(begun));
-        assert_ne!(ledger.subscribe(&request(1, 5), at(begun)).lease, Refused, "round {round}");
-        let sends = change_a(&mut ledger, 11 + round as u64, begun);
-        assert!(ledger.acknowledge(ack(&sends[0]), at(begun + 299)) && exposed(&ledger.advance(at(begun + 299))));
-    }
-    ledger.lease_granted("c1", at(3_500), Duration::from_secs(20), 10, at(3_500));
-    for session in [5, 6] {
-        assert_eq!(ledger.subscribe(&request(1, session), at(3_500)).lease, Refused, "its delays add up to one TTL");
-    }
-    assert_ne!(ledger.subscribe(&request(2, 1), at(3_500)).lease, Refused, "other frontends are not affected");
-    assert_ne!(ledger.subscribe(&request(1, 6), at(14_000)).lease, Refused);
-}
-
-#[test]
-fn a_frontend_that_renews_but_never_acknowledges_delays_a_change_for_a_bounded_time() {
+fn a_frontend_that_renews_but_never_acknowledges_delays_a_change_for_one_lease() {
     let mut ledger = ledger();
-    let mut now = 2_000;
-    let renew = |ledger: &mut Ledger, now: u64| {
-        ledger.lease_granted("c1", at(now), Duration::from_secs(1), 10, at(now));
-        ledger.subscribe(&request(1, 1), at(now)).lease
-    };
-    renew(&mut ledger, now);
-    change_a(&mut ledger, 11, now);
-    while now <= 3_000 {
-        assert_ne!(renew(&mut ledger, now), Refused);
-        now += 200;
-    }
-    assert_eq!(renew(&mut ledger, now), Refused);
-    assert_eq!(ledger.advance(at(now)), Advance::Waits(at(3_000 + SILENT_UNTIL_MS)));
-    assert!(exposed(&ledger.advance(at(3_000 + SILENT_UNTIL_MS))));
-    // A new session does not help it.
-    ledger.lease_granted("c1", at(4_200), Duration::from_secs(20), 11, at(4_200));
-    assert_eq!(ledger.subscribe(&request(1, 2), at(4_200)).lease, Refused);
-    assert_eq!(ledger.suspended(), 1);
-    assert_ne!(ledger.subscribe(&request(1, 2), at(14_000)).lease, Refused);
-}
-
-#[test]
-fn one_long_delay_does_not_suspend_a_frontend() {
-    let mut ledger = leased_ledger(2_000);
-    ledger.subscribe(&request(1, 5), at(2_000));
-    let sends = change_a(&mut ledger, 11, 2_000);
-    assert!(ledger.acknowledge(ack(&sends[0]), at(4_500)));
-    ledger.lease_granted("c1", at(4_500), Duration::from_secs(1), 10, at(4_500));
-    assert_ne!(ledger.subscribe(&request(1, 6), at(4_500)).lease, Refused);
+    ledger.lease_granted("c1", at(2_000), Duration::from_secs(20), 10, at(2_000));
+    lease(&mut ledger, 2_000);
+    change_a(&mut ledger, 11, 2_000);
+    assert_eq!(lease(&mut ledger, 2_600), granted(400));
+    assert_eq!(lease(&mut ledger, 3_000), Refused);
+    assert_eq!(ledger.advance(at(3_000)), Advance::Waits(at(3_100)));
+    assert!(exposed(&ledger.advance(at(3_100))));
 }
 
 #[test]
@@ -345,10 +305,10 @@ fn a_snapshot_invalidates_and_replaces_all_stocks() {
     let sends = ledger.begin(change, at(2_000));
     assert_eq!(sends[0].batch.stocks, InvalidatedStocks::All);
     assert!(!exposed(&ledger.advance(at(2_000))));
-    assert!(!ledger.lookup(name("B"), at(2_000)).cacheable);
-    ledger.acknowledge(ack(&sends[0]), at(2_000));
+    assert!(!ledger.lookup(1, name("B"), at(2_000)).cacheable);
+    ledger.acknowledge(ack(&sends[0]));
     assert!(exposed(&ledger.advance(at(2_000))));
-    assert_eq!(ledger.lookup(name("B"), at(2_000)).value, None);
-    assert_eq!(ledger.lookup(name("A"), at(2_000)).value, Some(stock("A", 7, 9)));
+    assert_eq!(ledger.lookup(1, name("B"), at(2_000)).value, None);
+    assert_eq!(ledger.lookup(1, name("A"), at(2_000)).value, Some(stock("A", 7, 9)));
     assert_eq!(ledger.exposed(), 20);
 }

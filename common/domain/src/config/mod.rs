@@ -46,10 +46,10 @@ pub struct ClusterConfig {
 pub struct FrontendConfig {
     /// The listener for clients.
     pub public: SocketAddr,
-    /// The listener for invalidations from the catalog.
+    /// The listener on which operators remove stocks from the cache.
     pub internal: SocketAddr,
-    /// How the catalog reaches the internal listener, as `host:port`. Required if the listener binds to all addresses.
-    pub internal_advertised: Option<String>,
+    /// Has no effect. Earlier versions needed it, and their files must still load.
+    pub internal_advertised: Option<serde::de::IgnoredAny>,
     /// The listener for metrics.
     pub admin: SocketAddr,
     /// The number of stocks in the cache. 0 turns the cache off.
@@ -146,7 +146,7 @@ pub struct LeaseConfig {
 
 impl Default for LeaseConfig {
     fn default() -> Self {
-        Self { ttl_ms: 1_000, renew_ms: 200, margin_percent: 10 }
+        Self { ttl_ms: 1_000, renew_ms: 100, margin_percent: 10 }
     }
 }
 
@@ -157,6 +157,11 @@ impl LeaseConfig {
 
     pub fn renew_every(&self) -> Duration {
         Duration::from_millis(self.renew_ms)
+    }
+
+    /// Whether a process has stalled, if its timer of one renewal interval took this long.
+    pub fn is_stall(&self, took: Duration) -> bool {
+        took > self.renew_every() + self.ttl() / 10
     }
 
     /// How long the granter of a lease must wait for it to expire.

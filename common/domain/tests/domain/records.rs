@@ -190,7 +190,7 @@ fn errors_in_the_configuration_name_the_line_the_setting_and_the_value() {
             "[leases]\nttl = 100",
             "line 2: leases: unknown setting `ttl`, expected one of `ttl_ms`, `renew_ms`, `margin_percent`",
         ),
-        ("[leases]\nttl_ms = 500", "leases.ttl_ms: expected at least 3 * leases.renew_ms (600), got 500"),
+        ("[leases]\nttl_ms = 250", "leases.ttl_ms: expected at least 3 * leases.renew_ms (300), got 250"),
         ("[raft]\nheartbeat_ms = 0", "raft.heartbeat_ms: expected at least 1, got 0"),
         (REPLICA, "replica.id: two replicas have the id 1"),
         (

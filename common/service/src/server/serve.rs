@@ -4,7 +4,10 @@ use std::{
     convert::Infallible,
     future::poll_fn,
     io,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -18,6 +21,7 @@ use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
+    sync::mpsc,
 };
 use tokio_util::{
     sync::CancellationToken,
@@ -163,6 +167,16 @@ async fn accept(
     Ok(())
 }
 
+/// A connection, with or without TLS.
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Transport for S {}
+
+/// An extension of a response with status 101. It receives the connection after the response was sent. hyper's own
+/// upgrades would take the connection away from [`Server::serve`], which needs it after a malformed request.
+#[derive(Clone)]
+pub(crate) struct Upgrade(pub(crate) mpsc::Sender<Box<dyn Transport>>);
+
 /// The HTTP server for one connection.
 struct Server {
     service: HttpService,
@@ -225,13 +239,19 @@ async fn serve_tls(stream: TcpStream, acceptor: TlsAcceptor, server: Server) {
 }
 
 impl Server {
-    async fn serve(self, stream: impl AsyncRead + AsyncWrite + Unpin + 'static, peer: Option<Peer>) {
+    async fn serve(self, stream: impl Transport, peer: Option<Peer>) {
         let mut stream = StallLimited::new(stream, self.limits.write_stall_max, self.shutdown.clone());
         // A separate task waits for the reasons to close, so that requests do not pay for them. hyper's own header timeout
         // would start and cancel a timer for each one.
         let idle = stream.idle_for(self.limits.header_read_timeout);
         let must_close = AbortOnDropHandle::new(tokio::spawn(self.closing.clone().run_until_cancelled_owned(idle)));
-        let result = self.serve_http(&mut stream, peer, must_close).await;
+        let upgrade = OnceLock::new();
+        let result = self.serve_http(&mut stream, peer, must_close, &upgrade).await;
+        if let Some(Upgrade(receiver)) = upgrade.get() {
+            // This fails only if the handler has lost interest, and then closes the connection.
+            let _ = receiver.try_send(Box::new(stream));
+            return;
+        }
         let Err(error) = result else { return };
         tracing::debug!(%error, "connection closed early");
         if error.is_parse() {
@@ -245,6 +265,7 @@ impl Server {
         stream: impl AsyncRead + AsyncWrite + Unpin,
         peer: Option<Peer>,
         must_close: impl Future,
+        upgrade: &OnceLock<Upgrade>,
     ) -> hyper::Result<()> {
         let has_request = AtomicBool::new(false);
         let has_had_turn = AtomicBool::new(false);
@@ -260,6 +281,9 @@ impl Server {
                 let mut response = self.service.call(request, peer).await;
                 if self.shutdown.is_cancelled() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+                }
+                if let Some(wanted) = response.extensions().get::<Upgrade>() {
+                    upgrade.get_or_init(|| wanted.clone());
                 }
                 Ok::<_, Infallible>(response)
             }

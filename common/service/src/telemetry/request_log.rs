@@ -13,8 +13,8 @@ use crate::telemetry::{log_limit::RateLimit, metrics::SUPPRESSED_LOG_LINES, requ
 pub const SLOW_REQUEST_MS_DEFAULT: u64 = 1_000;
 /// An overloaded process must not spend its time on logging.
 const LINES_PER_SECOND_MAX: u64 = 50;
-/// An error is a normal response here: probes expect it, and processes retry until they get a lease.
-const QUIET_PATHS: [&str; 4] = ["/readyz", "/lease", "/leader", "/subscribe"];
+/// An error is a normal response here, which probes expect.
+const QUIET_PATHS: [&str; 2] = ["/readyz", "/leader"];
 
 static SLOW_MS: AtomicU64 = AtomicU64::new(SLOW_REQUEST_MS_DEFAULT);
 

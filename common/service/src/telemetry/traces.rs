@@ -47,7 +47,7 @@ impl TracePoint {
         Self::parse(headers.get(TRACEPARENT)?.to_str().ok()?)
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
         let (version, trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
         let is_known =

@@ -26,11 +26,9 @@ use crate::{
 
 /// Publishes that may wait at a time.
 const PUBLISHES_MAX: usize = 8;
+/// Stands for the time until a frontend reconnects, and gets a lost invalidation again.
 const PUSH_TIMEOUT: Duration = Duration::from_millis(300);
 const PUSH_PAUSE: Duration = Duration::from_millis(25);
-const LEASE_TIMEOUT: Duration = Duration::from_millis(300);
-/// Pause before the next attempt after no replica granted a lease.
-const LEASE_PAUSE: Duration = Duration::from_millis(30);
 /// Copies that a power failure may restore, including the newest.
 const COPIES_KEPT: usize = 3;
 
@@ -67,9 +65,8 @@ pub struct Catalog {
     /// The frontend's incarnation that each push was sent to.
     pushes: BTreeMap<CallId, u128>,
     frontends: BTreeMap<u128, Process>,
-    known_leader: Option<usize>,
-    /// Lease requests in flight: the replica, and when the request was sent.
-    asked: BTreeMap<CallId, (usize, MonotonicTime)>,
+    /// When each lease request without a response was sent.
+    asked: BTreeMap<CallId, MonotonicTime>,
     calls: CallIds,
 }
 
@@ -86,7 +83,6 @@ impl Catalog {
             exposing: None,
             pushes: BTreeMap::new(),
             frontends: BTreeMap::new(),
-            known_leader: None,
             asked: BTreeMap::new(),
             calls: CallIds::of(Process::Catalog, incarnation),
         }
@@ -123,7 +119,6 @@ impl Catalog {
     pub fn wake(&mut self, timer: Timer, now: MonotonicTime, out: &mut Effects) {
         match timer {
             Timer::Tick => {}
-            Timer::Renew if !self.asked.is_empty() => {}
             Timer::Renew => self.request_lease(now, out),
             Timer::RetryPush(frontend) => self.push(frontend, now, out),
             Timer::CallTimeout(call) => self.answered(call, Err(CallError::Timeout), now, out),
@@ -134,8 +129,8 @@ impl Catalog {
 
     fn handle_call(&mut self, from: Process, call: CallId, request: Request, now: MonotonicTime, out: &mut Effects) {
         let content = match request {
-            Request::Stock(name) => {
-                let reading = self.ledger.lookup(name, now);
+            Request::Stock(frontend, name) => {
+                let reading = self.ledger.lookup(frontend, name, now);
                 let reply = StockReply { stock: reading.value, index: reading.index, cacheable: reading.cacheable };
                 let result = match reading.serving {
                     Serving::Yes => Ok(Response::Stock(reply)),
@@ -249,12 +244,13 @@ impl Catalog {
     }
 
     fn answered(&mut self, call: CallId, result: Result<Response, CallError>, now: MonotonicTime, out: &mut Effects) {
-        if let Some((replica, asked_at)) = self.asked.remove(&call) {
-            return self.lease_answered(replica, asked_at, result, now, out);
+        if let (Some(asked_at), Ok(Response::Lease(grant))) = (self.asked.remove(&call), &result) {
+            let duration = Duration::from_micros(grant.duration_micros);
+            return self.ledger.lease_granted(&grant.cluster_id, asked_at, duration, grant.floor, now);
         }
         let counts = match result {
             // Also pass late and repeated acks to the ledger, which must handle them.
-            Ok(Response::Acknowledged(ack)) => self.ledger.acknowledge(ack, now),
+            Ok(Response::Acknowledged(ack)) => self.ledger.acknowledge(ack),
             _ => false,
         };
         if let Some(frontend) = self.pushes.remove(&call)
@@ -264,39 +260,13 @@ impl Catalog {
         }
     }
 
-    /// Asks the known leader for a lease, or all replicas if none is known.
+    /// Asks all replicas for a lease, whether or not they have responded to the last request.
     fn request_lease(&mut self, now: MonotonicTime, out: &mut Effects) {
-        let asked: Vec<usize> = match self.known_leader {
-            Some(leader) => vec![leader],
-            None => (0..REPLICAS).rev().collect(),
-        };
-        for replica in asked {
+        for replica in 0..REPLICAS {
             let call = self.calls.next_id();
-            self.asked.insert(call, (replica, now));
-            let request = Request::Lease(self.ledger.incarnation());
-            out.send(Process::Replica(replica), Message::Call(call, request));
-            out.wake(now.plus(LEASE_TIMEOUT), Timer::CallTimeout(call));
+            self.asked.insert(call, now);
+            out.send(Process::Replica(replica), Message::Call(call, Request::Lease(self.ledger.incarnation())));
         }
-    }
-
-    fn lease_answered(
-        &mut self,
-        replica: usize,
-        asked_at: MonotonicTime,
-        result: Result<Response, CallError>,
-        now: MonotonicTime,
-        out: &mut Effects,
-    ) {
-        if let Ok(Response::Lease(grant)) = result {
-            let duration = Duration::from_micros(grant.duration_micros);
-            self.ledger.lease_granted(&grant.cluster_id, asked_at, duration, grant.floor, now);
-            self.known_leader = Some(replica);
-            // Ignore the responses of the other replicas.
-            self.asked.clear();
-            out.wake(asked_at.plus(self.leases.renew_every()), Timer::Renew);
-        } else if self.asked.is_empty() {
-            let asks_others_at_once = self.known_leader.take().is_some();
-            out.wake(if asks_others_at_once { now } else { now.plus(LEASE_PAUSE) }, Timer::Renew);
-        }
+        out.wake(now.plus(self.leases.renew_every()), Timer::Renew);
     }
 }

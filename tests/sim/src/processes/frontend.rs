@@ -1,4 +1,4 @@
-//! A frontend: the real gateway and cache. The code around them follows the real `lookup/mod.rs` and `lease.rs`.
+//! A frontend: the real gateway and cache. The code around them follows the real `lookup/mod.rs` and `link.rs`.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -28,6 +28,7 @@ const CACHE_SIZE: usize = 2;
 const TRADE_DEADLINE: Duration = Duration::from_secs(3);
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The real frontend asks the leader instead of asking again. That is a read like any other, and fills no cache.
 const LOOKUP_HELD_MAX: Duration = Duration::from_secs(3);
 const LOOKUP_PAUSE: Duration = Duration::from_millis(25);
 
@@ -38,7 +39,6 @@ enum Purpose {
     Trades(batcher::CallId),
     Reads(batcher::CallId),
     Fetch(OpId),
-    Lease { session: u64 },
 }
 
 #[derive(Debug)]
@@ -71,7 +71,7 @@ pub struct Frontend {
     gateway: Machine,
     calls: CallIds,
     purposes: BTreeMap<CallId, Purpose>,
-    /// When each lease request was sent, including those that timed out.
+    /// When each lease request was sent.
     lease_calls: BTreeMap<CallId, MonotonicTime>,
 }
 
@@ -139,12 +139,11 @@ impl Frontend {
         purpose: Purpose,
         now: MonotonicTime,
         out: &mut Effects,
-    ) -> CallId {
+    ) {
         let call = self.calls.next_id();
         self.purposes.insert(call, purpose);
         out.send(to, Message::Call(call, request));
         out.wake(now.plus(timeout), Timer::CallTimeout(call));
-        call
     }
 
     fn answered(&mut self, call: CallId, result: Result<Response, CallError>, now: MonotonicTime, out: &mut Effects) {
@@ -175,7 +174,6 @@ impl Frontend {
                 self.gateway(Event::Queries(Input::CallDone { call, result }), now, out);
             }
             Some(Purpose::Fetch(op)) => self.fetched(op, result, now, out),
-            Some(Purpose::Lease { session }) => self.schedule_renewal(call, session, now, out),
             None => {}
         }
     }
@@ -231,7 +229,7 @@ impl Frontend {
 
     fn fetch(&mut self, op: OpId, now: MonotonicTime, out: &mut Effects) {
         let Some(fetch) = self.fetches.get(&op) else { return };
-        let request = Request::Stock(fetch.name);
+        let request = Request::Stock(self.incarnation, fetch.name);
         self.call(Process::Catalog, request, LOOKUP_TIMEOUT, Purpose::Fetch(op), now, out);
     }
 
@@ -269,22 +267,11 @@ impl Frontend {
     }
 
     fn request_lease(&mut self, now: MonotonicTime, out: &mut Effects) {
-        if self.purposes.values().any(|purpose| matches!(purpose, Purpose::Lease { .. })) {
-            return;
-        }
-        let session = self.cache.session(now);
-        let request = SubscribeRequest { frontend: self.incarnation, session, internal_address: String::new() };
-        let timeout = self.leases.ttl() / 2;
-        let call =
-            self.call(Process::Catalog, Request::Subscribe(request), timeout, Purpose::Lease { session }, now, out);
+        let request = SubscribeRequest { frontend: self.incarnation, session: self.cache.session(now) };
+        let call = self.calls.next_id();
         self.lease_calls.insert(call, now);
-    }
-
-    /// Schedules the next lease request.
-    fn schedule_renewal(&mut self, call: CallId, session: u64, now: MonotonicTime, out: &mut Effects) {
-        let renew_at = self.lease_calls[&call].plus(self.leases.renew_every());
-        let at = if self.cache.session(now) == session { renew_at } else { now };
-        out.wake(self.cache.leased_until(now).map_or(at, |end| end.min(at)).max(now), Timer::Renew);
+        out.send(Process::Catalog, Message::Call(call, Request::Subscribe(request)));
+        out.wake(now.plus(self.leases.renew_every()), Timer::Renew);
     }
 }
 

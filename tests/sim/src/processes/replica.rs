@@ -109,7 +109,10 @@ pub struct Replica {
     readings: Vec<Reading>,
     publisher: Publisher,
     publishing: Option<CallId>,
-    catalog_seen: u64,
+    /// The incarnation of the connected catalog. A lease request opens the connection, and a lost call closes it.
+    catalog: Option<u64>,
+    /// Half of the replicas ignore R14. It serves speed, and must not hide a bug in the rules that give safety.
+    waits_for_acks: bool,
     is_applying: bool,
     calls: CallIds,
     publish_timeout: Duration,
@@ -137,7 +140,8 @@ impl Replica {
             readings: Vec::new(),
             publisher: Publisher::default(),
             publishing: None,
-            catalog_seen: 0,
+            catalog: None,
+            waits_for_acks: rng.random_bool(0.5),
             is_applying: false,
             calls: CallIds::of(Process::Replica(own), incarnation),
             publish_timeout: leases.granted(leases.ttl()) * 3,
@@ -228,10 +232,7 @@ impl Replica {
     pub fn wake(&mut self, timer: Timer, now: MonotonicTime, rng: &mut SmallRng, out: &mut Effects) {
         let mut outgoing = Vec::new();
         match timer {
-            Timer::Tick => {
-                self.raft.tick(now, election_micros(rng), &mut outgoing);
-                self.publish(PublishEvent::Tick, now, out);
-            }
+            Timer::Tick => self.raft.tick(now, election_micros(rng), &mut outgoing),
             Timer::Synced => self.raft.synced(&mut outgoing),
             Timer::Apply => self.apply(now, out),
             Timer::CallTimeout(call) => self.answered(call, Err(CallError::Timeout), now, out),
@@ -305,12 +306,15 @@ impl Replica {
     }
 
     fn grant(&mut self, incarnation: u64, now: MonotonicTime, out: &mut Effects) -> Result<LeaseGrant, ApiError> {
-        let status = self.admit(now).map_err(|error| ApiError { outcome: None, ..error })?;
-        if std::mem::replace(&mut self.catalog_seen, incarnation) != incarnation {
-            self.publish(PublishEvent::CatalogSeen { incarnation }, now, out);
+        if self.catalog.replace(incarnation) != Some(incarnation) {
+            self.publishing = None;
+            self.publish(PublishEvent::Connected(true), now, out);
         }
+        let status = self.admit(now).map_err(|error| ApiError { outcome: None, ..error })?;
         let refuse = || ApiError::new(ErrorKind::NoLeader, "no lease can be given now");
         let ack = self.raft.quorum_ack().ok_or_else(refuse)?;
+        let acknowledged = if self.waits_for_acks { self.publisher.acknowledged_until(now) } else { Some(now) };
+        let ack = ack.min(acknowledged.ok_or_else(refuse)?);
         let floor = self.raft.committed.max(self.state.last.index);
         let granted = self.release.grant(ack, floor, now).ok_or_else(refuse)?;
         Ok(LeaseGrant {
@@ -471,7 +475,10 @@ impl Replica {
         self.publishing = None;
         let event = match result {
             Ok(Response::Published(reply)) => PublishEvent::Replied(reply),
-            _ => PublishEvent::Failed,
+            _ => {
+                self.catalog = None;
+                PublishEvent::Connected(false)
+            }
         };
         self.publish(event, now, out);
     }
@@ -493,7 +500,7 @@ impl Replica {
         self.send(std::mem::take(&mut outgoing), out);
         let waits = self.proposer.waits_for().is_some() || !self.readings.is_empty();
         let gate = if waits { self.release.next_change(now) } else { None };
-        let wake = [Some(self.raft.wake_at()), gate, self.publisher.wake_at()].into_iter().flatten().min();
+        let wake = [Some(self.raft.wake_at()), gate].into_iter().flatten().min();
         if let Some(at) = wake {
             out.wake(at, Timer::Tick);
         }

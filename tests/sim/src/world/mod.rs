@@ -126,7 +126,8 @@ impl<'a> World<'a> {
             replies: vec![None; plan.ops.len()],
             oracle: Oracle::new(note, plan.ops.iter()),
             counters: Counters::default(),
-            leases: LeaseConfig::default(),
+            // Fewer renewals than by default make runs shorter, and lapses more likely.
+            leases: LeaseConfig { renew_ms: 200, ..LeaseConfig::default() },
             effects: Effects::default(),
             tracer,
         };

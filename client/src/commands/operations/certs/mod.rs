@@ -171,9 +171,7 @@ fn subjects(config: &ClusterConfig, more_hosts: &[String]) -> Vec<Subject> {
         Subject { identity, hosts }
     };
     let frontend = &config.frontend;
-    let advertised = frontend.internal_advertised.as_ref().and_then(|address| address.parse().ok());
-    let listeners = [frontend.public, frontend.internal, frontend.admin].map(Address::from);
-    let of_frontend: Vec<Address> = listeners.into_iter().chain(advertised).collect();
+    let of_frontend = [frontend.public, frontend.internal, frontend.admin].map(Address::from);
     let of_catalog = [config.catalog.service.clone()];
     let mut all = vec![subject(Identity::Frontend, &of_frontend), subject(Identity::Catalog, &of_catalog)];
     all.extend(config.replicas.iter().map(|replica| {

@@ -29,7 +29,7 @@ fn subject_of(identity: Identity) -> Subject {
 #[test]
 fn certificates_have_all_hosts_of_their_process() {
     let hosts = |identity| subject_of(identity).hosts.into_iter().collect::<Vec<_>>().join(" ");
-    assert_eq!(hosts(Identity::Frontend), "127.0.0.1 localhost more.example shop.example");
+    assert_eq!(hosts(Identity::Frontend), "127.0.0.1 localhost more.example");
     assert_eq!(hosts(Identity::Replica(1)), "10.0.0.1 more.example peers.example");
     assert_eq!(hosts(Identity::Operator), "", "an operator is only a client");
 }

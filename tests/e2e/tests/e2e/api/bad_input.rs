@@ -272,7 +272,7 @@ async fn errors_of_a_batch_name_the_wrong_value() -> Result<()> {
 async fn internal_paths_are_not_on_the_public_listener() -> Result<()> {
     let cluster = Cluster::start().await?;
     let internal =
-        ["/invalidation", "/invalidation/S1", "/rm?stock_name=S1", "/metrics", "/admin/raft", "/lease", "/subscribe"];
+        ["/invalidation", "/invalidation/S1", "/rm?stock_name=S1", "/metrics", "/admin/raft", "/link", "/frontends"];
     for path in internal {
         let (status, body) = cluster.get(&format!("{}{path}", cluster.url())).await?;
         ensure!(status == 404 && body["error"]["kind"] == "not_found", "{path}: {status} {body}");

@@ -71,8 +71,6 @@ fn configured_addresses_are_services_of_compose() -> Result<()> {
     for address in replicas.chain([&config.catalog.service]) {
         ensure!(compose.services.contains_key(address.host()), "{address} is not a service");
     }
-    let advertised = config.frontend.internal_advertised.context("frontend.internal_advertised is missing")?;
-    ensure!(advertised.starts_with("frontend:"), "{advertised}");
     for replica in &config.replicas {
         let service = &compose.services[replica.service.host()];
         ensure!(

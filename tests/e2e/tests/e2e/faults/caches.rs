@@ -41,6 +41,8 @@ impl Fixture {
 
     /// Restarts the catalog and waits until lookups succeed.
     async fn restart_catalog(&mut self) -> Result<()> {
+        // The leader suspends a catalog that crashes repeatedly (R15), but its successor does not know about that.
+        self.cluster.transfer(self.cluster.follower().await?).await?;
         self.traffic.fail_fast(self.cluster.restart(Name::Catalog)).await?;
         self.traffic.wait_trades_and_lookups().await
     }
@@ -206,7 +208,10 @@ async fn a_wrong_copy_in_the_catalog_is_corrected_before_the_next_trade_is_ackno
     falsify_copy(&cluster.data(Name::Catalog).join("copy"))?;
     cluster.restart(Name::Catalog).await?;
     let buy_one = async |name: &str| -> Result<()> {
-        ensure!(cluster.stock(name).await?["quantity"] == LISTED_QUANTITY - 5, "{name} should still be wrong");
+        // The frontend asks the leader until it has noticed that the catalog is back.
+        let wrong =
+            || async { cluster.stock(name).await.ok().filter(|stock| stock["quantity"] == LISTED_QUANTITY - 5) };
+        wait_until(format!("the frontend shows the wrong quantity of {name}"), wrong).await?;
         let (status, body) = cluster.trade(name, name, "buy", 1).await?;
         ensure!(status == StatusCode::OK, "{status} {body}");
         ensure!(cluster.stock(name).await?["quantity"] == LISTED_QUANTITY - 1, "{name} was not corrected");

@@ -4,6 +4,7 @@ mod caches;
 mod crashes;
 mod failover;
 mod histories;
+mod holders;
 mod limits;
 mod networks;
 mod partitions;

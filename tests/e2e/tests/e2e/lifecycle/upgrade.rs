@@ -50,7 +50,11 @@ async fn upgrade(order: [Name; 5]) -> Result<()> {
     let limited = json!({"name": "S1", "type": "buy", "quantity": 1, "limit_price": 15.99, "reference": "cart 17"});
     for name in order {
         cluster.stop(name).await?;
-        cluster.restart(name).await?;
+        cluster.launch(name, false)?;
+        // A catalog may get no lease from a leader of another version. The leader serves the lookups meanwhile.
+        if name != Name::Catalog {
+            cluster.wait_ready(name).await?;
+        }
         let before = acknowledged(&records);
         wait_until(format!("clients trade after the upgrade of {name}"), || async {
             (acknowledged(&records) >= before + TRADES).then_some(())
@@ -63,6 +67,7 @@ async fn upgrade(order: [Name; 5]) -> Result<()> {
         cluster.health(1).await.ok().filter(|health| health.cluster_version == bazaar_domain::version::NEWEST)
     })
     .await?;
+    cluster.wait_ready(Name::Catalog).await?;
     clients.signal("TERM")?;
     let report = wait_success(clients).await?;
     ensure!(report.contains("mismatches: 0"), "{report}");

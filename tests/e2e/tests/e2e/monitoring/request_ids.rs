@@ -40,9 +40,12 @@ async fn a_slow_trade_is_logged_with_its_id_by_every_process() -> Result<()> {
     let under: Vec<&str> = ["env"].into_iter().chain(variables).collect();
     cluster.launch_wrapped(&under, Name::Frontend(2), false)?;
     cluster.wait_ready(Name::Frontend(2)).await?;
-    // Only stocks that may be cached are invalidated.
-    let lookup = cluster.client().get(format!("{}/stocks/S1", cluster.url())).send().await?;
-    assert_eq!(lookup.status(), StatusCode::OK);
+    // Only frontends that may have cached the stock get an invalidation.
+    let url = format!("{}/stocks/S1", cluster.url_of(Name::Frontend(2)));
+    wait_until("the second frontend has cached the stock", || async {
+        (cluster.client().get(&url).send().await.ok()?.headers().get("x-cache")? == "hit").then_some(())
+    })
+    .await?;
     // A suspended frontend with a lease delays the trade until the lease expires. The lease is long, so that the trade is slow
     // even if a busy machine takes a while to send it.
     cluster.signal(Name::Frontend(2), "STOP")?;

@@ -45,17 +45,14 @@ const FRONTEND_PUBLIC: &[Rule] = &[
     (&["GET /orders?order_no=1", "GET /order?order_number=1"], ANYONE, Some(Read)),
     (&["POST /orders", "POST /orders/batch", "POST /order", "POST /ui/control"], ANYONE, Some(Trade)),
 ];
-const FRONTEND_INTERNAL: &[Rule] = &[
-    (PROBES, CLUSTER, None),
-    (&["POST /invalidation"], &[Catalog], None),
-    (&["POST /invalidation/{name}", "GET /rm?stock_name=S1"], &[Catalog, Operator], None),
-];
+const FRONTEND_INTERNAL: &[Rule] =
+    &[(PROBES, CLUSTER, None), (&["POST /invalidation/{name}", "GET /rm?stock_name=S1"], &[Catalog, Operator], None)];
 const FRONTEND_ADMIN: &[Rule] = &[(PROBES, CLUSTER, None), (&["GET /metrics"], CLUSTER, None)];
 const CATALOG: &[Rule] = &[
     (PROBES, CLUSTER, None),
     (&["GET /metrics", "GET /stocks", "GET /stocks/{name}", "GET /query?stock_name=S1"], CLUSTER, None),
-    (&["POST /orders", "POST /inventory"], REPLICA, None),
-    (&["POST /subscribe", "POST /unsubscribe"], &[Frontend], None),
+    (&["GET /frontends"], CLUSTER, None),
+    (&["GET /link"], &[Frontend], None),
     (&["POST /admin/stocks"], &[Operator], Some(Admin)),
 ];
 const REPLICA_SERVICE: &[Rule] = &[
@@ -64,7 +61,7 @@ const REPLICA_SERVICE: &[Rule] = &[
     (&["GET /orders", "GET /orders/{number}"], &[Frontend, Operator], None),
     (&["POST /orders", "POST /queries", "POST /lead", "POST /heartbeat", "GET /leadership"], &[Frontend], None),
     (&["POST /operations"], &[Frontend, Catalog], None),
-    (&["POST /lease"], &[Catalog], None),
+    (&["GET /link"], &[Catalog], None),
 ];
 const REPLICA_ADMIN: &[Rule] = &[
     (PROBES, CLUSTER, None),

@@ -1,0 +1,159 @@
+//! Decides whether a lookup asks the catalog or the leader first. Without I/O.
+//!
+//! The renewals tell how the catalog is doing, so no client has to wait to find that out. Both sources are linearizable,
+//! so a wrong choice only costs time.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bazaar_domain::{MonotonicTime, internal::Serving};
+
+/// After this time without a response from the first source, the other one is asked too. More than a round trip.
+pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
+/// A catalog that responds this quickly is not compared with the leader.
+const QUICK: Duration = Duration::from_millis(10);
+/// While the catalog is slow, one lookup measures the leader this often.
+const MEASURE_LEADER_EVERY: Duration = Duration::from_secs(1);
+/// After a list from the catalog has stalled, lists come from the leader for this long.
+const AVOID_LISTS_FOR: Duration = Duration::from_secs(60);
+const UNANSWERED_MAX: usize = 64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    Catalog,
+    Leader,
+}
+
+/// What a lookup wants from the catalog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Need {
+    /// Any value, even an old one.
+    Any,
+    /// A current value that is worth some waiting: it fills the cache, or the leader would need many reads for it.
+    Current,
+    /// A current value that the leader can give just as well.
+    Quickest,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Connection {
+    /// The frontend has just started.
+    #[default]
+    Opening,
+    Open(Serving),
+    Closed,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Routing {
+    connection: Connection,
+    /// When the renewals without a response were sent, oldest first.
+    unanswered: VecDeque<MonotonicTime>,
+    /// What the last two renewals took. They wait in the same queues as lookups.
+    catalog_times: [Duration; 2],
+    /// What the last lookup at the leader took, and until when that counts.
+    leader_time: (Duration, MonotonicTime),
+    avoid_lists_until: MonotonicTime,
+}
+
+impl Routing {
+    /// A renewal was sent.
+    pub(crate) fn asked(&mut self, now: MonotonicTime) {
+        if self.unanswered.len() < UNANSWERED_MAX {
+            self.unanswered.push_back(now);
+        }
+    }
+
+    /// The catalog has responded to a renewal.
+    pub(crate) fn responded(&mut self, asked_at: MonotonicTime, serving: Serving, now: MonotonicTime) {
+        self.connection = Connection::Open(serving);
+        self.unanswered.retain(|sent_at| *sent_at > asked_at);
+        self.catalog_times = [now.since(asked_at), self.catalog_times[0]];
+    }
+
+    pub(crate) fn disconnected(&mut self) {
+        self.connection = Connection::Closed;
+        self.unanswered.clear();
+    }
+
+    pub(crate) fn is_disconnected(&self) -> bool {
+        self.connection == Connection::Closed
+    }
+
+    /// Whether the catalog had no current values at the last renewal.
+    pub(crate) fn is_outdated(&self) -> bool {
+        matches!(self.connection, Connection::Open(serving) if serving != Serving::Yes)
+    }
+
+    pub(crate) fn is_silent(&self, now: MonotonicTime) -> bool {
+        self.is_disconnected() || self.unanswered.front().is_some_and(|sent_at| now.since(*sent_at) > PATIENCE)
+    }
+
+    pub(crate) fn leader_took(&mut self, took: Duration, now: MonotonicTime) {
+        self.leader_time = (took, now.plus(MEASURE_LEADER_EVERY));
+    }
+
+    /// A list has stalled although renewals work, for example because the network loses large packets.
+    pub(crate) fn list_stalled(&mut self, now: MonotonicTime) {
+        self.avoid_lists_until = now.plus(AVOID_LISTS_FOR);
+    }
+
+    pub(crate) fn first_for_list(&mut self, need: Need, now: MonotonicTime) -> Source {
+        if now < self.avoid_lists_until { Source::Leader } else { self.first(need, now) }
+    }
+
+    pub(crate) fn first(&mut self, need: Need, now: MonotonicTime) -> Source {
+        if self.is_silent(now) || (self.is_outdated() && need != Need::Any) {
+            return Source::Leader;
+        }
+        let catalog_time = self.catalog_times[0].min(self.catalog_times[1]);
+        if need != Need::Quickest || catalog_time <= QUICK {
+            return Source::Catalog;
+        }
+        let (leader_time, valid_until) = self.leader_time;
+        if now >= valid_until {
+            // Only this lookup tries, because the leader may be even slower, or unreachable.
+            self.leader_took(catalog_time, now);
+            return Source::Leader;
+        }
+        if catalog_time > leader_time * 2 { Source::Leader } else { Source::Catalog }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Source::*, *};
+
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
+    }
+
+    fn choices(routing: &mut Routing, now: u64) -> [Source; 3] {
+        [Need::Any, Need::Current, Need::Quickest].map(|need| routing.first(need, at(now)))
+    }
+
+    #[test]
+    fn a_catalog_that_is_silent_or_has_no_lease_is_avoided_until_it_recovers() {
+        let mut routing = Routing::default();
+        routing.asked(at(0));
+        assert_eq!(choices(&mut routing, 200), [Catalog; 3]);
+        assert_eq!(choices(&mut routing, 300), [Leader; 3]);
+        routing.responded(at(400), Serving::NoLease, at(401));
+        assert_eq!(choices(&mut routing, 402), [Catalog, Leader, Leader]);
+        routing.responded(at(500), Serving::Yes, at(501));
+        assert_eq!(choices(&mut routing, 502), [Catalog; 3]);
+        routing.disconnected();
+        assert_eq!(choices(&mut routing, 503), [Leader; 3]);
+    }
+
+    #[test]
+    fn a_distant_catalog_is_avoided_only_if_the_leader_is_much_quicker() {
+        let mut routing = Routing::default();
+        routing.responded(at(0), Serving::Yes, at(60));
+        routing.responded(at(100), Serving::Yes, at(160));
+        assert_eq!([161, 162].map(|now| routing.first(Need::Quickest, at(now))), [Leader, Catalog], "one lookup tries");
+        routing.leader_took(Duration::from_millis(2), at(163));
+        assert_eq!(choices(&mut routing, 164), [Catalog, Catalog, Leader]);
+        routing.leader_took(Duration::from_millis(60), at(230));
+        assert_eq!(choices(&mut routing, 231), [Catalog; 3]);
+    }
+}
