@@ -1,16 +1,4 @@
-# The catalog. A cluster has exactly one. While it is down, trades continue and lookups fail.
-apiVersion: v1
-kind: Service
-metadata:
-  name: catalog
-spec:
-  clusterIP: None
-  # The leader must reach the catalog before it is ready.
-  publishNotReadyAddresses: true
-  selector: { app: catalog }
-  ports:
-    - { name: service, port: 8087 }
----
+# The catalog. A cluster has exactly one. While it is down, trades continue and the leader serves lookups.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -40,9 +28,9 @@ spec:
           image: stock-bazaar
           imagePullPolicy: IfNotPresent
           command: [bazaar-catalog]
+          envFrom: [configMapRef: { name: environment }]
           env:
-            - { name: BAZAAR_CATALOG_SERVICE, value: "0.0.0.0:8087" }
-            - { name: BAZAAR_INSECURE, value: "true" }
+            - { name: BAZAAR_CATALOG_SERVICE, value: "[::]:8087" }
             - { name: BAZAAR_LOG_FORMAT, value: json }
           ports:
             - { name: service, containerPort: 8087 }
@@ -59,6 +47,7 @@ spec:
             # Opening a large data directory takes time.
             httpGet: { path: /livez, port: service }
             periodSeconds: 2
+            timeoutSeconds: 3
             failureThreshold: 150
           resources:
             requests: { cpu: 250m, memory: 256Mi }

@@ -52,16 +52,11 @@ spec:
           image: stock-bazaar
           imagePullPolicy: IfNotPresent
           command: [bazaar-frontend]
+          envFrom: [configMapRef: { name: environment }]
           env:
-            - name: POD_IP
-              valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            # The address at which the catalog reaches this pod.
-            - { name: BAZAAR_FRONTEND_INTERNAL_ADVERTISED, value: "$(POD_IP):8081" }
-            - { name: BAZAAR_INSECURE, value: "true" }
             - { name: BAZAAR_LOG_FORMAT, value: json }
           ports:
             - { name: public, containerPort: 8080 }
-            - { name: internal, containerPort: 8081 }
             - { name: admin, containerPort: 8082 }
           livenessProbe:
             httpGet: { path: /livez, port: public }
@@ -76,7 +71,7 @@ spec:
             timeoutSeconds: 2
           lifecycle:
             preStop:
-              # Lets the service stop sending requests here before the listener closes.
+              # Lets the service stop sending new connections here before the listener closes.
               exec: { command: [sleep, "3"] }
           resources:
             requests: { cpu: 250m, memory: 64Mi }

@@ -4,15 +4,21 @@ kind: Kustomization
 namespace: bazaar
 resources:
   - namespace.yaml
+  - services.yaml
   - order.yaml
-  - init.yaml
   - catalog.yaml
   - frontend.yaml
+  - toolbox.yaml
   - network.yaml
+# Variants: [secure] for TLS and tokens, [single-node] for fewer than three nodes, or [secure, single-node].
+components: []
 # Kustomize appends a hash of the content to the name, so changing a file restarts the pods one by one.
 configMapGenerator:
   - name: cluster
     files: [cluster.toml, stocks.toml]
+  # Plain HTTP: only the network policies restrict who can connect.
+  - name: environment
+    literals: [BAZAAR_URL=http://bazaar, BAZAAR_INSECURE=true]
 images:
   - name: stock-bazaar
     newName: stock-bazaar

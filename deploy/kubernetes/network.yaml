@@ -26,10 +26,9 @@ spec:
     # The live page /ui reads the admin ports of the replicas.
     - from: [podSelector: { matchLabels: { app: frontend } }]
       ports: [{ port: admin }]
-    # 'bazaar init', and operators: kubectl run --labels app=init
-    - from: [podSelector: { matchLabels: { app: init } }]
+    - from: [podSelector: { matchLabels: { app: toolbox } }]
       ports: [{ port: service }, { port: admin }]
-    # This port also allows changes to the cluster, so label only namespaces that you trust.
+    # Without TLS, this port also allows changes to the cluster, so label only namespaces that you trust.
     - from: [namespaceSelector: { matchLabels: { bazaar-monitoring: "true" } }]
       ports: [{ port: admin }]
 ---
@@ -43,9 +42,10 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - from:
+        # Only for commands such as 'bazaar status' in a replica's pod.
         - podSelector: { matchLabels: { app: order } }
         - podSelector: { matchLabels: { app: frontend } }
-        - podSelector: { matchLabels: { app: init } }
+        - podSelector: { matchLabels: { app: toolbox } }
         - namespaceSelector: { matchLabels: { bazaar-monitoring: "true" } }
       ports: [{ port: service }]
 ---
@@ -59,7 +59,5 @@ spec:
   policyTypes: [Ingress]
   ingress:
     - ports: [{ port: public }]
-    - from: [podSelector: { matchLabels: { app: catalog } }]
-      ports: [{ port: internal }]
     - from: [namespaceSelector: { matchLabels: { bazaar-monitoring: "true" } }]
       ports: [{ port: admin }]

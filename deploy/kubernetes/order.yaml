@@ -1,18 +1,4 @@
 # The three order replicas. The pod order-1 runs replica 1, and so on (Kubernetes 1.28 or newer).
-apiVersion: v1
-kind: Service
-metadata:
-  name: order
-spec:
-  clusterIP: None
-  # Replicas must find each other before they are ready: that takes a majority.
-  publishNotReadyAddresses: true
-  selector: { app: order }
-  ports:
-    - { name: service, port: 16006 }
-    - { name: peers, port: 16016 }
-    - { name: admin, port: 16026 }
----
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -73,14 +59,13 @@ spec:
           imagePullPolicy: IfNotPresent
           # The same command at every start. A replica with an empty volume waits without a vote (docs/adr/0010).
           command: [bazaar-order-raft]
+          envFrom: [configMapRef: { name: environment }]
           env:
             - name: BAZAAR_ORDER_ID
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } }
-            - { name: BAZAAR_ORDER_SERVICE, value: "0.0.0.0:16006" }
-            - { name: BAZAAR_ORDER_PEERS, value: "0.0.0.0:16016" }
-            - { name: BAZAAR_ORDER_ADMIN, value: "0.0.0.0:16026" }
-            # Plain HTTP: the network policies restrict who can connect. For TLS, see docs/security.md.
-            - { name: BAZAAR_INSECURE, value: "true" }
+            - { name: BAZAAR_ORDER_SERVICE, value: "[::]:16006" }
+            - { name: BAZAAR_ORDER_PEERS, value: "[::]:16016" }
+            - { name: BAZAAR_ORDER_ADMIN, value: "[::]:16026" }
             - { name: BAZAAR_LOG_FORMAT, value: json }
           ports:
             - { name: service, containerPort: 16006 }
@@ -99,6 +84,7 @@ spec:
             # Opening a large data directory takes time.
             httpGet: { path: /livez, port: service }
             periodSeconds: 2
+            timeoutSeconds: 3
             failureThreshold: 150
           resources:
             requests: { cpu: 500m, memory: 512Mi }

@@ -1,17 +1,20 @@
-# Creates the cluster when all three replicas are new. It can run again without changing anything (docs/adr/0010).
-apiVersion: batch/v1
-kind: Job
+# The pod for operators: kubectl --namespace bazaar exec deployment/toolbox -- bazaar status
+# It also creates the cluster when all three replicas are new, and changes nothing otherwise (docs/adr/0010). A Job could do
+# that too, but Kubernetes rejects a new image or configuration for a Job.
+apiVersion: apps/v1
+kind: Deployment
 metadata:
-  name: init
+  name: toolbox
 spec:
-  backoffLimit: 10
-  # Kubernetes does not allow changes to a job, so remove it in time for the next version.
-  ttlSecondsAfterFinished: 60
+  replicas: 1
+  selector:
+    matchLabels: { app: toolbox }
   template:
     metadata:
-      labels: { app: init }
+      labels: { app: toolbox }
     spec:
-      restartPolicy: OnFailure
+      # As process 1, 'sleep' ignores SIGTERM.
+      terminationGracePeriodSeconds: 1
       automountServiceAccountToken: false
       enableServiceLinks: false
       securityContext:
@@ -20,19 +23,24 @@ spec:
         runAsGroup: 10001
         seccompProfile: { type: RuntimeDefault }
       containers:
-        - name: init
+        - name: toolbox
           image: stock-bazaar
           imagePullPolicy: IfNotPresent
-          command: [bazaar, init, --wait-s, "300"]
+          # Not in an init container, because operators need this pod most when the replicas are down.
+          command: [sh, -c, "until bazaar init --wait-s 300; do sleep 5; done; exec sleep infinity"]
+          envFrom: [configMapRef: { name: environment }]
           resources:
             requests: { cpu: 10m, memory: 32Mi }
-            limits: { memory: 128Mi }
+            limits: { memory: 512Mi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: cluster, mountPath: /etc/bazaar, readOnly: true }
+            - { name: scratch, mountPath: /var/lib/bazaar }
       volumes:
+        - name: scratch
+          emptyDir: {}
         - name: cluster
           configMap: { name: cluster }

@@ -15,9 +15,12 @@ fn read(path: &str) -> Result<String> {
 /// The contents of all deployment files.
 fn all_files() -> Result<Vec<String>> {
     let mut texts = vec![read("compose.yaml")?, read(".env")?, read("Dockerfile")?];
-    for folder in ["compose", "systemd", "kubernetes"] {
+    for folder in ["compose", "systemd", "kubernetes", "kubernetes/secure", "kubernetes/single-node"] {
         for entry in fs::read_dir(project().join("deploy").join(folder))? {
-            texts.push(fs::read_to_string(entry?.path())?);
+            let path = entry?.path();
+            if path.is_file() {
+                texts.push(fs::read_to_string(path)?);
+            }
         }
     }
     Ok(texts)
@@ -99,13 +102,27 @@ fn systemd_restarts_failed_services_without_a_limit() -> Result<()> {
 fn kubernetes_files_have_three_replicas_and_the_default_stocks() -> Result<()> {
     let config = ClusterConfig::parse(&read("deploy/kubernetes/cluster.toml")?)?;
     for replica in &config.replicas {
-        ensure!(replica.peers.host() == format!("order-{}.order", replica.id), "{}", replica.peers);
+        ensure!(replica.peers.host() == format!("order-{}", replica.id), "{}", replica.peers);
     }
     ensure!(config.replicas.len() == 3);
     ensure!(
         read("deploy/kubernetes/stocks.toml")? == read("config/stocks.toml")?,
         "deploy/kubernetes/stocks.toml differs from config/stocks.toml"
     );
+    Ok(())
+}
+
+#[test]
+fn kubernetes_addresses_are_services_that_outlast_their_pods() -> Result<()> {
+    let config = ClusterConfig::parse(&read("deploy/kubernetes/cluster.toml")?)?;
+    let services = read("deploy/kubernetes/services.yaml")?;
+    let replicas = config.replicas.iter().flat_map(|replica| [&replica.service, &replica.peers, &replica.admin]);
+    for address in replicas.chain([&config.catalog.service]) {
+        let service = services.split("---").find(|service| service.contains(&format!("  name: {}\n", address.host())));
+        let service = service.with_context(|| format!("{address} is not a service"))?;
+        ensure!(service.contains(&format!("port: {} ", address.port())), "the service lacks the port of {address}");
+        ensure!(!service.contains("clusterIP: None"), "{address} would change its IP address with every new pod");
+    }
     Ok(())
 }
 

@@ -1,0 +1,56 @@
+# TLS and tokens. Run ./create-secrets first. Each container sees only its own key, and authority.key stays on this machine.
+apiVersion: kustomize.config.k8s.io/v1alpha1
+kind: Component
+secretGenerator:
+  # These names get a hash of the content, so renewed certificates restart the pods one by one.
+  - name: order-tls
+    files:
+      - secrets/authority.pem
+      - secrets/replica-1.pem
+      - secrets/replica-1.key
+      - secrets/replica-2.pem
+      - secrets/replica-2.key
+      - secrets/replica-3.pem
+      - secrets/replica-3.key
+  - name: catalog-tls
+    files: [secrets/authority.pem, own.pem=secrets/catalog.pem, own.key=secrets/catalog.key]
+  - name: frontend-tls
+    files: [secrets/authority.pem, own.pem=secrets/frontend.pem, own.key=secrets/frontend.key]
+  - name: operator
+    files: [secrets/authority.pem, own.pem=secrets/operator.pem, own.key=secrets/operator.key, secrets/operator.token]
+  # This name stays the same, so the processes load changed tokens without a restart.
+  - name: tokens
+    files: [secrets/tokens.toml]
+    options: { disableNameSuffixHash: true }
+configMapGenerator:
+  # Replaces BAZAAR_INSECURE, so that no process can start without TLS.
+  - name: environment
+    behavior: replace
+    literals:
+      - BAZAAR_URL=https://bazaar
+      - BAZAAR_TLS_AUTHORITY=/etc/bazaar-tls/authority.pem
+      - BAZAAR_TLS_CERTIFICATE=/etc/bazaar-tls/own.pem
+      - BAZAAR_TLS_KEY=/etc/bazaar-tls/own.key
+      - BAZAAR_TOKENS=/etc/bazaar-tokens/tokens.toml
+patches:
+  - path: pods.yaml
+  - target: { kind: Service, name: bazaar }
+    patch: |
+      - { op: replace, path: /spec/ports/0/port, value: 443 }
+  - target: { kind: StatefulSet|Deployment, name: order|catalog|frontend|toolbox }
+    patch: |
+      - op: add
+        path: /spec/template/spec/volumes/-
+        value: { name: tokens, secret: { secretName: tokens } }
+      - op: add
+        path: /spec/template/spec/containers/0/volumeMounts/-
+        value: { name: tokens, mountPath: /etc/bazaar-tokens, readOnly: true }
+  # Internal listeners require a client certificate, which the kubelet's HTTP probes cannot present.
+  - target: { kind: StatefulSet, name: order|catalog }
+    patch: |
+      - { op: remove, path: /spec/template/spec/containers/0/startupProbe/httpGet }
+      - { op: remove, path: /spec/template/spec/containers/0/livenessProbe/httpGet }
+      - { op: remove, path: /spec/template/spec/containers/0/readinessProbe/httpGet }
+      - { op: add, path: /spec/template/spec/containers/0/startupProbe/exec, value: { command: [bazaar, ready, --live] } }
+      - { op: add, path: /spec/template/spec/containers/0/livenessProbe/exec, value: { command: [bazaar, ready, --live] } }
+      - { op: add, path: /spec/template/spec/containers/0/readinessProbe/exec, value: { command: [bazaar, ready] } }
