@@ -284,29 +284,16 @@ impl Ledger {
             SubscriptionState::Same | SubscriptionState::Unknown => {}
         }
         // The leader knows nothing of frontends, and waits only for the catalog's lease. So theirs must end first (R2).
+        // This also stops the renewals of a frontend that does not acknowledge (R14): all newer leases of the catalog have
+        // the pending change in their floor, and cannot be used before it is exposed.
         let Some(remaining) = self.own_lease(now) else { return FrontendLease::Refused };
         // After a crash, the next incarnation is silent for only one TTL (R6).
         let duration = remaining.min(self.leases.ttl());
-        // A frontend that renews but does not acknowledge could block the change forever. Its lease therefore ends one
-        // TTL after the invalidation, as if it had crashed at that moment (R14).
-        let unacknowledged = self.unacknowledged_for(request.frontend, now);
-        let duration = duration.min(self.leases.ttl().saturating_sub(unacknowledged));
-        if duration.is_zero() {
-            return FrontendLease::Refused;
-        }
         // The recorded end includes the margin, because the frontend's clock may be slower than this one.
         if self.frontends.record(request, now.plus(self.leases.granted(duration))) {
             FrontendLease::Granted(duration)
         } else {
             FrontendLease::Refused
-        }
-    }
-
-    /// How long the pending change has waited for this frontend; zero if it does not.
-    fn unacknowledged_for(&self, frontend: u128, now: MonotonicTime) -> Duration {
-        match &self.pending {
-            Some(pending) if pending.waiting.contains_key(&frontend) => now.since(pending.started),
-            _ => Duration::ZERO,
         }
     }
 

@@ -276,10 +276,10 @@ fn a_request_from_an_older_session_is_ignored() {
 
 #[test]
 fn a_frontend_that_renews_but_never_acknowledges_delays_a_change_for_one_lease() {
-    let mut ledger = ledger();
-    ledger.lease_granted("c1", at(2_000), Duration::from_secs(20), 10, at(2_000));
+    let mut ledger = leased_ledger(2_000);
     lease(&mut ledger, 2_000);
     change_a(&mut ledger, 11, 2_000);
+    ledger.lease_granted("c1", at(2_500), Duration::from_secs(1), 11, at(2_500));
     assert_eq!(lease(&mut ledger, 2_600), granted(400));
     assert_eq!(lease(&mut ledger, 3_000), Refused);
     assert_eq!(ledger.advance(at(3_000)), Advance::Waits(at(3_100)));
