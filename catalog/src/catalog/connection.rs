@@ -36,7 +36,10 @@ impl Catalog {
         self.frontends.lock().connect(frontend, location.clone(), link.sender(), self.clock.now());
         while let Some((message, cause)) = link.receive().await {
             match message {
-                FrontendToCatalog::Renew { asked_at, request } => link.offer(&self.renew(frontend, asked_at, request)),
+                FrontendToCatalog::Renew { asked_at, request, lists_stall } => {
+                    self.frontends.lock().set_lists_stall(frontend, lists_stall);
+                    link.offer(&self.renew(frontend, asked_at, request));
+                }
                 FrontendToCatalog::Acknowledge(ack) => {
                     // It does not count if the frontend is in another session (R7). Its next renewal ends the wait then.
                     self.update(|ledger, _| ledger.acknowledge(ack));

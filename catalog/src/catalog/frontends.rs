@@ -37,6 +37,8 @@ struct Connection {
     link: LinkSender<CatalogToFrontend>,
     /// When it was last seen open.
     open_at: MonotonicTime,
+    /// As the frontend has last reported it.
+    lists_stall: bool,
 }
 
 pub(super) struct Frontends {
@@ -71,10 +73,16 @@ impl Frontends {
             link.send(&CatalogToFrontend::Invalidate(send.batch.clone()), None);
         }
         self.budgets.entry(location.clone()).or_insert_with(|| DelayBudget::new(self.leases, now));
-        if let Some(replaced) = self.connections.insert(frontend, Connection { location, link, open_at: now }) {
+        if let Some(replaced) =
+            self.connections.insert(frontend, Connection { location, link, open_at: now, lists_stall: false })
+        {
             // Otherwise the lease could be renewed over a connection that invalidations no longer take (R14).
             replaced.link.close();
         }
+    }
+
+    pub(super) fn set_lists_stall(&mut self, frontend: u128, lists_stall: bool) {
+        self.connections.entry(frontend).and_modify(|connection| connection.lists_stall = lists_stall);
     }
 
     /// Forgets a frontend that has stopped cleanly, with its earlier incarnations.
@@ -178,7 +186,8 @@ impl Frontends {
         let mut all = Vec::new();
         for (location, budget) in &self.budgets {
             let own = self.connections.values().filter(|connection| connection.location == *location);
-            let Some(Connection { link, .. }) = own.max_by_key(|connection| connection.link.is_open()) else {
+            let Some(Connection { link, lists_stall, .. }) = own.max_by_key(|connection| connection.link.is_open())
+            else {
                 continue;
             };
             let round_trip = link.round_trip().unwrap_or_default();
@@ -193,6 +202,8 @@ impl Frontends {
                 let millis = round_trip.as_millis();
                 status.problem =
                     Some(format!("gets no lease, because it is too far from the catalog (round trip {millis} ms)"));
+            } else if *lists_stall && status.problem.is_none() {
+                status.problem = Some("receives no lists from the catalog; check the MTU between them".into());
             }
             all.push(FrontendStatus { public: location.public.to_string(), link: status });
         }

@@ -93,7 +93,7 @@ async fn a_trade_is_exposed_only_after_the_subscribed_frontend_has_acknowledged_
     let (frontend, session, name) = (9, 1, StockName::new("GameStart").unwrap());
     let mut link = catalog.connect(frontend).await;
     let request = Some(SubscribeRequest { frontend, session });
-    link.send(&FrontendToCatalog::Renew { asked_at: Duration::ZERO, request }, None);
+    link.send(&FrontendToCatalog::Renew { asked_at: Duration::ZERO, request, lists_stall: false }, None);
     // Only stocks that a frontend may have cached are invalidated.
     link.send(&FrontendToCatalog::Fetch([false, true].map(|for_cache| Fetch { name, for_cache }).into()), None);
     link.receive().await.unwrap();

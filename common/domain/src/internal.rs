@@ -234,6 +234,8 @@ pub enum FrontendToCatalog {
     Renew {
         asked_at: Duration,
         request: Option<SubscribeRequest>,
+        /// For the status: a list of stocks from the catalog has stalled recently.
+        lists_stall: bool,
     },
     Acknowledge(InvalidationAck),
     /// At most [`FETCHES_MAX`] lookups. The catalog responds to these messages in order.

@@ -76,7 +76,8 @@ impl LinkTask {
                     // The lease counts from before the request is sent, so it ends here before it ends for the catalog.
                     let now = lookups.clock.now();
                     lookups.catalog.routing().asked(now);
-                    link.offer(&FrontendToCatalog::Renew { asked_at: now.since_origin(), request });
+                    let lists_stall = lookups.catalog.routing().lists_stall(now);
+                    link.offer(&FrontendToCatalog::Renew { asked_at: now.since_origin(), request, lists_stall });
                 }
                 // A lookup never joins a message that has been sent, so the catalog reads after it has begun (R11).
                 1.. = self.queue.recv_many(&mut queued, FETCHES_MAX), if in_flight.len() < FETCH_MESSAGES_MAX => {

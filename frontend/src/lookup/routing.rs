@@ -14,7 +14,7 @@ const QUICK: Duration = Duration::from_millis(10);
 /// While the catalog is slow, one lookup measures the leader this often.
 const MEASURE_LEADER_EVERY: Duration = Duration::from_secs(1);
 /// After a list from the catalog has stalled, lists come from the leader for this long.
-const AVOID_LISTS_FOR: Duration = Duration::from_secs(60);
+const AVOID_LISTS_FOR: Duration = Duration::from_secs(30);
 const UNANSWERED_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,8 +97,12 @@ impl Routing {
         self.avoid_lists_until = now.plus(AVOID_LISTS_FOR);
     }
 
+    pub(crate) fn lists_stall(&self, now: MonotonicTime) -> bool {
+        now < self.avoid_lists_until
+    }
+
     pub(crate) fn first_for_list(&mut self, need: Need, now: MonotonicTime) -> Source {
-        if now < self.avoid_lists_until { Source::Leader } else { self.first(need, now) }
+        if self.lists_stall(now) { Source::Leader } else { self.first(need, now) }
     }
 
     pub(crate) fn first(&mut self, need: Need, now: MonotonicTime) -> Source {

@@ -316,7 +316,7 @@ async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Respons
             match message {
                 _ if world.catalog_is_silent => {}
                 FrontendToCatalog::Hello { public, .. } => world.link = Some((link.sender(), public)),
-                FrontendToCatalog::Renew { asked_at, request } => {
+                FrontendToCatalog::Renew { asked_at, request, .. } => {
                     let lease = match world.lease_millis {
                         0 => FrontendLease::Refused,
                         millis => FrontendLease::Granted(Duration::from_millis(millis)),
