@@ -46,6 +46,13 @@ impl Gate {
         self.changed.send_replace(term);
     }
 
+    /// See [`Release::earlier_leases_end`].
+    pub fn earlier_leases_end(&self, term: u64, end: std::time::Instant) {
+        if self.lock().earlier_leases_end(term, self.clock.at(end)) {
+            self.changed.send_modify(|_| {});
+        }
+    }
+
     /// The term in which this replica leads.
     pub fn term(&self) -> Option<u64> {
         self.lock().term()
@@ -64,6 +71,10 @@ impl Gate {
         let mut release = self.lock();
         if release.term() != Some(term) {
             // A quorum in one term says nothing about who leads in another.
+            return None;
+        }
+        if quorum_ack_sent_at < self.clock.instant(MonotonicTime::ZERO) {
+            // The clock would round this time up to its start, which would make the lease too long.
             return None;
         }
         let floor = committed.max(self.state.applied_index());

@@ -59,6 +59,16 @@ impl Release {
         self.grants.clear();
     }
 
+    /// A quorum has reported that no lease from before `term` lasts beyond `end` (R4). Returns whether that shortens
+    /// the wait.
+    pub fn earlier_leases_end(&mut self, term: u64, end: MonotonicTime) -> bool {
+        let is_sooner = self.term == Some(term) && end < self.predecessors_until;
+        if is_sooner {
+            self.predecessors_until = end;
+        }
+        is_sooner
+    }
+
     /// This replica no longer leads, so it releases nothing without the catalog's acknowledgement.
     pub fn follow(&mut self) {
         self.term = None;

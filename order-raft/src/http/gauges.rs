@@ -1,6 +1,6 @@
 //! Sets the gauges that describe the current state of the replica.
 
-use std::{collections::BTreeSet, time::Instant};
+use std::collections::BTreeSet;
 
 use bazaar_domain::{ReplicaId, api::Role};
 use bazaar_service::telemetry::process::note_disk;
@@ -43,7 +43,7 @@ fn update_status(admin: &Admin) {
     ORDERS.gauge().set(health.orders as f64);
     let leads = status.role == Role::Leader;
     RELEASED_INDEX.gauge().set(if leads { admin.gate.released() as f64 } else { 0.0 });
-    let age = status.quorum_ack_at(Instant::now()).map(|at| at.elapsed().as_secs_f64());
+    let age = status.quorum_ack.map(|at| at.elapsed().as_secs_f64());
     QUORUM_ACK_AGE.gauge().set(age.unwrap_or(f64::NAN));
 }
 

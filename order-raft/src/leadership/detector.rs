@@ -30,11 +30,9 @@ use crate::{
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// A check that runs later than this means that this replica was suspended, not that the leader is silent.
 const CHECK_LATE: Duration = Duration::from_millis(100);
-/// Time for a connection attempt to the leader's port.
+/// Time for a connection attempt to the leader's port. This and the other timeouts grow with the round trip.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
-/// Refused connection attempts in a row after which the leader's process counts as dead.
-const REFUSALS_NEEDED: usize = 2;
-/// Pause between two connection attempts.
+/// The leader's process counts as dead if two connection attempts are refused that begin this far apart.
 const PROBE_PAUSE: Duration = Duration::from_millis(2);
 /// Time for another voter to answer whether it has lost the leader.
 const ASK_TIMEOUT: Duration = Duration::from_millis(50);
@@ -156,26 +154,34 @@ impl Detector {
     async fn check_leader(&mut self) {
         let report = self.raft.metrics().borrow_watched().clone();
         let Some(leader) = Leader::followed(&report) else { return };
-        let exited = match self.liveness.state(leader.id) {
-            PeerState::Alive => {
-                self.ask_pause = ASK_PAUSE_MIN;
-                return;
-            }
-            // The leader's machine is up, but nothing listens on its port: the process is gone.
-            PeerState::Disconnected if refuses_connections(&leader.address).await => true,
-            // The port is still open: the leader may be alive, or about to exit.
-            PeerState::Disconnected => return tokio::time::sleep(DISCONNECTED_PAUSE).await,
-            // The leader hangs, has lost power, or is cut off. From here that looks the same as a fault of this
-            // replica's own link, so only the other voters can tell.
-            PeerState::Silent => false,
-        };
+        let state = self.liveness.state(leader.id);
+        if state == PeerState::Alive {
+            self.ask_pause = ASK_PAUSE_MIN;
+            return;
+        }
+        let peers = self.network.peers();
         // The attempt must outlast the pause within it, or the timeout would cut every long pause short.
-        let limit = ATTEMPT_TIMEOUT.max(self.ask_pause * 2);
-        let _ = tokio::time::timeout(limit, self.replace(&leader, exited)).await;
+        let work = ATTEMPT_TIMEOUT.max(self.ask_pause * 2);
+        let limit = leader.others.iter().map(|(id, _)| peers.get(*id).timeout(work)).fold(work, Duration::max);
+        // Try the port and ask the others at the same time, because each takes a round trip.
+        let refuses = async {
+            state == PeerState::Disconnected
+                && refuses_connections(&leader.address, peers.get(leader.id).timeout(PROBE_TIMEOUT)).await
+        };
+        let (exited, replies) = tokio::join!(refuses, self.ask_others(&leader));
+        // If the leader's machine is up but nothing listens on its port, the process is gone. If the leader is silent,
+        // it hangs, has lost power, or is cut off. That looks the same as a fault of this replica's own link, so only
+        // the other voters can tell.
+        if exited || self.liveness.is_overdue(leader.id) {
+            let _ = tokio::time::timeout(limit, self.replace(&leader, exited, replies)).await;
+        } else {
+            // The port is still open: the leader may be alive, or about to exit.
+            tokio::time::sleep(DISCONNECTED_PAUSE).await;
+        }
     }
 
     /// Asks the other voters until a majority has lost the leader, and starts an election if it is this replica's turn.
-    async fn replace(&mut self, leader: &Leader, exited: bool) {
+    async fn replace(&mut self, leader: &Leader, exited: bool, mut replies: Vec<(RaftId, LeaderLost)>) {
         let mut metrics = self.raft.metrics();
         while self.liveness.state(leader.id) != PeerState::Alive {
             let Ok((vote, last_log_id)) = RaftPeer::position(&self.raft).await else { return };
@@ -183,7 +189,6 @@ impl Detector {
             if vote != leader.vote {
                 return;
             }
-            let replies = self.ask_others(leader).await;
             let own = metrics.borrow_watched().id;
             match next_action((last_log_id, own), &replies, leader.voters) {
                 Action::Campaign => {
@@ -214,10 +219,11 @@ impl Detector {
                     tokio::time::sleep(pause).await;
                 }
             }
+            replies = self.ask_others(leader).await;
         }
     }
 
-    async fn ask_others(&mut self, leader: &Leader) -> Vec<(RaftId, LeaderLost)> {
+    async fn ask_others(&self, leader: &Leader) -> Vec<(RaftId, LeaderLost)> {
         let questions = leader.others.iter().map(|(id, member)| {
             let question = self.network.ask_leader_lost(*id, member, leader.vote, ASK_TIMEOUT);
             async move { Some((*id, question.await?)) }
@@ -229,17 +235,16 @@ impl Detector {
 
 /// Whether the port at `address` is closed. A slow or disconnected machine does not refuse connections; it does not
 /// answer.
-async fn refuses_connections(address: &str) -> bool {
-    for refusals in 1..=REFUSALS_NEEDED {
-        match tokio::time::timeout(PROBE_TIMEOUT, dns::connect(address)).await {
-            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {}
-            _ => return false,
-        }
-        if refusals < REFUSALS_NEEDED {
-            tokio::time::sleep(PROBE_PAUSE).await;
-        }
-    }
-    true
+async fn refuses_connections(address: &str, limit: Duration) -> bool {
+    let refuses = || async move {
+        let attempt = tokio::time::timeout(limit, dns::connect(address)).await;
+        matches!(attempt, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
+    };
+    let again = async {
+        tokio::time::sleep(PROBE_PAUSE).await;
+        refuses().await
+    };
+    tokio::join!(refuses(), again) == (true, true)
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! Decides when a leader hands over to a replica with a higher number, if the configuration prefers that. Without I/O.
+//! Decides when a leader hands over to a replica with a higher number, if the configuration prefers that, or to one
+//! with a better place in the network. Without I/O.
 
 use std::time::{Duration, Instant};
 
@@ -50,14 +51,79 @@ impl Preference {
     }
 }
 
+/// A follower must be better placed for this time without interruption. It doubles with each handover, up to
+/// [`BETTER_MAX`]: if it is the leader's own traffic that slows its link, every follower looks better.
+const BETTER_MIN: Duration = Duration::from_secs(1);
+const BETTER_MAX: Duration = Duration::from_secs(600);
+const BACKOFF_RESET: Duration = Duration::from_secs(3_600);
+/// A smaller gain is not worth an election.
+const GAIN_MIN: Duration = Duration::from_millis(3);
+
+/// Compares the leader's round trip to a quorum with that of its best follower. It outlives terms.
+#[derive(Debug, Default)]
+pub struct Placement {
+    better_since: Option<Instant>,
+    /// The last handover, and how long a follower had to be better for it.
+    moved: Option<(Instant, Duration)>,
+    /// The moving average of how late this process runs its timers.
+    lateness: Duration,
+}
+
+impl Placement {
+    pub fn note_lateness(&mut self, lateness: Duration) {
+        self.lateness = (self.lateness * 7 + lateness) / 8;
+    }
+
+    /// There is nothing to compare right now.
+    pub fn interrupt(&mut self) {
+        self.better_since = None;
+    }
+
+    /// Whether a leader that reaches a quorum in `own` should now hand over to a follower that does in `theirs`.
+    pub fn should_move(&mut self, own: Duration, theirs: Duration, now: Instant) -> bool {
+        // A busy leader measures long round trips, because a probe waits for its thread several times. Any successor
+        // would be as busy.
+        if own < theirs.saturating_mul(2).saturating_add(GAIN_MIN + self.lateness * 4) {
+            self.interrupt();
+            return false;
+        }
+        let since = *self.better_since.get_or_insert(now);
+        let wait = match self.moved {
+            Some((at, wait)) if since - at < BACKOFF_RESET => (wait * 2).min(BETTER_MAX),
+            _ => BETTER_MIN,
+        };
+        if now - since < wait {
+            return false;
+        }
+        self.moved = Some((now, wait));
+        self.interrupt();
+        true
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::{Duration, Instant};
 
-    use super::Preference;
+    use super::{Placement, Preference};
     use crate::raft::types::RaftId;
 
     const THIRD: RaftId = RaftId { replica: 3, incarnation: 0 };
+
+    /// The seconds in which a leader with these times, in milliseconds, hands over.
+    fn moves(own: u64, theirs: u64, lateness: u64) -> Vec<u64> {
+        let [own, theirs, lateness] = [own, theirs, lateness].map(Duration::from_millis);
+        let (mut placement, start) = (Placement { lateness, ..Placement::default() }, Instant::now());
+        (0..20).filter(|second| placement.should_move(own, theirs, start + Duration::from_secs(*second))).collect()
+    }
+
+    #[test]
+    fn only_a_distant_leader_moves_and_less_often_each_time() {
+        assert_eq!(moves(60, 1, 1), [1, 4, 9, 18]);
+        assert!(moves(200, 120, 1).is_empty(), "all are far apart");
+        assert!(moves(3, 0, 1).is_empty(), "the gain is small");
+        assert!(moves(60, 1, 20).is_empty(), "the leader is busy");
+    }
 
     #[test]
     fn the_leader_hands_over_only_to_a_replica_that_stays_healthy() {

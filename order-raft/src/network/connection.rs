@@ -12,26 +12,35 @@ use futures::{
     SinkExt, StreamExt,
     stream::{SplitSink, SplitStream},
 };
+use openraft::{
+    RPCTypes,
+    errors::{NetworkError, RPCError, Timeout, Unreachable},
+};
 use parking_lot::Mutex;
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::{
-    frame::{self, Call, Channel, Frames, Hello, HelloReply, PEER_FRAME_BYTES_MAX, Reply, Request, Response},
-    reachability::Dialer,
-    snapshot_send::SNAPSHOT_IDLE_TIMEOUT,
+    frame::{
+        self, Call, Channel, Frames, Hello, HelloReply, LARGE_FRAME_BYTES, PEER_FRAME_BYTES_MAX, PROGRESS_ID, Reply,
+        Request, Response,
+    },
+    peers::Peer,
 };
-use crate::raft::types::RaftId;
+use crate::raft::types::{RaftId, TypeConfig};
 
 const QUEUED_FRAMES_MAX: usize = 64;
-/// Time to connect, including the reply to the hello.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection is closed if replies are due and nothing arrives for this time. TCP alone needs many seconds to detect
-/// that packets are lost, and then retransmits rarely. A new connection works as soon as the network does.
-const SILENCE_MAX: Duration = Duration::from_millis(500);
+/// Time to connect, including the reply to the hello: three round trips, of which none may have been measured yet.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Of that, the time for TCP. The kernel repeats its first packet after one second, and then less often.
+const TCP_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const SILENCE_CHECK_EVERY: Duration = Duration::from_millis(100);
+/// Additional silence while large frames are under way. TLS delivers them in records of 16 KiB, which take two seconds
+/// at 64 kbit/s. They also fill queues, so that packets are lost, and a new connection would send them all again.
+const LARGE_FRAME_SILENCE: Duration = Duration::from_secs(2);
 /// Queued frames are written together up to this size.
 const WRITE_GATHER_BYTES: usize = 256 * 1024;
 
@@ -56,8 +65,12 @@ type ReplySender = oneshot::Sender<Result<Reply, String>>;
 struct PendingCalls {
     last_id: u64,
     senders: HashMap<u64, ReplySender>,
-    /// Since when replies are due and nothing has arrived.
-    silent_since: Option<Instant>,
+    /// The number of missing replies, including those that nobody waits for any more.
+    due: usize,
+    /// The last call with a large frame, until its reply arrives.
+    large: Option<u64>,
+    /// For how long replies have been due and nothing has arrived.
+    silence: Duration,
 }
 
 /// Shared by the connection, its task and its calls.
@@ -65,37 +78,55 @@ struct Shared {
     /// `None` once the connection is closed.
     calls: Mutex<Option<PendingCalls>>,
     closed: CancellationToken,
-    silence_max: Duration,
 }
 
 impl Shared {
-    /// Adds a call and returns its id; `None` if the connection is closed or silent for too long.
-    fn register(&self, sender: ReplySender, now: Instant) -> Option<u64> {
-        // No timer watches the connection; the next call finds the silence. Closing fails all waiting calls, so that
-        // their callers reconnect.
-        if self.is_silent(now) {
-            self.close();
-        }
+    /// Adds a call and returns its id; `None` if the connection is closed.
+    fn register(&self, sender: ReplySender) -> Option<u64> {
         let mut calls = self.calls.lock();
         let calls = calls.as_mut()?;
         calls.last_id += 1;
         calls.senders.insert(calls.last_id, sender);
-        // Keep an earlier time. Otherwise frequent calls would hide that none of them gets a reply.
-        calls.silent_since.get_or_insert(now);
         Some(calls.last_id)
     }
 
-    fn is_silent(&self, now: Instant) -> bool {
-        let silent_since = self.calls.lock().as_ref().and_then(|calls| calls.silent_since);
-        silent_since.is_some_and(|since| now.saturating_duration_since(since) > self.silence_max)
+    fn sent(&self, id: u64, bytes: usize) {
+        if let Some(calls) = self.calls.lock().as_mut() {
+            calls.due += 1;
+            if bytes > LARGE_FRAME_BYTES {
+                calls.large = Some(id);
+            }
+        }
     }
 
-    fn complete(&self, response: Response, now: Instant) {
+    /// Returns when replies are due and nothing has arrived for too long. TCP alone needs many seconds to detect that
+    /// packets are lost, and then retransmits rarely. A new connection works as soon as the network does.
+    async fn silence(&self, peer: &Peer, work: Duration) {
+        loop {
+            sleep(SILENCE_CHECK_EVERY).await;
+            if let Some(calls) = self.calls.lock().as_mut()
+                && calls.due > 0
+            {
+                // Count checks instead of reading the clock, so that a pause of this process is not blamed on the peer.
+                calls.silence += SILENCE_CHECK_EVERY;
+                let transfer = if calls.large.is_some() { LARGE_FRAME_SILENCE } else { Duration::ZERO };
+                if calls.silence > peer.timeout(work) + transfer {
+                    return;
+                }
+            }
+        }
+    }
+
+    fn complete(&self, response: Response) {
         let mut calls = self.calls.lock();
         let Some(calls) = calls.as_mut() else { return };
+        calls.silence = Duration::ZERO;
+        if response.id == PROGRESS_ID {
+            return;
+        }
+        calls.due = calls.due.saturating_sub(1);
+        calls.large.take_if(|id| *id == response.id);
         let sender = calls.senders.remove(&response.id);
-        // Replies arrive in the order of the calls, so after the reply to the last call nothing is due.
-        calls.silent_since = if response.id < calls.last_id { Some(now) } else { None };
         if let Some(sender) = sender {
             // This fails if the caller has given up.
             let _ = sender.send(response.reply);
@@ -116,21 +147,26 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    /// Connects to `address` (`host:port`) and runs the handshake.
-    pub(super) async fn open(address: &str, hello: &Hello, connector: &Connector) -> Result<Self, CallError> {
+    /// Connects and runs the handshake.
+    pub(super) async fn open(endpoint: &Endpoint) -> Result<Self, CallError> {
+        let Endpoint { address, hello, peer, .. } = endpoint;
         let unreachable = |why: String| {
             CallError::Unreachable(format!("replica {} at {address} cannot be reached: {why}", hello.to.replica))
         };
-        match timeout(CONNECT_TIMEOUT, handshake(address, hello, connector)).await {
-            Err(_) => Err(unreachable(format!("no answer within {CONNECT_TIMEOUT:?}"))),
-            Ok(Err(error)) => Err(unreachable(error.to_string())),
-            Ok(Ok(frames)) => Ok(Self::run(frames, silence_max(hello.channel))),
-        }
+        let attempt = async {
+            match timeout(CONNECT_TIMEOUT, handshake(endpoint)).await {
+                Err(_) => Err(unreachable(format!("no answer within {CONNECT_TIMEOUT:?}"))),
+                Ok(Err(error)) => Err(unreachable(error.to_string())),
+                Ok(Ok(frames)) => Ok(Self::run(frames, Arc::clone(peer), endpoint.work_max)),
+            }
+        };
+        let dialer = if hello.channel == Channel::Probes { &peer.probe_dialer } else { &peer.dialer };
+        dialer.open(attempt).await
     }
 
-    fn run(frames: Frames, silence_max: Duration) -> Self {
+    fn run(frames: Frames, peer: Arc<Peer>, work_max: Duration) -> Self {
         let calls = Mutex::new(Some(PendingCalls::default()));
-        let shared = Arc::new(Shared { calls, closed: CancellationToken::new(), silence_max });
+        let shared = Arc::new(Shared { calls, closed: CancellationToken::new() });
         let (sender, queued) = mpsc::channel(QUEUED_FRAMES_MAX);
         let (sink, stream) = frames.split();
         let in_task = Arc::clone(&shared);
@@ -138,6 +174,7 @@ impl Connection {
             let result = tokio::select! {
                 result = write(sink, queued) => result,
                 result = read(stream, &in_task) => result,
+                () = in_task.silence(&peer, work_max) => Err(io::ErrorKind::TimedOut.into()),
                 () = in_task.closed.cancelled() => Ok(()),
             };
             tracing::debug!(?result, "connection to a peer closed");
@@ -147,24 +184,33 @@ impl Connection {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.shared.closed.is_cancelled() || self.shared.is_silent(Instant::now())
+        self.shared.closed.is_cancelled()
+    }
+
+    pub(super) async fn closed(&self) {
+        self.shared.closed.cancelled().await;
     }
 
     /// Sends a call. The peer receives calls in the order in which they start.
     pub(super) async fn start(&self, call: Call) -> Result<CallInFlight, CallError> {
-        let started = Instant::now();
         let (sender, reply) = oneshot::channel();
         // Register before sending, so that the reply always finds its caller. Dropping `in_flight` removes the entry
         // again, also on the errors below.
-        let id = self.shared.register(sender, started).ok_or_else(broken)?;
-        let in_flight = CallInFlight { id, reply, shared: Arc::clone(&self.shared), started };
+        let id = self.shared.register(sender).ok_or_else(broken)?;
+        let in_flight = CallInFlight { id, reply, shared: Arc::clone(&self.shared) };
         let bytes = frame::encode(&Request { id, call });
         if bytes.len() > PEER_FRAME_BYTES_MAX {
             let text = format!("a frame has {} bytes, but at most {PEER_FRAME_BYTES_MAX} are allowed", bytes.len());
             return Err(CallError::Broken(text));
         }
-        self.frames.send(bytes).await.map_err(|_| broken())?;
+        let place = self.frames.reserve().await.map_err(|_| broken())?;
+        self.shared.sent(id, bytes.len());
+        place.send(bytes);
         Ok(in_flight)
+    }
+
+    pub(super) async fn call(&self, call: Call) -> Result<Reply, CallError> {
+        self.start(call).await?.reply().await
     }
 }
 
@@ -178,19 +224,17 @@ pub(super) struct CallInFlight {
     id: u64,
     reply: oneshot::Receiver<Result<Reply, String>>,
     shared: Arc<Shared>,
-    started: Instant,
 }
 
 impl CallInFlight {
-    /// Waits for the reply until `limit` after the start of the call.
-    pub(super) async fn reply(mut self, limit: Duration) -> Result<Reply, CallError> {
-        match timeout_at(self.started + limit, &mut self.reply).await {
-            Ok(Ok(Ok(reply))) => Ok(reply),
+    /// Waits for the reply for as long as the connection makes progress.
+    pub(super) async fn reply(mut self) -> Result<Reply, CallError> {
+        match (&mut self.reply).await {
+            Ok(Ok(reply)) => Ok(reply),
             // The peer could not execute the call, for example because its Raft has stopped.
-            Ok(Ok(Err(text))) => Err(CallError::Unreachable(text)),
+            Ok(Err(text)) => Err(CallError::Unreachable(text)),
             // The connection was closed, which drops the senders of all its calls.
-            Ok(Err(_)) => Err(broken()),
-            Err(_) => Err(CallError::Timeout(limit)),
+            Err(_) => Err(broken()),
         }
     }
 }
@@ -207,20 +251,18 @@ fn broken() -> CallError {
     CallError::Broken("the peer closed it or did not answer in time".into())
 }
 
-/// The receiver of a snapshot needs time between its replies.
-fn silence_max(channel: Channel) -> Duration {
-    match channel {
-        Channel::Calls => SILENCE_MAX,
-        Channel::Snapshot => SNAPSHOT_IDLE_TIMEOUT,
-    }
+pub(super) fn unexpected(reply: &Reply) -> CallError {
+    CallError::Broken(format!("unexpected reply from the peer: {reply:?}"))
 }
 
-async fn handshake(address: &str, hello: &Hello, connector: &Connector) -> io::Result<Frames> {
-    let stream = dns::connect(address).await?;
+async fn handshake(Endpoint { address, hello, connector, peer, .. }: &Endpoint) -> io::Result<Frames> {
+    let late = |_| io::Error::other(format!("no answer within {TCP_CONNECT_TIMEOUT:?}"));
+    let stream = timeout(TCP_CONNECT_TIMEOUT, dns::connect(address)).await.map_err(late)??;
     frame::prepare(&stream)?;
     // The address alone does not prove that this is the right replica. Its certificate must name it.
     let stream = connector.to_process(stream, Identity::Replica(hello.to.replica)).await?;
     let mut frames = frame::framed(stream);
+    let sent = Instant::now();
     frames.send(frame::encode(hello)).await?;
     let reply = match frames.next().await {
         Some(Ok(reply)) => reply,
@@ -230,6 +272,7 @@ async fn handshake(address: &str, hello: &Hello, connector: &Connector) -> io::R
     };
     match frame::decode(&reply)? {
         HelloReply::Welcome => {
+            peer.sample(sent.into_std());
             frame::allow_large(&mut frames);
             Ok(frames)
         }
@@ -254,18 +297,27 @@ async fn write(mut sink: SplitSink<Frames, Bytes>, mut queued: mpsc::Receiver<By
 
 async fn read(mut stream: SplitStream<Frames>, shared: &Shared) -> io::Result<()> {
     while let Some(frame) = stream.next().await {
-        shared.complete(frame::decode(&frame?)?, Instant::now());
+        shared.complete(frame::decode(&frame?)?);
     }
     Ok(())
+}
+
+/// Everything that is needed to connect to a peer.
+#[derive(Clone)]
+pub(super) struct Endpoint {
+    /// `host:port`.
+    pub(super) address: String,
+    pub(super) hello: Hello,
+    pub(super) connector: Connector,
+    pub(super) peer: Arc<Peer>,
+    /// How long the peer may work on a call, without the time for the network.
+    pub(super) work_max: Duration,
 }
 
 /// A connection to one peer for one purpose, which all clients for that purpose share. It is opened on demand, and
 /// reopened after it breaks.
 pub(super) struct Link {
-    address: String,
-    hello: Hello,
-    connector: Connector,
-    dialer: Arc<Dialer>,
+    pub(super) endpoint: Endpoint,
     slot: tokio::sync::Mutex<Slot>,
 }
 
@@ -283,32 +335,35 @@ struct SharedConnection {
 }
 
 impl Link {
-    pub(super) fn new(address: String, hello: Hello, connector: Connector, dialer: Arc<Dialer>) -> Self {
-        Self { address, hello, connector, dialer, slot: tokio::sync::Mutex::new(Slot::Empty) }
-    }
-
-    pub(super) fn address(&self) -> &str {
-        &self.address
+    pub(super) fn new(endpoint: Endpoint) -> Self {
+        Self { endpoint, slot: tokio::sync::Mutex::new(Slot::Empty) }
     }
 
     pub(super) fn target(&self) -> RaftId {
-        self.hello.to
+        self.endpoint.hello.to
     }
 
-    /// Opens a connection that is not shared.
-    pub(super) async fn own_connection(&self) -> Result<Connection, CallError> {
-        assert_eq!(self.hello.channel, Channel::Snapshot, "calls share a connection");
-        self.dialer.open(Connection::open(&self.address, &self.hello, &self.connector)).await
+    /// Converts an error for openraft.
+    pub(super) fn rpc_error(&self, action: RPCTypes, error: CallError) -> RPCError<TypeConfig> {
+        match error {
+            // Raft pauses before it calls an unreachable peer again, but not after a lost connection.
+            CallError::Unreachable(_) => Unreachable::new(&error).into(),
+            CallError::Broken(_) => NetworkError::new(&error).into(),
+            CallError::Timeout(timeout) => {
+                Timeout { action, id: self.endpoint.hello.from, target: self.target(), timeout }.into()
+            }
+        }
     }
 
-    /// Returns the shared connection. Opens it if necessary, within `limit`.
-    pub(super) async fn connection(&self, limit: Duration) -> Result<Arc<Connection>, CallError> {
-        Ok(self.find(Instant::now() + limit).await?.connection)
+    /// Returns the shared connection. Opens it if necessary.
+    pub(super) async fn connection(&self) -> Result<Arc<Connection>, CallError> {
+        Ok(self.find_or_open().await?.connection)
     }
 
     async fn find(&self, deadline: Instant) -> Result<SharedConnection, CallError> {
         let late = || {
-            let text = format!("replica {} at {} cannot be reached: timed out", self.target().replica, self.address);
+            let text =
+                format!("replica {} at {} cannot be reached: timed out", self.target().replica, self.endpoint.address);
             CallError::Unreachable(text)
         };
         timeout_at(deadline, self.find_or_open()).await.unwrap_or_else(|_| Err(late()))
@@ -343,15 +398,13 @@ impl Link {
     }
 
     fn start_opening(&self) -> AbortOnDropHandle<Result<Connection, CallError>> {
-        let (address, hello) = (self.address.clone(), self.hello.clone());
-        let (connector, dialer) = (self.connector.clone(), Arc::clone(&self.dialer));
-        AbortOnDropHandle::new(tokio::spawn(async move {
-            dialer.open(Connection::open(&address, &hello, &connector)).await
-        }))
+        let endpoint = self.endpoint.clone();
+        AbortOnDropHandle::new(tokio::spawn(async move { Connection::open(&endpoint).await }))
     }
 
-    /// Makes a call that the peer may safely execute twice. `limit` includes the time to connect.
-    pub(super) async fn call(&self, call: Call, limit: Duration) -> Result<Reply, CallError> {
+    /// Makes a call that the peer may safely execute twice. `work` is its time limit, without the network.
+    pub(super) async fn call(&self, call: Call, work: Duration) -> Result<Reply, CallError> {
+        let limit = self.endpoint.peer.timeout(work);
         let deadline = Instant::now() + limit;
         let SharedConnection { connection, reused } = self.find(deadline).await?;
         match call_on(&connection, call.clone(), deadline, limit).await {
@@ -366,6 +419,5 @@ impl Link {
 }
 
 async fn call_on(connection: &Connection, call: Call, deadline: Instant, limit: Duration) -> Result<Reply, CallError> {
-    let in_flight = timeout_at(deadline, connection.start(call)).await.unwrap_or(Err(CallError::Timeout(limit)))?;
-    in_flight.reply(deadline.saturating_duration_since(Instant::now())).await
+    timeout_at(deadline, connection.call(call)).await.unwrap_or(Err(CallError::Timeout(limit)))
 }

@@ -1,6 +1,6 @@
 //! The frames of the peer protocol: a length of four bytes, then an encoded message.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use bazaar_domain::codec;
 use bazaar_service::security::tls::Stream;
@@ -11,7 +11,7 @@ use openraft::raft::{
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
+use tokio::{net::TcpStream, sync::Notify};
 use tokio_util::codec::{Decoder, Encoder, Framed, LengthDelimitedCodec};
 
 use crate::{
@@ -24,6 +24,8 @@ use crate::{
 pub const PEER_FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Largest frame during the handshake.
 pub const HELLO_BYTES_MAX: usize = 4 * 1024;
+/// Only frames with log entries or snapshots are larger than this.
+pub(super) const LARGE_FRAME_BYTES: usize = 4 * 1024;
 /// Size of a frame's length field.
 const LENGTH_BYTES: usize = 4;
 /// Smallest buffer for a frame. The buffer then doubles as bytes arrive.
@@ -39,6 +41,8 @@ pub enum Channel {
     Calls,
     /// A single snapshot.
     Snapshot,
+    /// Calls that include [`Call::Probe`]. Programs that do not know that call reject the connection.
+    Probes,
 }
 
 /// The first frame of a connection.
@@ -88,6 +92,23 @@ pub enum Call {
         /// Makes the call larger than an Ethernet frame, so that it fails on a link that loses large packets.
         padding: Bytes,
     },
+    /// Measures the round trip. A leader also announces its leases.
+    Probe(Option<Leases>),
+}
+
+/// No lease of `term` lasts longer than `duration` from a message that a quorum has acknowledged.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Leases {
+    pub term: u64,
+    pub duration: Duration,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct ProbeReply {
+    /// The time in which the peer reaches a quorum.
+    pub quorum_round_trip: Option<Duration>,
+    /// For a leader: for how long leases from before its term can still rest on the peer.
+    pub earlier_leases: Option<Duration>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -96,6 +117,9 @@ pub struct SnapshotOffer {
     pub meta: SnapshotMeta,
     pub files: Vec<SnapshotFile>,
 }
+
+/// The id of a response that belongs to no call. It says that the bytes of a large request are still arriving.
+pub(super) const PROGRESS_ID: u64 = 0;
 
 /// The error text says why the call failed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -117,6 +141,7 @@ pub enum Reply {
     /// For calls that have no result.
     Ack,
     Summary(Box<Summary>),
+    Probe(ProbeReply),
 }
 
 /// A voter's reply about a leader that may have failed.
@@ -138,12 +163,17 @@ pub(super) type Frames = Framed<Stream, FrameCodec>;
 pub struct FrameCodec {
     /// Called only when a frame is complete or invalid, because it reserves memory for the whole length.
     inner: LengthDelimitedCodec,
+    /// Notified when a part of a large frame has arrived.
+    pub(super) progress: Arc<Notify>,
 }
 
 impl FrameCodec {
     /// Accepts frames up to [`HELLO_BYTES_MAX`].
     pub fn for_hello() -> Self {
-        Self { inner: LengthDelimitedCodec::builder().max_frame_length(HELLO_BYTES_MAX).new_codec() }
+        Self {
+            inner: LengthDelimitedCodec::builder().max_frame_length(HELLO_BYTES_MAX).new_codec(),
+            progress: Arc::default(),
+        }
     }
 
     /// Accepts frames up to [`PEER_FRAME_BYTES_MAX`] from now on.
@@ -163,6 +193,9 @@ impl Decoder for FrameCodec {
         // The frame is allowed but incomplete. Reserve memory in proportion to what has arrived. A frame that is too
         // long goes to the inner codec, which rejects it at once.
         if length <= self.inner.max_frame_length() && missing > 0 {
+            if length > LARGE_FRAME_BYTES {
+                self.progress.notify_one();
+            }
             buffer.reserve(missing.min(buffer.len().max(BUFFER_BYTES_MIN)));
             return Ok(None);
         }

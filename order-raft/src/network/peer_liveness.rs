@@ -75,6 +75,11 @@ impl PeerLiveness {
         }
     }
 
+    /// Whether the last message of `leader` is too old, whatever has become of its connections.
+    pub fn is_overdue(&self, leader: RaftId) -> bool {
+        self.peers.lock().get(&leader).is_some_and(|peer| peer.heard.elapsed() > self.silence_max)
+    }
+
     /// Whether this replica hears from `leader`. Unlike in [`Self::state`], a peer that never connected does not count:
     /// after a start, the leader in the log may be down, or may have removed this replica.
     pub fn hears(&self, leader: RaftId) -> bool {

@@ -4,7 +4,7 @@ use std::{
     io,
     path::PathBuf,
     sync::{Arc, atomic::Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Result, anyhow, bail, ensure};
@@ -15,7 +15,7 @@ use bazaar_service::{
     telemetry::log_limit::RateLimit,
 };
 use bytes::Bytes;
-use futures::{SinkExt, StreamExt};
+use futures::{SinkExt, StreamExt, stream};
 use openraft::{
     Raft, Snapshot,
     raft::{
@@ -24,12 +24,16 @@ use openraft::{
     },
     storage::RaftStateMachine,
 };
+use parking_lot::Mutex;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    OnSnapshot,
-    frame::{self, Call, Channel, Frames, Hello, HelloReply, LeaderLost, Reply, Request, Response},
+    OnSnapshot, Peers, Promises,
+    frame::{
+        self, Call, Channel, Frames, Hello, HelloReply, LeaderLost, Leases, PROGRESS_ID, ProbeReply, Reply, Request,
+        Response,
+    },
     peer_liveness::{PeerLiveness, PeerState},
     snapshot_receive::{IncomingRoot, IncomingSnapshot},
     snapshot_send::SNAPSHOT_IDLE_TIMEOUT,
@@ -48,6 +52,8 @@ use crate::{
 const PEER_CONNECTIONS_MAX: usize = 192;
 /// Most concurrent calls per connection.
 const CALLS_IN_FLIGHT_MAX: usize = 64;
+/// While a large request arrives, the sender hears of it this often.
+const PROGRESS_EVERY: Duration = Duration::from_millis(100);
 /// Time for the TLS handshake and the hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause after a failed accept, so that the loop does not spin when file descriptors run out.
@@ -149,6 +155,8 @@ pub struct PeerServerConfig<P> {
     /// This replica.
     pub peer: P,
     pub liveness: Arc<PeerLiveness>,
+    pub peers: Arc<Peers>,
+    pub promises: Arc<Mutex<Promises>>,
     pub audit: Arc<Audit>,
     /// Called when another replica offers to lead.
     pub on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
@@ -162,6 +170,8 @@ struct Server<P> {
     identity: PeerIdentity,
     peer: P,
     liveness: Arc<PeerLiveness>,
+    peers: Arc<Peers>,
+    promises: Arc<Mutex<Promises>>,
     audit: Arc<Audit>,
     on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
     incoming: IncomingRoot,
@@ -178,12 +188,23 @@ pub async fn serve_peers<P: RaftPeer>(
     config: PeerServerConfig<P>,
     shutdown: CancellationToken,
 ) {
-    let PeerServerConfig { peer, liveness, audit, on_offer, incoming, on_snapshot } = config;
+    let PeerServerConfig { peer, liveness, peers, promises, audit, on_offer, incoming, on_snapshot } = config;
     let incoming = IncomingRoot::new(incoming);
     clear(incoming.clone()).await;
     let (refusals, warnings) = (Problems::default(), RateLimit::new(1, WARN_INTERVAL));
-    let server =
-        Arc::new(Server { identity, peer, liveness, audit, on_offer, incoming, on_snapshot, refusals, warnings });
+    let server = Arc::new(Server {
+        identity,
+        peer,
+        liveness,
+        peers,
+        promises,
+        audit,
+        on_offer,
+        incoming,
+        on_snapshot,
+        refusals,
+        warnings,
+    });
     let slots = Pool::new(open_files::percent(25).min(PEER_CONNECTIONS_MAX));
     let connections = TaskTracker::new();
     loop {
@@ -274,9 +295,10 @@ impl<P: RaftPeer> Server<P> {
         match timeout(HELLO_TIMEOUT, self.handshake(stream, acceptor)).await {
             Err(_) => Err(io::Error::other(format!("no hello within {HELLO_TIMEOUT:?}"))),
             Ok(Err(error)) => Err(error),
-            Ok(Ok((Hello { from, channel: Channel::Calls, .. }, frames))) => {
+            Ok(Ok((Hello { from, channel: Channel::Calls | Channel::Probes, .. }, frames))) => {
                 // The detector takes the end of a peer's last such connection as a sign that the peer has died.
                 let _connected = self.liveness.connected(from);
+                self.peers.get(from).dialer.is_back.notify_waiters();
                 self.serve_calls(frames, from).await
             }
             Ok(Ok((Hello { from, channel: Channel::Snapshot, .. }, frames))) => self.serve_snapshot(frames, from).await,
@@ -302,8 +324,16 @@ impl<P: RaftPeer> Server<P> {
 
     /// Calls start in the order in which they arrive, run concurrently, and are answered in the same order.
     async fn serve_calls(&self, frames: Frames, from: RaftId) -> io::Result<()> {
-        let (sink, stream) = frames.split();
-        stream
+        // On a narrow link, one frame can take minutes. Without these signs of life, the sender would give up and
+        // begin again. Only a leader sends such frames, and they crowd out its heartbeats.
+        let progress = stream::unfold(Arc::clone(&frames.codec().progress), |progress| async move {
+            progress.notified().await;
+            self.liveness.heard_leader(from);
+            tokio::time::sleep(PROGRESS_EVERY).await;
+            Some((Ok(frame::encode(&Response { id: PROGRESS_ID, reply: Ok(Reply::Ack) })), progress))
+        });
+        let (sink, requests) = frames.split();
+        let replies = requests
             .map(|frame| frame::decode::<Request>(&frame?))
             .map(|request| async move {
                 let Request { id, call } = request?;
@@ -311,8 +341,9 @@ impl<P: RaftPeer> Server<P> {
                 Ok::<Bytes, io::Error>(frame::encode(&Response { id, reply }))
             })
             .buffered(CALLS_IN_FLIGHT_MAX)
-            .forward(sink)
-            .await
+            // The other stream never ends, so this one must end both.
+            .chain(stream::iter([Err(io::ErrorKind::UnexpectedEof.into())]));
+        stream::select(replies.boxed(), progress.boxed()).forward(sink).await
     }
 
     async fn execute(&self, call: Call, from: RaftId) -> Result<Reply> {
@@ -320,6 +351,7 @@ impl<P: RaftPeer> Server<P> {
             Call::Append(request) => {
                 // Record the message before Raft stores it, or a slow disk here would look like a silent leader.
                 self.liveness.heard_leader(from);
+                self.promises.lock().give(request.vote.leader_id.term, Instant::now());
                 if let Some(committed) = request.leader_commit {
                     self.audit.heard_commit(committed.index);
                 }
@@ -336,6 +368,14 @@ impl<P: RaftPeer> Server<P> {
                 // is not a vote and promises nothing, so nothing is stored (ADR 0007).
                 let agrees = own == vote && self.liveness.state(vote.leader_id.voted_for) != PeerState::Alive;
                 Ok(Reply::LeaderLost(LeaderLost { agrees, last_log_id }))
+            }
+            Call::Probe(leases) => {
+                let mut promises = self.promises.lock();
+                let earlier_leases = leases.map(|Leases { term, duration }| {
+                    promises.announce(term, duration);
+                    promises.remaining_before(term, Instant::now())
+                });
+                Ok(Reply::Probe(ProbeReply { quorum_round_trip: self.peers.quorum_round_trip(), earlier_leases }))
             }
             Call::OfferToLead => {
                 (self.on_offer)(from);

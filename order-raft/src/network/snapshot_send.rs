@@ -5,7 +5,6 @@ use std::{
     collections::VecDeque,
     fs::File,
     io::{self, Read},
-    path::PathBuf,
     time::Duration,
 };
 
@@ -13,46 +12,54 @@ use bytes::Bytes;
 use openraft::raft::SnapshotResponse;
 
 use super::{
-    connection::{CallError, CallInFlight, Connection, Link},
+    connection::{CallError, CallInFlight, Connection, Endpoint, unexpected},
     frame::{Call, Reply, SnapshotOffer},
 };
 use crate::{
     raft::types::{SnapshotMeta, TypeConfig, Vote},
-    snapshot_dir::{SnapshotDir, SnapshotFile},
+    snapshot_dir::SnapshotDir,
 };
 
+/// Largest chunk that a receiver accepts.
 pub(super) const SNAPSHOT_CHUNK_BYTES_MAX: usize = 1024 * 1024;
-const CHUNKS_IN_FLIGHT_MAX: usize = 4;
+/// Small enough that a link of 64 kbit/s carries one within [`SNAPSHOT_IDLE_TIMEOUT`].
+const CHUNK_BYTES: usize = 64 * 1024;
+const CHUNKS_IN_FLIGHT_MAX: usize = 64;
 /// A transfer may take any time, but it fails if no chunk is accepted for this time.
 pub(super) const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the receiver to sync, verify and install the snapshot.
-const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
+pub(super) const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Sends a snapshot and waits until it is installed.
 pub(super) async fn send(
-    link: &Link,
+    endpoint: &Endpoint,
     vote: Vote,
     meta: SnapshotMeta,
     dir: SnapshotDir,
 ) -> Result<SnapshotResponse<TypeConfig>, CallError> {
-    let to_list = dir.clone();
-    let files = run_blocking(move || to_list.files()).await?;
-    let connection = link.own_connection().await?;
-    let mut chunks = Chunks::new(dir.path, files.clone());
+    let (files, mut chunks) = run_blocking(move || {
+        let files = dir.files()?;
+        // Open all files now. During a slow transfer, newer snapshots can replace this one, and its folder is deleted.
+        let opened = files.iter().map(|file| Ok((File::open(dir.path.join(&file.name))?, file.bytes)));
+        let chunks = Chunks(opened.collect::<io::Result<_>>()?);
+        Ok((files, chunks))
+    })
+    .await?;
+    let connection = Connection::open(endpoint).await?;
     let offer = Box::new(SnapshotOffer { vote, meta, files });
     // Wait for the reply to the offer, so that nothing is sent to a peer that has no room for it.
     wait_accepted(connection.start(Call::SnapshotBegin(offer)).await?).await?;
     send_chunks(&connection, &mut chunks).await?;
-    match connection.start(Call::SnapshotEnd).await?.reply(SNAPSHOT_INSTALL_TIMEOUT).await? {
+    match connection.call(Call::SnapshotEnd).await? {
         Reply::SnapshotInstalled(response) => Ok(response),
-        other => Err(CallError::Broken(format!("unexpected reply: {other:?}"))),
+        other => Err(unexpected(&other)),
     }
 }
 
 async fn send_chunks(connection: &Connection, chunks: &mut Chunks) -> Result<(), CallError> {
     let mut in_flight = VecDeque::with_capacity(CHUNKS_IN_FLIGHT_MAX);
     while let Some(chunk) = chunks.next().await? {
-        // A few chunks in flight keep the network and both disks busy. The limit bounds the memory if the peer is slow.
+        // Chunks in flight keep the network and both disks busy. The limit bounds the memory if the peer is slow.
         if in_flight.len() == CHUNKS_IN_FLIGHT_MAX
             && let Some(oldest) = in_flight.pop_front()
         {
@@ -78,41 +85,31 @@ async fn wait_all_accepted(in_flight: VecDeque<CallInFlight>) -> Result<(), Call
 }
 
 async fn wait_accepted(call: CallInFlight) -> Result<(), CallError> {
-    match call.reply(SNAPSHOT_IDLE_TIMEOUT).await? {
+    let reply = tokio::time::timeout(SNAPSHOT_IDLE_TIMEOUT, call.reply()).await;
+    match reply.unwrap_or(Err(CallError::Timeout(SNAPSHOT_IDLE_TIMEOUT)))? {
         Reply::SnapshotAccepted => Ok(()),
-        other => Err(CallError::Broken(format!("unexpected reply: {other:?}"))),
+        other => Err(unexpected(&other)),
     }
 }
 
-/// Reads the files in chunks.
-struct Chunks {
-    folder: PathBuf,
-    remaining: VecDeque<SnapshotFile>,
-    /// The current file, with the number of bytes left to read.
-    open: Option<(File, u64)>,
-}
+/// The files to send, each with the number of bytes left to read.
+struct Chunks(VecDeque<(File, u64)>);
 
 impl Chunks {
-    fn new(folder: PathBuf, files: Vec<SnapshotFile>) -> Self {
-        Self { folder, remaining: files.into(), open: None }
-    }
-
     async fn next(&mut self) -> Result<Option<Bytes>, CallError> {
-        loop {
-            if let Some((file, bytes_left)) = self.open.take().filter(|(_, bytes_left)| *bytes_left > 0) {
+        while let Some((file, bytes_left)) = self.0.pop_front() {
+            if bytes_left > 0 {
                 let (file, chunk) = run_blocking(move || read_chunk(file, bytes_left)).await?;
-                self.open = Some((file, bytes_left - chunk.len() as u64));
+                self.0.push_front((file, bytes_left - chunk.len() as u64));
                 return Ok(Some(chunk));
             }
-            let Some(next) = self.remaining.pop_front() else { return Ok(None) };
-            let path = self.folder.join(&next.name);
-            self.open = Some((run_blocking(move || File::open(path)).await?, next.bytes));
         }
+        Ok(None)
     }
 }
 
 fn read_chunk(mut file: File, bytes_left: u64) -> io::Result<(File, Bytes)> {
-    let size = usize::try_from(bytes_left).unwrap_or(usize::MAX).min(SNAPSHOT_CHUNK_BYTES_MAX);
+    let size = usize::try_from(bytes_left).unwrap_or(usize::MAX).min(CHUNK_BYTES);
     let mut chunk = vec![0; size];
     file.read_exact(&mut chunk)?;
     Ok((file, chunk.into()))

@@ -20,7 +20,6 @@ use super::Node;
 use crate::{
     membership::is_quorum,
     metrics,
-    network::PeerNetwork,
     raft::{
         disk_errors,
         disk_errors::{DAMAGED, DIVERGED},
@@ -38,7 +37,7 @@ const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
 const SCRUB_PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs until `shutdown`.
-pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: CancellationToken) {
+pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     let scrubbing = async {
         loop {
             match scrub(&node).await {
@@ -54,10 +53,10 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
             sleep(SCRUB_EVERY).await;
         }
     };
-    shutdown.run_until_cancelled(async { tokio::join!(watch_voters(&node, network), scrubbing) }).await;
+    shutdown.run_until_cancelled(async { tokio::join!(watch_voters(&node), scrubbing) }).await;
 }
 
-async fn watch_voters(node: &Node, mut network: PeerNetwork) {
+async fn watch_voters(node: &Node) {
     let mut greeted = BTreeSet::new();
     let (mut has_reported, mut handovers) = (false, 0);
     loop {
@@ -65,7 +64,7 @@ async fn watch_voters(node: &Node, mut network: PeerNetwork) {
         // two replicas never both leave counting on each other.
         let damage = node.state.old_damage();
         node.audit.is_leaving.store(damage.is_some(), Ordering::SeqCst);
-        let are_others_a_quorum = compare_with_voters(node, &mut network, &mut greeted).await;
+        let are_others_a_quorum = compare_with_voters(node, &mut greeted).await;
         match damage {
             // The cluster can commit without this replica. Failing the state restarts it into the repair.
             Some(damage) if are_others_a_quorum => return node.state.fail(&damage),
@@ -88,18 +87,18 @@ async fn watch_voters(node: &Node, mut network: PeerNetwork) {
 }
 
 /// Returns whether the voters that answered are a quorum. `greeted` has those that know that this process has started.
-async fn compare_with_voters(node: &Node, network: &mut PeerNetwork, greeted: &mut BTreeSet<RaftId>) -> bool {
+async fn compare_with_voters(node: &Node, greeted: &mut BTreeSet<RaftId>) -> bool {
     let membership = node.raft_metrics().membership_config;
     let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
     node.audit.peers().retain(|id, _| voters.contains(id));
-    // Raft gives a request for a vote this time. A slower link is useless for an election.
+    // Raft gives a request for a vote this time.
     let limit = Duration::from_millis(node.config.raft.election_min_ms) * 3 / 4;
     let mut questions = Vec::new();
     for (&id, member) in membership.nodes() {
         // An earlier incarnation of this replica has this replica's address.
         if voters.contains(&id) && id.replica != node.id() {
             node.audit.peers().entry(id).or_default().unanswered_since.get_or_insert_with(Instant::now);
-            let question = network.ask_summary(id, member, !greeted.contains(&id), limit);
+            let question = node.network.ask_summary(id, member, !greeted.contains(&id), limit);
             questions.push(async move { (id, question.await) });
         }
     }
@@ -211,7 +210,19 @@ impl Node {
             }
         }
         let report = self.raft_metrics();
+        // A request for a vote must return within the shortest election timeout, with time left to store the vote.
+        let round_trip_max = Duration::from_millis(self.config.raft.election_min_ms) * 4 / 5;
         for voter in report.membership_config.voter_ids() {
+            if let Some(time) = self.peers.get(voter).round_trip().filter(|time| *time > round_trip_max) {
+                let (other, millis) = (voter.replica, time.as_millis());
+                let enough = (millis * 2).next_multiple_of(100);
+                let problem = format!(
+                    "the round trip from replica {own} to replica {other} takes {millis} ms, too long for an election; \
+                     unless the link is congested, set raft.election_min_ms = {enough} and raft.election_max_ms = {}",
+                    enough * 2
+                );
+                add(other, problem);
+            }
             if let Some(problem) = self.why_stalled(&report, voter) {
                 add(voter.replica, problem);
             }

@@ -1,10 +1,14 @@
 //! Lets any replica wait until it has applied everything that was acknowledged (Raft dissertation, section 6.4).
 
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
 use bazaar_domain::{
     ApiError, ErrorKind,
     api::{Data, Role},
 };
-use openraft::ReadPolicy;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use utoipa::ToSchema;
@@ -19,6 +23,48 @@ pub(crate) struct ReadIndex {
 }
 
 impl Node {
+    /// Returns the commit index, after a quorum has acknowledged a message of `term` that was sent after the call. Returns
+    /// `None` if that takes too long or the term is over. This replica must have committed an entry of `term`.
+    pub(super) async fn confirm_leadership(&self, term: u64) -> Option<u64> {
+        let began = Instant::now();
+        // Ask Raft itself. Its metrics may not show yet that this replica has voted for another one.
+        let state = self.raft.with_raft_state(|state| {
+            (
+                state.vote_ref().leader_id.term,
+                state.local_committed().copied(),
+                Arc::clone(state.membership_state.effective()),
+            )
+        });
+        let (state, sent) = tokio::join!(state, async { self.raft.trigger().heartbeat().await });
+        let (current, committed, members) = sent.and(state).ok()?;
+        if current != term {
+            return None;
+        }
+        let work = Duration::from_millis(self.config.raft.election_max_ms);
+        let limit = members.voter_ids().map(|id| self.peers.get(id).timeout(work)).max()?;
+        let confirmed = self.wait_acknowledged(limit, || self.quorum_ack(term, &members) > Some(began));
+        let mut leads = self.gate.watch();
+        tokio::select! {
+            is_confirmed = confirmed => if is_confirmed { committed.map(|id| id.index) } else { None },
+            _ = leads.wait_for(|leads| *leads != Some(term)) => None,
+        }
+    }
+
+    /// Checks `holds` after each acknowledgement from a follower; returns false after `limit`.
+    pub(super) async fn wait_acknowledged(&self, limit: Duration, holds: impl Fn() -> bool) -> bool {
+        let waiting = async {
+            loop {
+                // Subscribe before the check, or an acknowledgement in between would be missed.
+                let next = self.peers.acknowledgements.notified();
+                if holds() {
+                    return;
+                }
+                next.await;
+            }
+        };
+        timeout(limit, waiting).await.is_ok()
+    }
+
     /// Takes the commit index, then confirms with a quorum that this replica still leads. A leader that is cut off may
     /// not know yet that another one acknowledges trades.
     ///
@@ -27,9 +73,9 @@ impl Node {
     pub(crate) async fn read_index(&self) -> Result<ReadIndex, ApiError> {
         // A new leader knows the commit index only once it has committed an entry of its own term (Raft paper, section
         // 8), which `admit` checks. A read changes nothing, so its error has no outcome.
-        self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
-        match timeout(READ_TIMEOUT, self.raft.get_read_log_id(ReadPolicy::ReadIndex)).await {
-            Ok(Ok((read, _))) => Ok(ReadIndex { cluster_id: self.cluster_id.clone(), index: read.index() }),
+        let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
+        match timeout(READ_TIMEOUT, self.confirm_leadership(status.term)).await {
+            Ok(Some(index)) => Ok(ReadIndex { cluster_id: self.cluster_id.clone(), index }),
             _ => {
                 Err(ApiError::new(ErrorKind::NoQuorum, "no quorum confirmed that this replica still leads; try again"))
             }

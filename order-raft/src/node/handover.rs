@@ -6,7 +6,7 @@ use std::{
 };
 
 use bazaar_domain::{ApiError, ErrorKind, ReplicaId, status::events::EventDetails};
-use openraft::{Instant as _, async_runtime::watch::WatchReceiver};
+use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
 use super::Node;
@@ -14,7 +14,7 @@ use crate::raft::types::{RaftId, RaftMetrics};
 
 /// A follower that lacks more log entries than this cannot take over.
 const LAG_ENTRIES_MAX: u64 = 1_000;
-/// How long the successor may take to receive the rest of the log.
+/// How long the successor may take to receive the rest of the log. All these times grow with the round trip.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the successor may take to answer a heartbeat. Without a response the transfer does not start.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -92,8 +92,7 @@ impl Node {
         let (id, member) = leader.ok_or_else(|| refuse("this replica is the leader already".into()))?;
         // If this replica takes over, a preference for the highest id must not give the leadership straight back.
         self.frontends.note_unreachable(id, Instant::now());
-        let offer = self.network.lock().offer_to_lead(id, member, OFFER_TIMEOUT);
-        offer.await.map_err(refuse)
+        self.network.offer_to_lead(id, member, OFFER_TIMEOUT).await.map_err(refuse)
     }
 
     /// Transfers the leadership to a voter: rejects new requests, waits until the voter has the whole log, starts its
@@ -128,9 +127,9 @@ impl Node {
             return Err(failed("cannot take over: another leadership transfer is in progress"));
         };
         self.events.note(report.current_term, EventDetails::Transferring { to: to.replica, reason: why.into() });
-        // A voter that lacks entries would reject the transfer. Even under load it gets them within a few milliseconds.
+        // A voter that lacks entries would reject the transfer.
         let caught_up = |report: &RaftMetrics| !report.state.is_leader() || lag_entries(report, to) == Some(0);
-        if !self.wait_until(CATCH_UP_TIMEOUT, caught_up).await {
+        if !self.wait_until(self.peers.get(to).timeout(CATCH_UP_TIMEOUT), caught_up).await {
             return Err(failed("did not receive the rest of the log in time"));
         }
         // The successor starts an election at once. Its log is as new as any, so the others can vote for it.
@@ -142,7 +141,7 @@ impl Node {
             let committed = report.local_committed.is_some_and(|id| id.leader_id.term == report.current_term);
             committed && report.current_leader.is_some_and(|leader| leader != self.raft_id)
         };
-        let took_over = self.wait_until(TAKE_OVER_TIMEOUT, settled).await;
+        let took_over = self.wait_until(self.peers.get(to).timeout(TAKE_OVER_TIMEOUT), settled).await;
         if took_over { Ok(()) } else { Err(failed("did not take over in time")) }
     }
 
@@ -168,29 +167,25 @@ impl Node {
         }
         // This fails only when Raft has stopped, and then no response arrives either.
         let _ = self.raft.trigger().heartbeat().await;
-        // Raft records when the acknowledged message was sent, so a delayed reply to an earlier one does not count.
-        let answered = |report: &RaftMetrics| heard_ago(report, member).is_some_and(|ago| ago <= asked.elapsed());
-        self.wait_until(limit, answered).await
+        let (peer, term) = (self.peers.get(member), self.status().term);
+        // A delayed reply to an earlier message does not count.
+        let answered = || peer.state().acknowledged(term).is_some_and(|ack| ack.sent >= asked);
+        self.wait_acknowledged(peer.timeout(limit), answered).await
     }
 
     /// Why a member does not answer the leader, with the member's address.
     pub(crate) fn why_silent(&self, report: &RaftMetrics, member: RaftId) -> String {
         let address = || report.membership_config.membership().get_node(&member).map(|member| member.peers.clone());
-        self.reachability.failure(member).unwrap_or_else(|| {
+        self.peers.failure(member).unwrap_or_else(|| {
             format!("replica {} at {} does not answer", member.replica, address().unwrap_or_default())
         })
     }
 
     /// Whether a follower answered the leader within `leader_silence_ms`.
     pub(crate) fn answered_recently(&self, report: &RaftMetrics, follower: RaftId) -> bool {
-        heard_ago(report, follower).is_some_and(|ago| ago <= Duration::from_millis(self.config.raft.leader_silence_ms))
+        let ack = self.peers.get(follower).state().acknowledged(report.current_term);
+        ack.is_some_and(|ack| ack.received.elapsed() <= Duration::from_millis(self.config.raft.leader_silence_ms))
     }
-}
-
-/// The time since the leader sent the newest message that the follower answered.
-fn heard_ago(report: &RaftMetrics, follower: RaftId) -> Option<Duration> {
-    let sent = (*report.heartbeat.as_ref()?.get(&follower)?)?;
-    Some(sent.into_inner().elapsed())
 }
 
 /// How many log entries a member lacks, as far as the leader knows.

@@ -15,7 +15,7 @@ use super::{Node, handover::lag_entries};
 use crate::{
     leadership::{
         followers::{Contact, Followers},
-        preference::Preference,
+        preference::{Placement, Preference},
     },
     raft::types::{RaftId, RaftMetrics},
 };
@@ -38,10 +38,12 @@ async fn run_ticks(node: &Node) -> ! {
     let mut ticks = tokio::time::interval(TICK_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut preference = Preference::default();
+    let mut placement = Placement::default();
     let mut leaderless_ticks = 0;
     for tick in 1_u64.. {
-        ticks.tick().await;
+        placement.note_lateness(ticks.tick().await.elapsed());
         let report = node.raft.metrics().borrow_watched().clone();
+        purge_log(node, &report).await;
         if tick.is_multiple_of(TICKS_PER_LOG_SIZE_CHECK) {
             limit_log_size(node, &report).await;
         }
@@ -54,6 +56,7 @@ async fn run_ticks(node: &Node) -> ! {
                 node.finish_joint_membership().await;
                 hand_over_to_preferred(node, &report, &mut preference).await;
                 hand_over_to_reachable(node, &report).await;
+                hand_over_to_closer(node, &report, &mut placement).await;
             }
         } else {
             leaderless_ticks = if node.hears_leader() { 0 } else { leaderless_ticks + 1 };
@@ -63,6 +66,7 @@ async fn run_ticks(node: &Node) -> ! {
             // What this replica saw as the leader will be out of date if it leads again.
             node.frontends.reset();
             preference = Preference::default();
+            placement.interrupt();
             *node.followers.lock() = Followers::default();
         }
     }
@@ -87,6 +91,39 @@ async fn hand_over_to_reachable(node: &Node, report: &RaftMetrics) {
     {
         // A failure is recorded as an event, and the frontend asks again.
         let _ = node.hand_over_to(to, "no frontend reaches the leader, but one reaches that replica").await;
+    }
+}
+
+/// Hands over to a voter that reaches a quorum much sooner, unless the configuration says who should lead.
+async fn hand_over_to_closer(node: &Node, report: &RaftMetrics, placement: &mut Placement) {
+    if node.config.raft.leader_preference.is_highest() {
+        return;
+    }
+    let voters = report.membership_config.voter_ids().filter(|id| can_lead(node, report, *id));
+    let best = voters.filter_map(|id| Some((node.peers.get(id).state().quorum_round_trip?, id))).min();
+    let (Some(own), Some((theirs, to))) = (node.quorum_round_trip(), best) else { return placement.interrupt() };
+    if placement.should_move(own, theirs, Instant::now()) {
+        let why = format!("it reaches a quorum in {} ms, the leader in {} ms", theirs.as_millis(), own.as_millis());
+        // A failure is recorded as an event, and a later tick tries again.
+        let _ = node.hand_over_to(to, &why).await;
+    }
+}
+
+/// Purges the entries that are more than `log_kept_entries` before the snapshot, unless a follower is catching up and
+/// needs them. Otherwise a slow follower would need the next snapshot whenever it has received one. The limit on the
+/// size of the log still applies.
+async fn purge_log(node: &Node, report: &RaftMetrics) {
+    let through = report.snapshot.and_then(|last| last.index.checked_sub(node.config.raft.log_kept_entries));
+    let Some(through) = through.filter(|through| Some(*through) > report.purged.map(|id| id.index)) else { return };
+    let is_catching_up = |id: RaftId| {
+        let has_failed = node.peers.failure(id).is_some() || node.peers.refusal(id).is_some();
+        // A transfer can crowd out the heartbeats.
+        !has_failed && (node.answered_recently(report, id) || node.peers.get(id).state().snapshots > 0)
+    };
+    let mut followers = report.replication.iter().flatten();
+    if !followers.any(|(id, matched)| matched.is_none_or(|last| last.index < through) && is_catching_up(*id)) {
+        // A trigger fails only when Raft has stopped, and then the process exits anyway.
+        let _ = node.raft.trigger().purge_log(through).await;
     }
 }
 
@@ -166,10 +203,14 @@ fn update_followers(node: &Node, report: &RaftMetrics) {
 
 /// The healthy voter with the highest number above this replica's.
 fn preferred(node: &Node, report: &RaftMetrics) -> Option<RaftId> {
-    let has_log = |id: &RaftId| lag_entries(report, *id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX);
-    let is_healthy = |id: &RaftId| has_log(id) && node.answered_recently(report, *id);
-    let higher = report.membership_config.voter_ids().filter(|id| id.replica > node.id());
-    higher.filter(|id| is_healthy(id) && !node.frontends.is_avoided(*id, Instant::now())).max()
+    report.membership_config.voter_ids().filter(|id| id.replica > node.id() && can_lead(node, report, *id)).max()
+}
+
+/// Whether a follower is healthy, and not known to be out of the frontends' reach.
+fn can_lead(node: &Node, report: &RaftMetrics, id: RaftId) -> bool {
+    lag_entries(report, id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX)
+        && node.answered_recently(report, id)
+        && !node.frontends.is_avoided(id, Instant::now())
 }
 
 #[cfg(test)]

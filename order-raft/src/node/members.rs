@@ -83,7 +83,7 @@ impl Node {
             return Some(self.why_silent(report, member));
         }
         let is_behind = lag_entries(report, member).is_none_or(|lag| lag > PROMOTE_LAG_ENTRIES_MAX);
-        if report.state.is_leader() && is_behind { self.reachability.refusal(member) } else { None }
+        if report.state.is_leader() && is_behind { self.peers.refusal(member) } else { None }
     }
 
     /// Reports a member that has lacked a log entry for too long or does not answer heartbeats, if this replica leads.

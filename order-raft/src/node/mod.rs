@@ -7,10 +7,12 @@ pub(crate) mod catch_up;
 mod handover;
 mod maintenance;
 mod members;
+mod monitor;
 pub(crate) mod start;
 mod upgrade;
 
 use std::{
+    cmp::Reverse,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -25,7 +27,7 @@ use bazaar_domain::{
     version,
 };
 use bazaar_service::{Caller, RequestContext};
-use openraft::{ReadPolicy, async_runtime::watch::WatchReceiver};
+use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, mpsc::error::TrySendError, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -37,14 +39,15 @@ use crate::{
         holder::CatalogHolder,
     },
     leadership::{followers::Followers, frontends::Frontends, roster::Roster},
-    network::{PeerLiveness, PeerNetwork, Reachability},
+    membership::quorum_value,
+    network::{PeerLiveness, PeerNetwork, Peers, Promises},
     proposer::task::{Submission, overloaded},
     raft::{
         data_dir,
         events::{Events, describe},
         log_store::LogStore,
         status::ReplicaStatus,
-        types::{RaftId, RaftMetrics},
+        types::{RaftId, RaftMetrics, StoredMembership},
     },
     state_machine::{
         State,
@@ -76,9 +79,10 @@ pub struct Node {
     gate: Arc<Gate>,
     events: Arc<Events>,
     liveness: Arc<PeerLiveness>,
-    reachability: Arc<Reachability>,
+    peers: Arc<Peers>,
+    promises: Arc<Mutex<Promises>>,
     /// For messages to peers that are not part of Raft.
-    network: Mutex<PeerNetwork>,
+    network: PeerNetwork,
     frontends: Arc<Frontends>,
     /// The queue of the proposer.
     submissions: mpsc::Sender<Submission>,
@@ -156,10 +160,28 @@ impl Node {
     }
 
     pub fn status(&self) -> ReplicaStatus {
-        let mut status = ReplicaStatus::of(&self.raft.metrics().borrow_watched());
+        let mut status = {
+            let metrics = self.raft.metrics();
+            let report = metrics.borrow_watched();
+            let leads = report.state.is_leader();
+            let ack = if leads { self.quorum_ack(report.current_term, &report.membership_config) } else { None };
+            ReplicaStatus::of(&report, ack)
+        };
         // The gate learns of a new term a moment later. Until then, this replica cannot answer.
         status.own_term_applied &= self.gate.term() == Some(status.term);
         status
+    }
+
+    /// When this replica, as the leader of `term`, sent the newest message that a quorum has acknowledged.
+    fn quorum_ack(&self, term: u64, members: &StoredMembership) -> Option<Instant> {
+        let sent = |id| {
+            if id == self.raft_id {
+                Some(Instant::now())
+            } else {
+                Some(self.peers.get(id).state().acknowledged(term)?.sent)
+            }
+        };
+        quorum_value(members, |id| sent(id).map(Reverse)).map(|Reverse(at)| at)
     }
 
     /// A copy of Raft's metrics. Holding the borrow would block Raft.
@@ -179,7 +201,9 @@ impl Node {
                 .with_outcome(CommitStatus::NotApplied)
                 .with_leader(Some(successor)));
         }
-        status.admit(self.config.raft.quorum_ack_age_max_ms, Instant::now())?;
+        // Even the newest acknowledgement is for a message that left one round trip ago.
+        let round_trip_ms = self.peers.quorum_round_trip().map_or(0, |time| time.as_millis() as u64);
+        status.admit(self.config.raft.quorum_ack_age_max_ms.saturating_add(round_trip_ms), Instant::now())?;
         Ok(status)
     }
 
@@ -225,8 +249,7 @@ impl Node {
         let confirmed = async {
             // ReadIndex (Ongaro's thesis, section 6.4). Without the quorum round, a deposed leader would report that an
             // order of its successor does not exist.
-            let confirmed = self.raft.get_read_log_id(ReadPolicy::ReadIndex).await;
-            let read_index = confirmed.map_err(|_| leadership_lost())?.0.index();
+            let read_index = self.confirm_leadership(status.term).await.ok_or_else(leadership_lost)?;
             self.wait_applied(read_index).await;
             // Whoever learns of an order must not find the quantity from before it in a cache afterwards.
             self.gate.pass(read_index).await.map_err(|LeadershipLost| leadership_lost())?;
@@ -289,7 +312,7 @@ impl Node {
     fn grant(&self, acknowledged_until: Instant) -> Result<LeaseGrant, ApiError> {
         let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
         let refuse = || ApiError::new(ErrorKind::NoLeader, "cannot grant a lease right now").with_leader(status.leader);
-        let ack = status.quorum_ack_at(Instant::now()).ok_or_else(refuse)?;
+        let ack = self.lease_start(&status).ok_or_else(refuse)?;
         let committed = status.committed.map_or(0, |id| id.index);
         let granted = self.gate.grant(status.term, ack.min(acknowledged_until), committed).ok_or_else(refuse)?;
         Ok(LeaseGrant {
@@ -300,6 +323,17 @@ impl Node {
             floor: granted.floor,
             voters: status.voters.clone(),
         })
+    }
+
+    /// The time from which a new lease may last one TTL (R1). It lies before the quorum's acknowledgement by as much as
+    /// the leases of this term are shorter.
+    fn lease_start(&self, status: &ReplicaStatus) -> Option<Instant> {
+        let duration = self.lease_duration(status.term);
+        // This replica is part of that quorum, and may be the only one of it that the next leader asks (R4).
+        let mut promises = self.promises.lock();
+        promises.give(status.term, Instant::now());
+        promises.announce(status.term, duration);
+        status.quorum_ack?.checked_sub(self.config.leases.ttl() - duration)
     }
 
     /// The response of `GET /health`, without the list of frontends.
@@ -330,6 +364,7 @@ impl Node {
             frontends: Vec::new(),
             voters: status.voters,
             problems: self.problems(),
+            round_trips_ms: self.round_trips_ms(),
             damaged_copies: data_dir::copies(&self.data),
             ..Health::new(self.id(), status.role)
         }
@@ -355,7 +390,7 @@ impl Node {
         let report = self.raft_metrics();
         let voters: Vec<RaftId> = report.membership_config.voter_ids().collect();
         let others = voters.iter().filter(|voter| **voter != self.raft_id);
-        let failures: Vec<String> = others.filter_map(|voter| self.reachability.failure(*voter)).collect();
+        let failures: Vec<String> = others.filter_map(|voter| self.peers.failure(*voter)).collect();
         if failures.is_empty() || voters.len() - failures.len() > voters.len() / 2 {
             "this replica does not hear from a leader; an election may be in progress".into()
         } else {

@@ -1,6 +1,10 @@
 //! Starts Raft and the tasks around it.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, bail};
 use bazaar_domain::{config::ClusterConfig, status::events::EventDetails};
@@ -10,12 +14,12 @@ use parking_lot::Mutex;
 use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::{Node, auditor, handover::Handover, maintenance, upgrade};
+use super::{Node, auditor, handover::Handover, maintenance, monitor, upgrade};
 use crate::{
     catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
     leadership::{detector::Detector, frontends::Frontends},
     membership::{bootstrap, identity::Identity},
-    network::{OnSnapshot, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, Reachability, serve_peers},
+    network::{OnSnapshot, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, Promises, serve_peers},
     proposer,
     raft::{events::Events, log_store::LogStore},
     state_machine::{
@@ -28,8 +32,6 @@ use crate::{
 
 /// Most requests that wait for the proposer.
 const SUBMISSIONS_MAX: usize = 4_096;
-/// Most log entries purged at a time. Each purge writes one range tombstone.
-const PURGE_ENTRIES_MAX: u64 = 4_096;
 /// How long the other replicas of a new cluster leave the first election to the one with the highest id.
 const FIRST_ELECTION_WAIT: Duration = Duration::from_secs(5);
 
@@ -67,18 +69,16 @@ pub(crate) async fn start(
     let append_timeout = Duration::from_millis(config.raft.election_max_ms);
     let events = Arc::new(Events::open(data));
     let on_snapshot = note_snapshots(Arc::clone(&events));
-    let reachability = Arc::new(Reachability::default());
-    let new_network = || {
-        PeerNetwork::new(cluster_id.clone(), raft_id, append_timeout)
-            .with_connector(tls.connector())
-            .with_reachability(&reachability)
-    };
-    let network = new_network().with_snapshot_check(StateDb::verify).with_on_snapshot(Arc::clone(&on_snapshot));
+    let network = PeerNetwork::new(cluster_id.clone(), raft_id, append_timeout)
+        .with_connector(tls.connector())
+        .with_snapshot_check(StateDb::verify)
+        .with_on_snapshot(Arc::clone(&on_snapshot));
     // In a new cluster, the election timer stays off until `rejoin_or_elect` has given the highest id its chance.
     let raft_config = Arc::new(Config { enable_elect: !is_new, ..raft_config(&config, &cluster_id) }.validate()?);
-    let raft = openraft::Raft::new(raft_id, raft_config, network, log.clone(), StateMachine::new(Arc::clone(&state)))
-        .await
-        .context("cannot start Raft")?;
+    let raft =
+        openraft::Raft::new(raft_id, raft_config, network.clone(), log.clone(), StateMachine::new(Arc::clone(&state)))
+            .await
+            .context("cannot start Raft")?;
     // Not earlier: after a crash, Raft first applies the newest entries again, and the members may be in one of them.
     check_members_configured(&state, &config, &identity, data)?;
     let liveness = Arc::new(PeerLiveness::new(Duration::from_millis(config.raft.leader_silence_ms)));
@@ -100,8 +100,9 @@ pub(crate) async fn start(
         gate: Arc::clone(&gate),
         events: Arc::clone(&events),
         liveness: Arc::clone(&liveness),
-        reachability: Arc::clone(&reachability),
-        network: Mutex::new(new_network()),
+        peers: network.peers(),
+        promises: Arc::new(Mutex::new(Promises::new(config.leases, Instant::now()))),
+        network: network.clone(),
         frontends: Arc::clone(&frontends),
         submissions,
         catalog: Arc::clone(&catalog),
@@ -124,20 +125,22 @@ pub(crate) async fn start(
     tasks.spawn(proposer::task::run(raft.clone(), Arc::clone(&node.state), gate, catalog, submitted, work.clone()));
     tasks.spawn(upgrade::run(Arc::clone(&node), work.clone()));
     tasks.spawn(maintenance::run(Arc::clone(&node), work.clone()));
-    // With its own dialers, so that its attempts to reach a replica that is down never delay an election.
-    tasks.spawn(auditor::run(Arc::clone(&node), new_network().with_reachability(&Arc::default()), work.clone()));
+    tasks.spawn(monitor::run(Arc::clone(&node), work.clone()));
+    tasks.spawn(auditor::run(Arc::clone(&node), work.clone()));
     // Not among the tasks, because it ends while the replica runs.
     tokio::spawn(work.clone().run_until_cancelled_owned(rejoin_or_elect(Arc::clone(&node), is_new)));
     tasks.spawn(publish.run(links, work.clone()));
     let peer_server = PeerServerConfig {
         peer: raft.clone(),
+        peers: network.peers(),
+        promises: Arc::clone(&node.promises),
         audit: Arc::clone(&node.audit),
         liveness: Arc::clone(&liveness),
         on_offer: Box::new(move |from| frontends.offered(from)),
         incoming: data.join("incoming"),
         on_snapshot,
     };
-    tasks.spawn(Detector::new(raft, liveness, new_network(), events).run(work.clone()));
+    tasks.spawn(Detector::new(raft, liveness, network, events).run(work.clone()));
     tasks.spawn(serve_peers(tls.internal(peers), PeerIdentity { cluster_id, id: raft_id }, peer_server, work.clone()));
     Ok(Started { tasks, raft: node.raft.clone(), gate: Arc::clone(&node.gate), events: Arc::clone(&node.events), node })
 }
@@ -190,10 +193,10 @@ fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
         election_timeout_max: tuning.election_max_ms,
         max_payload_entries: 1_024,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(tuning.snapshot_every_entries),
-        max_in_snapshot_log_to_keep: tuning.log_kept_entries,
+        // `maintenance` purges the log instead, because it knows which followers are catching up.
+        max_in_snapshot_log_to_keep: u64::MAX,
         // A follower that lacks fewer entries than the log keeps gets them from the log, not from a snapshot.
         replication_lag_threshold: tuning.snapshot_every_entries + tuning.log_kept_entries,
-        purge_batch_size: tuning.log_kept_entries.clamp(1, PURGE_ENTRIES_MAX),
         install_snapshot_timeout: 600_000,
         // A replica raises its term only if it could win, so it does not depose the leader when it returns from a
         // partition (Raft dissertation, section 9.6).

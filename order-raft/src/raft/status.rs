@@ -6,7 +6,7 @@ use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, ReplicaId,
     api::{Role, ServiceAddress},
 };
-use openraft::{Instant as _, ServerState, TokioInstant};
+use openraft::ServerState;
 
 use crate::raft::types::{LogId, RaftMetrics};
 
@@ -32,7 +32,7 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    pub fn of(metrics: &RaftMetrics) -> Self {
+    pub fn of(metrics: &RaftMetrics, quorum_ack: Option<Instant>) -> Self {
         let leads = metrics.state == ServerState::Leader;
         Self {
             role: match metrics.state {
@@ -46,7 +46,7 @@ impl ReplicaStatus {
             // A new leader has all committed entries, but learns which ones they are only by committing an entry of its
             // own term (Raft paper, sections 5.4.2 and 8).
             own_term_applied: leads && metrics.last_applied.is_some_and(|id| id.leader_id.term == metrics.current_term),
-            quorum_ack: metrics.last_quorum_acked.and_then(|at| as_std(at.into_inner())),
+            quorum_ack,
             last_log_index: metrics.last_log_index,
             committed: metrics.local_committed,
             applied: metrics.last_applied,
@@ -55,20 +55,8 @@ impl ReplicaStatus {
         }
     }
 
-    /// When the leader sent the newest message that a quorum has answered.
-    pub fn quorum_ack_at(&self, now: Instant) -> Option<Instant> {
-        if self.role != Role::Leader {
-            None
-        } else if matches!(self.voters[..], [ref only] if Some(only.id) == self.leader) {
-            // A single voter is its own quorum.
-            Some(now)
-        } else {
-            self.quorum_ack
-        }
-    }
-
     pub fn quorum_ack_age_ms(&self, now: Instant) -> Option<u64> {
-        let age = now.saturating_duration_since(self.quorum_ack_at(now)?);
+        let age = now.saturating_duration_since(self.quorum_ack?);
         Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX))
     }
 
@@ -110,13 +98,6 @@ fn voters(metrics: &RaftMetrics) -> Vec<ServiceAddress> {
     // wins.
     let newest: BTreeMap<ReplicaId, String> = voters.map(|id| (id.replica, address(id))).collect();
     newest.into_iter().map(|(id, service)| ServiceAddress { id, service }).collect()
-}
-
-/// Converts openraft's instant. Reading the clock before the elapsed time means that the result is never too late, so a
-/// lease that starts there is never too long.
-fn as_std(at: TokioInstant) -> Option<Instant> {
-    let now = Instant::now();
-    now.checked_sub(at.elapsed())
 }
 
 #[cfg(test)]

@@ -173,7 +173,7 @@ impl LeaseConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LeaderPreference {
-    /// Any elected leader keeps its leadership.
+    /// Any elected leader keeps its leadership, unless it is much farther from a quorum than a follower.
     None,
     /// Leadership moves to the healthy replica with the highest id.
     HighestId,

@@ -4,7 +4,7 @@ mod snapshots;
 
 use bazaar_order_raft::{
     network::{
-        client::append_item,
+        append::append_item,
         frame::{
             self, Call, Channel, FrameCodec, Hello, HelloReply, LeaderLost, Reply, Request, Response, SnapshotOffer,
         },
@@ -142,6 +142,7 @@ fn calls() -> Vec<Call> {
         Call::SnapshotEnd,
         Call::LeaderLost(vote()),
         Call::OfferToLead,
+        Call::Probe(Some(frame::Leases { term: 2, duration: std::time::Duration::from_millis(700) })),
         Call::Forgotten(log_id(2, 7)),
         Call::Summary { is_first: true, padding: vec![0; 8].into() },
     ]

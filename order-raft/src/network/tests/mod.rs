@@ -1,3 +1,6 @@
+mod distance;
+mod peer;
+
 use std::{
     collections::BTreeMap,
     future,
@@ -23,12 +26,12 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
+use self::peer::{CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, eventually, network};
 use super::{
     PeerNetwork, PeerState,
-    connection::{CallError, Connection},
+    connection::{CallError, Connection, Endpoint},
     frame::{self, Call, Channel, HELLO_BYTES_MAX, Hello, HelloReply, PEER_FRAME_BYTES_MAX, Reply, SnapshotOffer},
-    reachability::{PAUSE_MAX, Reachability},
-    test_peer::{CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, eventually, network},
+    peers::PAUSE_MAX,
 };
 use crate::{
     raft::{
@@ -232,9 +235,8 @@ async fn a_failed_peer_gets_few_connection_attempts_and_is_found_when_it_is_back
             counted.fetch_add(1, Ordering::Relaxed);
         }
     });
-    let reachability = Arc::new(Reachability::default());
-    let (mut one, mut other) =
-        (network(CLUSTER).with_reachability(&reachability), network(CLUSTER).with_reachability(&reachability));
+    let mut one = network(CLUSTER);
+    let (other, peers) = (one.clone(), one.peers());
     let mut appends = one.new_client(SERVER_ID, &member).await;
     let mut heartbeats = one.new_heartbeat_client(SERVER_ID, &member).await;
     // Retry without pauses, which is worse than what Raft does.
@@ -249,14 +251,14 @@ async fn a_failed_peer_gets_few_connection_attempts_and_is_found_when_it_is_back
         eventually("several attempts are made", || attempts.load(Ordering::Relaxed) >= QUICK_ATTEMPTS + 5).await;
         let most = QUICK_ATTEMPTS + 1 + (began.elapsed().as_millis() / PAUSE_MAX.as_millis()) as usize;
         assert!(attempts.load(Ordering::Relaxed) <= most, "{attempts:?} attempts, {most} at most");
-        assert!(reachability.failure(SERVER_ID).unwrap().contains(&address.to_string()));
+        assert!(peers.failure(SERVER_ID).unwrap().contains(&address.to_string()));
         turning_away.abort();
         assert!(turning_away.await.unwrap_err().is_cancelled());
         TestServer::start_at(address, TestPeer::answering()).await
     };
     let everybody = async { tokio::join!(replicating, beating, asking, coming_back) };
     let ((), (), (), server) = tokio::time::timeout(WAIT_MAX, everybody).await.expect("all find the peer again");
-    assert_eq!(reachability.failure(SERVER_ID), None);
+    assert_eq!(peers.failure(SERVER_ID), None);
     server.stop().await;
 }
 
@@ -318,7 +320,8 @@ async fn a_connection_to_a_silent_peer_is_replaced() {
             accepted.send_modify(|count| *count += 1);
         }
     });
-    let mut client = network(CLUSTER).new_heartbeat_client(SERVER_ID, &member).await;
+    let mut network = PeerNetwork::new(CLUSTER.into(), FIRST, Duration::from_millis(500));
+    let mut client = network.new_heartbeat_client(SERVER_ID, &member).await;
     let calling = async {
         loop {
             client.append_entries(append(1), RPCOption::new(Duration::from_millis(75))).await.unwrap_err();
@@ -419,18 +422,17 @@ async fn a_rejected_snapshot_can_be_sent_again_at_once() {
 async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_accepted() {
     let server = TestServer::start(TestPeer::answering()).await;
     let (_folder, dir) = snapshot_folder();
-    let (reachability, reported) = (Arc::new(Reachability::default()), Arc::new(Mutex::new(Vec::new())));
+    let reported = Arc::new(Mutex::new(Vec::new()));
     let reports = Arc::clone(&reported);
-    let mut network = network(CLUSTER)
-        .with_reachability(&reachability)
-        .with_on_snapshot(Arc::new(move |_, what| reports.lock().push(what)));
+    let mut network = network(CLUSTER).with_on_snapshot(Arc::new(move |_, what| reports.lock().push(what)));
+    let peers = network.peers();
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
     let (vote, snapshot) = (Vote::new_committed(3, FIRST), Snapshot { meta: meta(), snapshot: dir });
     // A file in place of the folder makes the peer reject the snapshot.
     let incoming = server.incoming.path();
     std::fs::remove_dir_all(incoming).unwrap();
     std::fs::write(incoming, "").unwrap();
-    let noted = Arc::clone(&reachability);
+    let noted = Arc::clone(&peers);
     let cancel = async move {
         while noted.refusal(SERVER_ID).is_none() {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -439,13 +441,13 @@ async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_ac
     };
     let refused = client.full_snapshot(vote, snapshot.clone(), cancel, option()).await;
     assert!(matches!(refused, Err(StreamingError::Closed(_))), "{refused:?}");
-    let problem = reachability.refusal(SERVER_ID).unwrap();
+    let problem = peers.refusal(SERVER_ID).unwrap();
     assert!(problem.contains(&incoming.display().to_string()), "{problem}");
     let expected = EventDetails::SnapshotRefused { by: SERVER_ID.replica, reason: problem };
     assert_eq!(*reported.lock(), [expected]);
     std::fs::remove_file(incoming).unwrap();
     client.full_snapshot(vote, snapshot, future::pending(), option()).await.unwrap();
-    assert_eq!(reachability.refusal(SERVER_ID), None);
+    assert_eq!(peers.refusal(SERVER_ID), None);
 }
 
 #[tokio::test]
@@ -469,16 +471,20 @@ async fn offer(server: &TestServer) -> Connection {
 
 /// The same, while the folder of an earlier snapshot may still exist.
 async fn offer_more(server: &TestServer) -> Connection {
-    let connection =
-        Connection::open(&server.address.to_string(), &hello(Channel::Snapshot), &Connector::default()).await.unwrap();
+    let connection = snapshot_connection(server).await;
     let files = vec![SnapshotFile { name: "file".into(), bytes: 4, crc32: crc32fast::hash(b"abcd") }];
     let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
     call(&connection, Call::SnapshotBegin(Box::new(offer))).await.unwrap();
     connection
 }
 
+async fn snapshot_connection(server: &TestServer) -> Connection {
+    let (address, hello, connector) = (server.address.to_string(), hello(Channel::Snapshot), Connector::default());
+    Connection::open(&Endpoint { address, hello, connector, peer: Arc::default(), work_max: WAIT_MAX }).await.unwrap()
+}
+
 async fn call(connection: &Connection, call: Call) -> Result<Reply, CallError> {
-    connection.start(call).await.unwrap().reply(WAIT_MAX).await
+    connection.start(call).await.unwrap().reply().await
 }
 
 async fn assert_rejected(server: &TestServer, peer: &TestPeer, answer: Result<Reply, CallError>, reason: &str) {
@@ -527,8 +533,7 @@ async fn an_interrupted_transfer_is_deleted() {
 async fn a_manifest_with_a_path_outside_the_folder_is_rejected() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
-    let connection =
-        Connection::open(&server.address.to_string(), &hello(Channel::Snapshot), &Connector::default()).await.unwrap();
+    let connection = snapshot_connection(&server).await;
     let files = vec![SnapshotFile { name: "../outside".into(), bytes: 4, crc32: 0 }];
     let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
     let refused = call(&connection, Call::SnapshotBegin(Box::new(offer))).await;
@@ -539,8 +544,7 @@ async fn a_manifest_with_a_path_outside_the_folder_is_rejected() {
 async fn a_snapshot_that_does_not_fit_on_the_disk_is_rejected_before_the_transfer() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
-    let connection =
-        Connection::open(&server.address.to_string(), &hello(Channel::Snapshot), &Connector::default()).await.unwrap();
+    let connection = snapshot_connection(&server).await;
     let files = vec![SnapshotFile { name: "file".into(), bytes: u64::MAX, crc32: 0 }];
     let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
     let refused = call(&connection, Call::SnapshotBegin(Box::new(offer))).await;

@@ -19,8 +19,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{PeerClient, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, RaftPeer, serve_peers};
 use crate::{
+    network::{PeerClient, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, Promises, RaftPeer, serve_peers},
     raft::{
         log_store::test_entries::{blank, log_id},
         types::{LogId, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
@@ -44,6 +44,8 @@ pub(super) struct TestPeer {
     pub(super) answers: Arc<Semaphore>,
     /// Appends that start with this index are a conflict.
     pub(super) conflict_at: Option<u64>,
+    /// The end of its log, as it reports it with a vote.
+    pub(super) log_end: Option<LogId>,
     pub(super) installed: Arc<Mutex<Vec<(SnapshotMeta, ReceivedFiles)>>>,
 }
 
@@ -61,6 +63,7 @@ impl TestPeer {
             started: watch::Sender::new(Vec::new()),
             answers: Arc::new(Semaphore::new(0)),
             conflict_at: None,
+            log_end: None,
             installed: Arc::default(),
         }
     }
@@ -88,7 +91,7 @@ impl RaftPeer for TestPeer {
     }
 
     async fn vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
-        Ok(VoteResponse::new(request.vote, None, true))
+        Ok(VoteResponse::new(request.vote, self.log_end, true))
     }
 
     async fn pre_vote(&self, request: VoteRequest<TypeConfig>) -> Result<VoteResponse<TypeConfig>> {
@@ -145,6 +148,8 @@ impl TestServer {
         let config = PeerServerConfig {
             audit: Arc::new(Audit::new(Arc::clone(&state))),
             peer,
+            peers: Arc::default(),
+            promises: Arc::new(Mutex::new(Promises::new(Default::default(), std::time::Instant::now()))),
             liveness: Arc::clone(&liveness),
             on_offer: Box::new(|_| {}),
             incoming: incoming.path().to_owned(),

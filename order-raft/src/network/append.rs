@@ -1,0 +1,234 @@
+//! Sends log entries and heartbeats, and records which of them a follower has acknowledged.
+//!
+//! Leases and reads rest on that record, not on openraft's. openraft drops the reply to a heartbeat after one interval,
+//! and credits the reply to an append to all later appends without entries, which the follower may never have received.
+//! Its own times therefore only decide when it accepts writes and votes (ADR 0018).
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures::{Stream, StreamExt, future, stream};
+use openraft::{
+    EntryPayload, RPCTypes,
+    base::BoxStream,
+    errors::{NetworkError, RPCError},
+    raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult},
+};
+
+use super::{
+    connection::{CallError, CallInFlight, Connection, Link, unexpected},
+    frame::{Call, Reply},
+    peers::Peer,
+};
+use crate::raft::types::{LogId, TypeConfig};
+
+/// Most appends in flight to one follower.
+const PIPELINE_APPENDS_MAX: usize = 16;
+/// How long the commit index may wait for an append with entries that can carry it to a follower.
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
+/// How long the next heartbeat waits for the reply to this one. Reads that arrive meanwhile share that next heartbeat.
+const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(5);
+/// For how long a follower gets no heartbeats after entries have failed to reach it, in multiples of its time for a call.
+const STALL_TIMEOUTS: u32 = 4;
+/// Larger appends are worth one more round trip to find out whether the follower can use them.
+const GUESS_BYTES_MAX: usize = 64 * 1024;
+
+type Request = AppendEntriesRequest<TypeConfig>;
+type Response = AppendEntriesResponse<TypeConfig>;
+pub type AppendItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+
+/// Sends `first` and all of `rest`, and returns the results in order. The stream may end early; Raft then starts another.
+pub(super) async fn replicate(
+    link: Arc<Link>,
+    mut first: Request,
+    rest: impl Stream<Item = Request> + Send + Unpin + 'static,
+) -> Result<BoxStream<'static, AppendItem>, CallError> {
+    let peer = Arc::clone(&link.endpoint.peer);
+    // Raft finds the end of a follower's log by bisection, with a stream for each guess, and sends entries with each.
+    // Unaided, that costs a new leader a dozen round trips, and a narrow link a dozen megabytes.
+    if skip_common_entries(&peer, &mut first) {
+        return Ok(stream::iter([Ok(Ok(first.prev_log_id))]).boxed());
+    }
+    let connection = link.connection().await?;
+    if let Some(item) = try_without_entries(&peer, &connection, &first).await? {
+        return Ok(stream::iter([item]).boxed());
+    }
+    // Send each append without waiting for the reply to the one before (Raft dissertation, section 10.2.2). They share
+    // one connection, so they arrive in order, and `buffered` returns the replies in order.
+    let replies = stream::once(future::ready(first))
+        .chain(skip_empty_appends(rest))
+        .then(move |request| Append::start(Arc::clone(&peer), Arc::clone(&connection), request))
+        .map(|append| async move { (append.previous, append.last, append.reply().await) })
+        .buffered(PIPELINE_APPENDS_MAX)
+        .map(move |(previous, last, reply)| match reply {
+            Ok(response) => append_item(response, previous, last),
+            Err(error) => (Err(link.rpc_error(RPCTypes::AppendEntries, error)), false),
+        });
+    Ok(until_incomplete(Box::pin(replies)).boxed())
+}
+
+/// Removes the entries that the follower had when it voted for this leader. Returns whether it had all of them.
+///
+/// They are from earlier terms, so counting the follower for them commits nothing (Raft paper, section 5.4.2).
+fn skip_common_entries(peer: &Peer, request: &mut Request) -> bool {
+    let term = request.vote.leader_id.term;
+    let Some((_, end)) = peer.state().common_log.filter(|(voted, _)| *voted == term) else { return false };
+    let common = request.entries.partition_point(|entry| entry.log_id.index <= end);
+    let Some(last) = request.entries.drain(..common).next_back() else { return false };
+    request.prev_log_id = Some(last.log_id);
+    request.entries.is_empty()
+}
+
+/// Returns the result of a large append without sending it, if the follower has all its entries or would reject it.
+async fn try_without_entries(
+    peer: &Arc<Peer>,
+    connection: &Arc<Connection>,
+    request: &Request,
+) -> Result<Option<AppendItem>, CallError> {
+    let bytes: usize = request
+        .entries
+        .iter()
+        .map(|entry| match &entry.payload {
+            EntryPayload::Normal(command) => command.bytes.len(),
+            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+        })
+        .sum();
+    if bytes <= GUESS_BYTES_MAX {
+        return Ok(None);
+    }
+    let has = |entry| {
+        let question = Request { vote: request.vote, prev_log_id: entry, entries: Vec::new(), leader_commit: None };
+        Append::start(Arc::clone(peer), Arc::clone(connection), question)
+    };
+    let (previous, last) = (request.prev_log_id, last_log_id(request));
+    let (start, end) = (has(previous).await, has(last).await);
+    let response = match (start.reply().await?, end.reply().await?) {
+        (Response::Success, Response::Conflict) => return Ok(None),
+        (Response::Success, response) | (response, _) => response,
+    };
+    if response == Response::Success {
+        peer.state().stalled_at = None;
+    }
+    Ok(Some(append_item(response, previous, last).0))
+}
+
+/// Sends a heartbeat, and returns what is known about the follower a moment later. Over a long way, that is its reply
+/// to an earlier heartbeat; several are in flight.
+pub(super) async fn heartbeat(link: &Link, request: Request) -> Result<StreamAppendResult<TypeConfig>, CallError> {
+    let (peer, work_max) = (&link.endpoint.peer, link.endpoint.work_max);
+    // A link can lose large packets and carry small ones. If a leader that cannot replicate kept sending heartbeats,
+    // its followers would never replace it.
+    if peer.state().stalled_at.is_some_and(|at| at.elapsed() < work_max * STALL_TIMEOUTS) {
+        return Err(CallError::Unreachable("log entries do not reach it".into()));
+    }
+    let (vote, matched) = (request.vote, request.prev_log_id);
+    let connection = link.connection().await?;
+    let append = Append::start(Arc::clone(peer), Arc::clone(&connection), request).await;
+    let reply = tokio::spawn(async move {
+        // A heartbeat names the last entry that the follower has acknowledged. So a conflict means that the follower's
+        // log went backwards, and that it must not vote. If this message is lost, the next heartbeat repeats it.
+        if let (Ok(Response::Conflict), Some(entry)) = (append.reply().await, matched) {
+            let _ = connection.start(Call::Forgotten(entry)).await;
+        }
+    });
+    // After the timeout, the task goes on until the reply arrives or the connection closes.
+    let _ = tokio::time::timeout(HEARTBEAT_WAIT_MAX, reply).await;
+    let state = peer.state();
+    match (state.higher_vote, state.acknowledged(vote.leader_id.term)) {
+        (Some(higher), _) if higher > vote => Ok(Err(StreamAppendError::HigherVote(higher))),
+        (_, Some(ack)) if ack.received.elapsed() < work_max / 2 => Ok(Ok(matched)),
+        _ => Err(CallError::Timeout(work_max / 2)),
+    }
+}
+
+/// Drops appends without entries if another append follows soon. They only tell the follower the commit index, which each
+/// later append repeats. Raft needs no reply to them, because a reply acknowledges all earlier appends.
+fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl Stream<Item = Request> + Send {
+    stream::unfold(input.fuse(), |mut input| async move {
+        let mut request = input.next().await?;
+        let deadline = tokio::time::Instant::now() + COMMIT_DELAY_MAX;
+        while request.entries.is_empty()
+            && let Ok(Some(next)) = tokio::time::timeout_at(deadline, input.next()).await
+        {
+            request = next;
+        }
+        Some((request, input))
+    })
+}
+
+/// An accepted append without entries still proves that the logs match up to the previous one (Raft paper, section 5.3).
+fn last_log_id(request: &Request) -> Option<LogId> {
+    request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
+}
+
+/// An append or a heartbeat in flight.
+struct Append {
+    peer: Arc<Peer>,
+    term: u64,
+    previous: Option<LogId>,
+    last: Option<LogId>,
+    sent: Instant,
+    call: Result<CallInFlight, CallError>,
+}
+
+impl Append {
+    async fn start(peer: Arc<Peer>, connection: Arc<Connection>, request: Request) -> Self {
+        let (term, previous, last) = (request.vote.leader_id.term, request.prev_log_id, last_log_id(&request));
+        Self { peer, term, previous, last, sent: Instant::now(), call: connection.start(Call::Append(request)).await }
+    }
+
+    async fn reply(self) -> Result<Response, CallError> {
+        let reply = match self.call?.reply().await {
+            Ok(Reply::Append(response)) => Ok(response),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) => Err(error),
+        };
+        match reply {
+            Ok(Response::Success) => self.peer.acknowledge(self.term, self.sent),
+            Ok(Response::HigherVote(vote)) => self.peer.state().higher_vote = Some(vote),
+            _ => {}
+        }
+        let has_entries = self.last != self.previous;
+        if has_entries && reply.is_ok() {
+            self.peer.state().stalled_at = None;
+            crate::metrics::REPLICATE_SECONDS.histogram().record(self.sent.elapsed());
+        } else if has_entries {
+            self.peer.state().stalled_at = Some(Instant::now());
+        }
+        reply
+    }
+}
+
+/// Converts the reply to an append for openraft. The flag tells whether the peer accepted all entries.
+pub fn append_item(response: Response, previous: Option<LogId>, last: Option<LogId>) -> (AppendItem, bool) {
+    let is_complete = match &response {
+        Response::Success => true,
+        // If the follower took only a part, the appends behind this one would leave a gap in its log.
+        Response::PartialSuccess(accepted) => *accepted == last,
+        // The peer knows a later term. Raft steps down when it gets this result (Raft paper, section 5.1).
+        Response::HigherVote(_) => false,
+        // The follower lacks the entry `previous`. Raft tries again from an earlier one (section 5.3).
+        Response::Conflict if previous.is_some() => false,
+        // Every log matches at its beginning, so only a faulty peer sends this. openraft must not see it, because it
+        // expects a conflict to have a log id.
+        Response::Conflict => {
+            let error = NetworkError::from_string("the peer reports a conflict before the first log entry");
+            return (Err(error.into()), false);
+        }
+    };
+    (Ok(response.into_stream_result(previous, last)), is_complete)
+}
+
+/// Ends a pipeline after the first append that was not accepted completely. The later ones cannot succeed.
+fn until_incomplete(
+    replies: impl Stream<Item = (AppendItem, bool)> + Send + Unpin,
+) -> impl Stream<Item = AppendItem> + Send {
+    stream::unfold(Some(replies), |replies| async move {
+        let mut replies = replies?;
+        let (item, is_complete) = replies.next().await?;
+        let rest = if is_complete { Some(replies) } else { None };
+        Some((item, rest))
+    })
+}
