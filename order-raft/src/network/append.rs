@@ -119,8 +119,9 @@ async fn try_without_entries(
 pub(super) async fn heartbeat(link: &Link, request: Request) -> Result<StreamAppendResult<TypeConfig>, CallError> {
     let (peer, work_max) = (&link.endpoint.peer, link.endpoint.work_max);
     // A link can lose large packets and carry small ones. If a leader that cannot replicate kept sending heartbeats,
-    // its followers would never replace it.
-    if peer.state().stalled_at.is_some_and(|at| at.elapsed() < work_max * STALL_TIMEOUTS) {
+    // its followers would never replace it. If large packets do arrive, the disk is slow, and no election would help.
+    let is_stalled = peer.state().stalled_at.is_some_and(|at| at.elapsed() < work_max * STALL_TIMEOUTS);
+    if is_stalled && !peer.state().receives_large_packets {
         return Err(CallError::Unreachable("log entries do not reach it".into()));
     }
     let (vote, matched) = (request.vote, request.prev_log_id);
@@ -188,6 +189,8 @@ impl Append {
         match reply {
             Ok(Response::Success) => self.peer.acknowledge(self.term, self.sent),
             Ok(Response::HigherVote(vote)) => self.peer.state().higher_vote = Some(vote),
+            // Its log is not what it was at the vote.
+            Ok(Response::Conflict) if self.last != self.previous => self.peer.state().common_log = None,
             _ => {}
         }
         let has_entries = self.last != self.previous;

@@ -123,6 +123,13 @@ impl PeerNetwork {
         self.links.lock().retain(|(id, _), _| is_member(*id));
     }
 
+    /// Fails the appends that are under way to a follower, so that Raft decides anew what to send it.
+    pub fn interrupt_replication(&self, follower: RaftId) {
+        if let Some(link) = self.links.lock().get(&(follower, Purpose::Replication)) {
+            link.close();
+        }
+    }
+
     fn link(&self, target: RaftId, member: &Member, purpose: Purpose) -> Arc<Link> {
         let mut links = self.links.lock();
         if let Some(link) = links.get(&(target, purpose)).filter(|link| link.endpoint.address == member.peers) {
@@ -205,7 +212,9 @@ impl PeerNetwork {
         limit: Duration,
     ) -> Result<Summary, String> {
         let link = self.link(target, member, Purpose::Audit);
-        match link.call(Call::Summary { is_first, padding: SUMMARY_PADDING.into() }, limit).await {
+        let reply = link.call(Call::Summary { is_first, padding: SUMMARY_PADDING.into() }, limit).await;
+        link.endpoint.peer.state().receives_large_packets = reply.is_ok();
+        match reply {
             Ok(Reply::Summary(summary)) => Ok(*summary),
             Ok(other) => Err(unexpected(&other).to_string()),
             Err(error) => Err(error.to_string()),

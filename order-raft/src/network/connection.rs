@@ -343,6 +343,13 @@ impl Link {
         self.endpoint.hello.to
     }
 
+    /// Closes the connection if it is open. The next call opens another one.
+    pub(super) fn close(&self) {
+        if let Ok(Slot::Open(connection)) = self.slot.try_lock().as_deref() {
+            connection.shared.close();
+        }
+    }
+
     /// Converts an error for openraft.
     pub(super) fn rpc_error(&self, action: RPCTypes, error: CallError) -> RPCError<TypeConfig> {
         match error {

@@ -102,6 +102,8 @@ pub(crate) struct FollowerState {
     pub(super) common_log: Option<(u64, u64)>,
     /// When log entries last failed to reach it, unless others have reached it since.
     pub(super) stalled_at: Option<Instant>,
+    /// It replied to the last call that was padded to more than one packet.
+    pub(super) receives_large_packets: bool,
     /// Snapshots that are being sent to it.
     pub(crate) snapshots: usize,
     /// The time in which it reaches a quorum, if it responded to the last probe.

@@ -42,6 +42,13 @@ impl Promises {
             promise.at = now;
             return;
         }
+        // A leader that announced nothing may run an older program, which can date an acknowledgement later than the
+        // message arrived here. So its leases count from the end of its term.
+        if let Some((_, previous)) = self.by_term.range_mut(1..term.max(1)).next_back()
+            && previous.duration == self.config.ttl()
+        {
+            previous.at = now;
+        }
         self.by_term.retain(|_, promise| promise.at + self.config.granted(promise.duration) > now);
         self.by_term.insert(term, Promise { at: now, duration: self.config.ttl() });
     }
@@ -60,7 +67,8 @@ impl Promises {
         match self.own {
             Some((known, duration)) if known == term => duration,
             _ => {
-                let duration = round_trip.map_or(ttl, |time| ttl.min(ttl * NEARBY_TTL_PERCENT / 100 + time * 2));
+                let nearby = (ttl * NEARBY_TTL_PERCENT / 100).max(self.config.renew_every() * 3);
+                let duration = round_trip.map_or(ttl, |time| ttl.min(nearby + time * 2));
                 self.own = Some((term, duration));
                 duration
             }
@@ -89,11 +97,13 @@ mod tests {
         assert_eq!(promises.remaining_before(4, at(100)), MS * 1_000);
         promises.give(4, at(4_000));
         promises.give(4, at(5_000));
-        promises.give(5, at(5_400));
         assert_eq!(promises.remaining_before(5, at(5_400)), MS * 700);
         promises.announce(4, MS * 700);
+        promises.give(5, at(5_400));
         assert_eq!(promises.remaining_before(5, at(5_400)), MS * 370);
         assert_eq!(promises.remaining_before(6, at(5_400)), MS * 1_100);
+        promises.give(6, at(6_000));
+        assert_eq!(promises.remaining_before(6, at(6_000)), MS * 1_100, "term 5 announced nothing");
         assert_eq!(promises.remaining_before(6, at(9_000)), Duration::ZERO);
     }
 

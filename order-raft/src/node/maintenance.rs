@@ -165,7 +165,15 @@ async fn limit_log_size(node: &Node, report: &RaftMetrics) {
         LogAction::Snapshot => node.raft.trigger().snapshot().await,
         LogAction::PurgeThrough(index) => {
             tracing::info!(bytes, index, "log exceeds its size limit; purging the older half");
-            node.raft.trigger().purge_log(index).await
+            let purged = node.raft.trigger().purge_log(index).await;
+            // Raft postpones the purge while it sends these entries. A follower that is slower than the trades would
+            // do that for ever and fill this disk, so it gets a snapshot instead.
+            for (id, matched) in report.replication.iter().flatten() {
+                if matched.is_none_or(|last| last.index < index) {
+                    node.network.interrupt_replication(*id);
+                }
+            }
+            purged
         }
     };
 }

@@ -73,6 +73,7 @@ fn shorten_wait(node: &Node, term: u64) {
         return;
     }
     let now = Instant::now();
+    node.promises.lock().give(term, now);
     let end = quorum_value(&members, |id| {
         if id == node.raft_id {
             return Some(now + node.promises.lock().remaining_before(term, now));
