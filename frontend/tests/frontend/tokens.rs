@@ -96,11 +96,11 @@ async fn every_public_path_except_probes_and_the_api_description_needs_a_token()
             continue;
         }
         assert_eq!((nobody.status, nobody.kind().as_str()), (401, "unauthenticated"), "{method} {path}");
-        let boss = send(request().bearer_auth("boss")).await;
-        assert_eq!((boss.status, boss.kind().as_str()), (403, "forbidden"), "{method} {path}");
-        if path.split('?').next() != Some("/orders/stream") {
-            let allowed = send(request().bearer_auth("till")).await;
-            assert!(![401, 403].contains(&allowed.status), "{method} {path}: {}", allowed.text);
+        for token in ["till", "boss"] {
+            // Only the status, because a stream never ends. An admin may read, but not trade.
+            let status = request().bearer_auth(token).send().await.unwrap().status().as_u16();
+            let is_forbidden = token == "boss" && !method.eq_ignore_ascii_case("get");
+            assert!(status != 401 && (status == 403) == is_forbidden, "{token}: {method} {path}: {status}");
         }
         asked += 1;
     }
@@ -117,9 +117,9 @@ async fn the_dashboard_is_empty_without_a_token() {
     assert!(!page.text.contains("replica 2") && !page.text.contains("GameStart"), "{}", page.text);
     assert!(bazaar.get_as("page", "/ui").await.text.contains("GameStart"));
     for path in ["/ui/events", "/ui/log/1/5"] {
-        assert_eq!((bazaar.get(path).await.status, bazaar.get_as("boss", path).await.status), (401, 403), "{path}");
+        assert_eq!((bazaar.get(path).await.status, bazaar.get_as("stranger", path).await.status), (401, 401), "{path}");
     }
-    for (token, may_trade) in [("page", false), ("till", true)] {
+    for (token, may_trade) in [("page", false), ("boss", false), ("till", true)] {
         let url = format!("http://{}/ui/events", bazaar.public);
         let mut stream = bazaar.client.get(url).bearer_auth(token).send().await.unwrap();
         let first = stream.chunk().await.unwrap().unwrap();
