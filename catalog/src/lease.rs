@@ -73,6 +73,7 @@ async fn stay_connected(catalog: &Arc<Catalog>, leader: &Leader, mut dialer: Dia
         {
             // On the next connection, the leader starts over by asking for the catalog's position.
             tracing::warn!(%error, "rejected a change from the leader; reconnecting");
+            tokio::time::sleep(catalog.leases.ttl() / 4).await;
         }
     }
 }

@@ -4,7 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use bazaar_domain::{
     ApiError, ErrorKind,
-    internal::{CatalogToFrontend, Fetch, FrontendLease, FrontendToCatalog, Serving, SubscribeReply, SubscribeRequest},
+    internal::{
+        CatalogToFrontend, FETCHES_MAX, Fetch, FrontendLease, FrontendToCatalog, Serving, SubscribeReply,
+        SubscribeRequest,
+    },
 };
 use bazaar_service::{link::Link, server::fair::Client};
 
@@ -45,6 +48,7 @@ impl Catalog {
                     self.update(|ledger, _| ledger.acknowledge(ack));
                     self.acks_changed.notify_one();
                 }
+                FrontendToCatalog::Fetch(fetches) if fetches.len() > FETCHES_MAX => return,
                 FrontendToCatalog::Fetch(fetches) => {
                     let fetched = cause.scope(async { self.fetch(frontend, &location, &fetches) }).await;
                     link.send(&fetched, None);

@@ -72,6 +72,10 @@ impl Frontends {
             metrics::PUSH_RETRIES.counter().increment(1);
             link.send(&CatalogToFrontend::Invalidate(send.batch.clone()), None);
         }
+        if self.connections.len() >= crate::ledger::FRONTENDS_MAX {
+            // Lost frontends are only remembered for the status and their budgets.
+            self.connections.retain(|_, connection| connection.link.is_open());
+        }
         self.budgets.entry(location.clone()).or_insert_with(|| DelayBudget::new(self.leases, now));
         if let Some(replaced) =
             self.connections.insert(frontend, Connection { location, link, open_at: now, lists_stall: false })

@@ -140,7 +140,7 @@ impl Catalog {
         batch: PublishBatch,
         commit_time: Duration,
     ) -> Result<Published, ApiError> {
-        self.frontends.lock().commit_time = commit_time;
+        self.frontends.lock().commit_time = commit_time.min(self.leases.ttl());
         let catalog = Arc::clone(self);
         self.detached(async move { catalog.apply_batch(batch).await }).await
     }

@@ -35,6 +35,8 @@ struct Known {
     incarnation: u64,
     /// The incarnation that got the newest lease, and when all leases have ended.
     leased: (u64, MonotonicTime),
+    /// The last incarnation that was turned away, and until when it counts as running.
+    rival: Option<(u64, MonotonicTime)>,
     /// A moving average; `None` before this replica's first commit.
     commit_time: Option<Duration>,
     budget: DelayBudget,
@@ -52,7 +54,8 @@ impl CatalogHolder {
     pub fn new(leases: LeaseConfig, clock: Clock) -> (Arc<Self>, mpsc::Receiver<CatalogLink>) {
         let (links, accepted) = mpsc::channel(NEW_LINKS_MAX);
         let budget = DelayBudget::new(leases, clock.now());
-        let known = Known { link: None, incarnation: 0, leased: Default::default(), commit_time: None, budget };
+        let known =
+            Known { link: None, incarnation: 0, leased: Default::default(), rival: None, commit_time: None, budget };
         (Arc::new(Self { leases, clock, links, known: Mutex::new(known) }), accepted)
     }
 
@@ -66,6 +69,7 @@ impl CatalogHolder {
         if known.link.is_some() && known.incarnation != incarnation && may_be_leased {
             // A second catalog would confirm changes that the first one does not show. A catalog that has only
             // restarted loses nothing, because it is silent for as long (R6).
+            known.rival = Some((incarnation, self.clock.now().plus(self.leases.granted(self.leases.ttl()))));
             let text = "another catalog was connected less than a lease ago; if this lasts, stop one of them";
             return Err(ApiError::new(ErrorKind::Overloaded, text));
         }
@@ -76,7 +80,14 @@ impl CatalogHolder {
             replaced.close();
         }
         known.incarnation = incarnation;
+        known.rival.take_if(|(rival, _)| *rival == incarnation);
         Ok(())
+    }
+
+    /// Whether a second catalog tries to connect. An earlier leader may have chosen that one, so the connected catalog
+    /// cannot speak for all caches. Then none gets a lease, and entries are released by time alone (R3).
+    pub(super) fn has_rival(&self) -> bool {
+        self.known.lock().rival.is_some_and(|(_, until)| self.clock.now() < until)
     }
 
     /// Records the time from proposing an entry until it was applied.
@@ -101,7 +112,8 @@ impl CatalogHolder {
         if admits && was_suspended {
             tracing::info!("the catalog gets leases again");
         }
-        admits
+        drop(known);
+        admits && !self.has_rival()
     }
 
     pub(super) fn granted(&self, duration: Duration) {
@@ -126,8 +138,12 @@ impl CatalogHolder {
     }
 
     pub fn status(&self) -> HolderStatus {
+        let has_rival = self.has_rival();
         let known = self.known.lock();
         match known.link.as_ref().filter(|link| link.is_open()) {
+            Some(_) if has_rival => {
+                HolderStatus { round_trip_micros: None, problem: Some("a second catalog is running; stop one".into()) }
+            }
             Some(link) => known.budget.status(link.round_trip(), self.clock.now()),
             None => HolderStatus { round_trip_micros: None, problem: Some("not connected to the leader".into()) },
         }

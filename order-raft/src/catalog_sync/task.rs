@@ -152,6 +152,7 @@ impl Driver {
         let now = self.task.clock.now();
         for effect in self.publisher.step(event, now) {
             match effect {
+                Effect::Exposed(_) if self.task.holder.has_rival() => {}
                 Effect::Exposed(index) => self.task.gate.exposed(index),
                 Effect::AskPosition => self.send_batch(PublishBatch::empty(&self.task.cluster_id), &[]),
                 Effect::SendAfter { previous } => match self.task.state.recent_after(previous, PUBLISH_CHANGES_MAX) {

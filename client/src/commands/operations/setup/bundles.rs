@@ -140,14 +140,16 @@ impl Source {
         frontend_names.extend(self.config.frontend.public_name.as_deref());
         files.extend(self.credentials(dir, Identity::Frontend, &frontend_names)?);
 
-        let old_certificate = dir.join("certs/catalog.pem");
         if has_catalog {
             files.push(copy(STOCKS)?);
             files.extend(self.credentials(dir, Identity::Catalog, &names)?);
-        } else if old_certificate.exists() {
-            // The catalog has moved to another host. Without the certificate, its key here permits nothing.
-            fs::remove_file(&old_certificate)
-                .with_context(|| format!("cannot remove {}", old_certificate.display()))?;
+        } else {
+            // The catalog may have moved to another host.
+            for old in ["certs/catalog.pem", "certs/catalog.key"].map(|name| dir.join(name)) {
+                if old.exists() {
+                    fs::remove_file(&old).with_context(|| format!("cannot remove {}", old.display()))?;
+                }
+            }
         }
         Ok(files)
     }

@@ -110,7 +110,7 @@ done
 # A cluster has exactly one catalog, and it may have moved away from this host.
 if [ -z "$catalog" ]; then
   systemctl disable --now bazaar-catalog
-  rm -f /etc/bazaar/certs/catalog.pem
+  rm -f /etc/bazaar/certs/catalog.* certs/catalog.*
 fi
 systemctl enable $units
 systemctl "$action" $units

@@ -129,7 +129,8 @@ fn cluster_toml(hosts: &[Host]) -> String {
     let catalog = Address::new(&hosts[0].address, 8087);
     let mut text = format!(
         "# Change this file in the operator's bundle, run 'bazaar setup', and install the bundles again.\n\n\
-         {SECURITY}\n[frontend]\npublic = \"{any}:8080\"\n\n[catalog]\nservice = \"{catalog}\"\n"
+         {SECURITY}\n[frontend]\npublic = \"{any}:8080\"\nadmin = \"{any}:8082\"\n\n\
+         [catalog]\nservice = \"{catalog}\"\n"
     );
     for (id, host) in (1..).zip(hosts) {
         text += &format!("\n[[replica]]\nid = {id}\n");
