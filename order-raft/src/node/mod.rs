@@ -366,7 +366,6 @@ impl Node {
             problems: self.problems(),
             round_trips_ms: self.round_trips_ms(),
             damaged_copies: data_dir::copies(&self.data),
-            ..Health::new(self.id(), status.role)
         }
     }
 
