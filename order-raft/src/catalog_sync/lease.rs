@@ -180,6 +180,15 @@ mod tests {
     }
 
     #[test]
+    fn a_report_of_the_same_term_can_only_shorten_the_wait() {
+        let mut release = leader();
+        assert!(!release.earlier_leases_end(2, at(100)));
+        assert!(release.earlier_leases_end(3, at(400)));
+        assert!(!release.earlier_leases_end(3, at(900)));
+        assert_eq!([399, 400].map(|time| release.released(APPLIED, at(time))), [0, APPLIED]);
+    }
+
+    #[test]
     fn a_valid_grant_blocks_the_entries_above_its_floor() {
         let mut release = leader();
         let granted = release.grant(at(2_000), 40, at(2_000)).unwrap();

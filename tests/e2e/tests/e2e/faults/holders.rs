@@ -81,8 +81,16 @@ async fn replicas_reject_a_second_catalog() -> Result<()> {
     let arguments =
         ["--config", &config.to_string_lossy(), "--data", &data.to_string_lossy(), "--service", "127.0.0.1:0"]
             .map(String::from);
-    let _second = Process::start_wrapped(&[], "bazaar-catalog", arguments.to_vec(), &log)?;
+    let second = Process::start_wrapped(&[], "bazaar-catalog", arguments.to_vec(), &log)?;
     let rejected = || async { std::fs::read_to_string(&log).ok().filter(|log| log.contains("another catalog")) };
     wait_until("the second catalog is rejected", rejected).await?;
+    // Another replica could have chosen the second one, so no cache may be used until it has stopped.
+    wait_until("the leader reports both, and the first has no lease", || async {
+        let (status, _) = cluster.get(&format!("{}/stocks/S1", cluster.url_of(Name::Catalog))).await.ok()?;
+        (status == 503 && problem(&cluster, Name::Catalog).await.ok()?.contains("second catalog")).then_some(())
+    })
+    .await?;
+    ensure!(cluster.trade("both", "S1", "buy", 1).await?.0 == 200, "trades go on");
+    drop(second);
     wait_cached(&cluster, Name::Frontend(1)).await
 }
