@@ -168,13 +168,19 @@ impl Report for SetupReport {
     fn to_text(&self, _colour: bool) -> String {
         let package = if self.is_new { " bazaar_*.deb" } else { "" };
         let mut text = "Wrote the bundles. Install them, one host after the other:\n\n".to_owned();
+        let count = self.hosts.len();
+        if count.is_multiple_of(2) {
+            text = format!("Note: {count} hosts survive no more failures than {}.\n\n{text}", count - 1);
+        }
         for Bundle { id, host, dir } in &self.hosts {
             let target = if host.contains(':') { format!("'[{host}]:'") } else { format!("{host}:") };
             text += &format!("  scp -r {}{package} {target}\n", quoted(dir));
             text += &format!("  ssh -t {host} sudo host-{id}/install{package}\n");
         }
         if !self.is_new {
-            return text + "\nOn a new host, also copy the package, and pass it to 'install'.";
+            return text
+                + "\nAfter each, wait with: bazaar ready https://HOST:16006 --wait-s 120\n\
+                   On a new host, also copy the package, and pass it to 'install'.";
         }
         format!(
             "{text}\nThen create the cluster:\n\n  bazaar --config {} init\n\n\

@@ -85,7 +85,9 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
         let short = name.trim_start_matches("replica-");
         match outage {
             Outage::Silent => {
-                steps.push(format!("check the network to {name}, or run: bazaar cluster restart {short}"));
+                steps.push(format!(
+                    "check the network to {name}, or restart it; in a local cluster: bazaar cluster restart {short}"
+                ));
             }
             // Without a majority, the cluster cannot change its members.
             Outage::Empty if blocker != Some(Blocker::Quorum) => {
@@ -124,7 +126,7 @@ mod tests {
         assert_eq!(
             steps(None, &[("replica-1", stopped), ("replica-2", silent), ("replica-3", empty), ("catalog", stopped)]),
             "start replica-1, catalog, for example with: bazaar cluster start\n\
-             check the network to replica-2, or run: bazaar cluster restart 2\n\
+             check the network to replica-2, or restart it; in a local cluster: bazaar cluster restart 2\n\
              if replica-3 is new or lost its data, run: bazaar members replace 3"
         );
         assert!(steps(Some(Blocker::NotBootstrapped), &[("catalog", stopped)]).contains("bazaar init"));
