@@ -379,7 +379,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             connected = Connection::open(endpoint) => connected,
         };
         connected.map_err(failed)?;
-        let _sending = SendingSnapshot::to(&endpoint.peer);
+        let sending = SendingSnapshot::to(&endpoint.peer);
         let (check, path) = (self.check, snapshot.snapshot.path.clone());
         if let Ok(Err(damage)) = tokio::task::spawn_blocking(move || check(&path)).await {
             // This stops the replica. Another one then leads and sends its own snapshot.
@@ -392,6 +392,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             closed = &mut cancel => return Err(closed.into()),
             sent = snapshot_send::send(endpoint, vote, snapshot.meta, snapshot.snapshot) => sent,
         };
+        drop(sending);
         // The peer accepted a connection a moment ago, so it has probably rejected the snapshot, or the files cannot be
         // read here. Tell the operator once, and do not read and send everything again right away.
         if let Err(CallError::Unreachable(why)) = &sent {
@@ -406,6 +407,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             }
         }
         let response = sent.map_err(failed)?;
+        endpoint.peer.state().installed_at = Some(Instant::now());
         self.peers.refusals.end(&to);
         let took_ms = began.elapsed().as_millis() as u64;
         (self.on_snapshot)(vote.leader_id.term, EventDetails::SnapshotSent { to: to.replica, index, took_ms });

@@ -29,6 +29,8 @@ const FAILURE_AGE_MAX: Duration = Duration::from_secs(10);
 const SAMPLE_WINDOW: Duration = Duration::from_secs(1);
 /// A peer without a newer sample has no known round trip.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(3);
+/// The time for the other connections to recover from the congestion that a snapshot caused.
+const AFTER_SNAPSHOT: Duration = Duration::from_secs(5);
 /// Timeouts allow for so many round trips: TCP needs several to repair a loss or to widen its window.
 const ROUND_TRIPS_PER_TIMEOUT: u32 = 4;
 
@@ -105,7 +107,9 @@ pub(crate) struct FollowerState {
     /// It replied to the last call that was padded to more than one packet.
     pub(super) receives_large_packets: bool,
     /// Snapshots that are being sent to it.
-    pub(crate) snapshots: usize,
+    pub(super) snapshots: usize,
+    /// When it last installed one.
+    pub(super) installed_at: Option<Instant>,
     /// The time in which it reaches a quorum, if it responded to the last probe.
     pub(crate) quorum_round_trip: Option<Duration>,
     /// A term, and until when leases from before that term can rest on it.
@@ -113,6 +117,11 @@ pub(crate) struct FollowerState {
 }
 
 impl FollowerState {
+    /// Whether it receives a snapshot, or has just installed one and will need the entries after it.
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.snapshots > 0 || self.installed_at.is_some_and(|at| at.elapsed() < AFTER_SNAPSHOT)
+    }
+
     pub(crate) fn acknowledged(&self, term: u64) -> Option<Acknowledged> {
         self.acknowledged.filter(|ack| ack.term == term)
     }

@@ -117,8 +117,9 @@ async fn purge_log(node: &Node, report: &RaftMetrics) {
     let Some(through) = through.filter(|through| Some(*through) > report.purged.map(|id| id.index)) else { return };
     let is_catching_up = |id: RaftId| {
         let has_failed = node.peers.failure(id).is_some() || node.peers.refusal(id).is_some();
-        // A transfer can crowd out the heartbeats.
-        !has_failed && (node.answered_recently(report, id) || node.peers.get(id).state().snapshots > 0)
+        // A transfer can crowd out heartbeats and new connections, and it may follow one that failed.
+        let is_restoring = node.peers.get(id).state().is_restoring();
+        is_restoring || (!has_failed && node.answered_recently(report, id))
     };
     let mut followers = report.replication.iter().flatten();
     if !followers.any(|(id, matched)| matched.is_none_or(|last| last.index < through) && is_catching_up(*id)) {
