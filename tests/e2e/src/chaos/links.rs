@@ -33,15 +33,13 @@ enum Link {
     Peers,
     /// Frontends to replicas: trades and order reads.
     Trades,
-    /// Replicas to the catalog: publishes and grants.
+    /// The catalog to the replicas: publishes and grants.
     Publishes,
-    /// The catalog to frontends: invalidations.
-    Invalidations,
-    /// Frontends to the catalog: lookups and leases.
+    /// Frontends to the catalog: lookups, leases and invalidations.
     Lookups,
 }
 
-const LINKS: [Link; 5] = [Link::Peers, Link::Trades, Link::Publishes, Link::Invalidations, Link::Lookups];
+const LINKS: [Link; 4] = [Link::Peers, Link::Trades, Link::Publishes, Link::Lookups];
 
 impl Link {
     fn connects(self, from: Name, to: Name) -> bool {
@@ -49,8 +47,7 @@ impl Link {
         match self {
             Self::Peers => matches!((from, to), (Replica(_), Replica(_))) && from != to,
             Self::Trades => matches!((from, to), (Frontend(_), Replica(_))),
-            Self::Publishes => matches!((from, to), (Replica(_), Catalog)),
-            Self::Invalidations => matches!((from, to), (Catalog, Frontend(_))),
+            Self::Publishes => matches!((from, to), (Catalog, Replica(_))),
             Self::Lookups => matches!((from, to), (Frontend(_), Catalog)),
         }
     }
