@@ -10,7 +10,7 @@ use bazaar_domain::{
         admin::{Inventory, ListingReceipt, ListingRequest, Transfer},
         leases::FrontendStatus,
     },
-    config::{ClusterConfig, ReplicaConfig},
+    config::{ClusterConfig, ReadConsistency, ReplicaConfig},
     internal::headers,
     status::raft_view::{EntryView, RaftView},
 };
@@ -166,8 +166,16 @@ pub fn must_be_permitted<'a, T: 'a>(
 }
 
 /// `GET /stocks` of the catalog, without the frontend and its cache.
-pub async fn catalog_stocks(caller: &Caller, catalog: &Address) -> Result<Vec<StockView>, Failure> {
-    let body: Data<Vec<StockView>> = get_json(caller, &caller.url(catalog, "/stocks"), CONTENT_TIMEOUT).await?;
+pub async fn catalog_stocks(
+    caller: &Caller,
+    catalog: &Address,
+    consistency: ReadConsistency,
+) -> Result<Vec<StockView>, Failure> {
+    let url = match consistency {
+        ReadConsistency::Strong => caller.url(catalog, "/stocks"),
+        ReadConsistency::StaleOk => caller.url(catalog, "/stocks?consistency=stale"),
+    };
+    let body: Data<Vec<StockView>> = get_json(caller, &url, CONTENT_TIMEOUT).await?;
     Ok(body.data)
 }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{Address, limits::PAGE_ORDERS_MAX};
+use bazaar_domain::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
 use clap::Args;
 use futures::future::{join_all, join3};
 use tokio::time::Instant;
@@ -186,8 +186,10 @@ async fn read_stocks(frontend: &Frontend, catalog: &Address, reachable: &[Replic
         let inventory = replica.inventory().await;
         (replica.id, inventory.map_err(|failure| failure.to_string()))
     }));
+    // A distant or slow catalog gets no lease, but its copy can still be compared.
     let (replicas, catalog, frontend) =
-        join3(inventories, catalog_stocks(frontend.caller(), catalog), frontend.stocks()).await;
+        join3(inventories, catalog_stocks(frontend.caller(), catalog, ReadConsistency::StaleOk), frontend.stocks())
+            .await;
     StockCopies {
         replicas,
         catalog: catalog.map_err(|failure| failure.to_string()),

@@ -11,7 +11,10 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use bazaar_domain::{
     Address, Cents, ErrorKind, Listing, ListingChange, StockName,
-    config::stocks_file::{FIELDS, Import, import_stocks},
+    config::{
+        ReadConsistency,
+        stocks_file::{FIELDS, Import, import_stocks},
+    },
 };
 use bazaar_service::Caller;
 use futures::stream::{self, StreamExt};
@@ -130,7 +133,9 @@ pub(super) async fn run(context: &Context, file: &Path, columns: &[(String, Stri
 
 async fn import(caller: &Caller, catalog: &Address, stocks: Vec<Listing>) -> Result<ImportReport> {
     let url = caller.url(catalog, "");
-    let existing = catalog_stocks(caller, catalog).await.map_err(|failure| catalog_error(&url, &failure))?;
+    let existing = catalog_stocks(caller, catalog, ReadConsistency::Strong)
+        .await
+        .map_err(|failure| catalog_error(&url, &failure))?;
     let existing: HashMap<_, _> = existing.into_iter().map(|stock| (stock.name, stock)).collect();
     let mut report = ImportReport::default();
     let mut new = Vec::new();

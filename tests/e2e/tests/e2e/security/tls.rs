@@ -83,15 +83,15 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
             timeout(CLOSED_MAX, stream.read_to_end(&mut answer)).await.context("the connection was not closed")?;
         ensure!(read.is_err() && answer.is_empty(), "{address}: {}", String::from_utf8_lossy(&answer));
     }
-    // A frontend may read the Raft state, but not change members or publish trades.
+    // A frontend may read the Raft state, but not change members or take the catalog's lease.
     let frontend = (cluster.certificate("frontend.pem"), cluster.certificate("frontend.key"));
     let frontend = Connector::load(authority, Some(frontend))?.client_builder().build()?;
     let transfer = frontend.post(format!("{}/admin/transfer", cluster.admin_url(1))).body("{\"to\":2}").send().await?;
     ensure!(transfer.status() == 403, "{}", transfer.status());
     let read = frontend.get(format!("{}/admin/raft", cluster.admin_url(1))).send().await?;
     ensure!(read.status() == 200, "{}", read.status());
-    let publish = frontend.post(format!("{}/orders", cluster.url_of(Name::Catalog))).send().await?;
-    ensure!(publish.status() == 403, "{}", publish.status());
+    let link = frontend.get(format!("{}/link?incarnation=1", cluster.url_of(Name::Replica(1)))).send().await?;
+    ensure!(link.status() == 403, "{}", link.status());
     // Clients need no certificate, but must know the authority.
     let without = bazaar_service::security::tls::http_client().build()?;
     ensure!(
