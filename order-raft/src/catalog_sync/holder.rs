@@ -37,6 +37,8 @@ struct Known {
     leased: (u64, MonotonicTime),
     /// The last incarnation that was turned away, and until when it counts as running.
     rival: Option<(u64, MonotonicTime)>,
+    /// Until when the status remembers a gap in the renewals, so that a flapping link shows.
+    interrupted_until: MonotonicTime,
     /// A moving average; `None` before this replica's first commit.
     commit_time: Option<Duration>,
     budget: DelayBudget,
@@ -54,8 +56,15 @@ impl CatalogHolder {
     pub fn new(leases: LeaseConfig, clock: Clock) -> (Arc<Self>, mpsc::Receiver<CatalogLink>) {
         let (links, accepted) = mpsc::channel(NEW_LINKS_MAX);
         let budget = DelayBudget::new(leases, clock.now());
-        let known =
-            Known { link: None, incarnation: 0, leased: Default::default(), rival: None, commit_time: None, budget };
+        let known = Known {
+            link: None,
+            incarnation: 0,
+            leased: Default::default(),
+            rival: None,
+            interrupted_until: MonotonicTime::ZERO,
+            commit_time: None,
+            budget,
+        };
         (Arc::new(Self { leases, clock, links, known: Mutex::new(known) }), accepted)
     }
 
@@ -79,6 +88,9 @@ impl CatalogHolder {
         if let Some(replaced) = known.link.replace(sender) {
             replaced.close();
         }
+        if known.incarnation != incarnation {
+            known.interrupted_until = MonotonicTime::ZERO;
+        }
         known.incarnation = incarnation;
         known.rival.take_if(|(rival, _)| *rival == incarnation);
         Ok(())
@@ -101,7 +113,11 @@ impl CatalogHolder {
     }
 
     pub(super) fn tick(&self) {
-        self.known.lock().budget.tick(self.clock.now());
+        let (mut known, now) = (self.known.lock(), self.clock.now());
+        known.budget.tick(now);
+        if known.budget.silent_for(now) > self.leases.ttl() * 3 / 4 {
+            known.interrupted_until = now.plus(self.leases.ttl() * 2);
+        }
     }
 
     /// Records a request for a lease, and returns whether the budget allows one.
@@ -135,6 +151,14 @@ impl CatalogHolder {
                 "the catalog has delayed trades; it gets no lease until it responds quickly"
             );
         }
+    }
+
+    /// A follower grants no leases, but a failover to it is slow unless the catalog reaches it.
+    pub fn status_as_follower(&self) -> HolderStatus {
+        let (known, now) = (self.known.lock(), self.clock.now());
+        let round_trip = known.link.as_ref().and_then(LinkSender::round_trip);
+        let problem = if now < known.interrupted_until { Some("loses contact".into()) } else { None };
+        HolderStatus { problem, ..known.budget.status(round_trip, now) }
     }
 
     pub fn status(&self) -> HolderStatus {

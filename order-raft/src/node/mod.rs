@@ -358,7 +358,11 @@ impl Node {
             orders: self.state.totals().orders,
             cluster_version: self.state.cluster_version(),
             program_version: version::NEWEST,
-            catalog: if status.role == Role::Leader { Some(self.catalog.status()) } else { None },
+            catalog: Some(if status.role == Role::Leader {
+                self.catalog.status()
+            } else {
+                self.catalog.status_as_follower()
+            }),
             cluster_id: Some(self.cluster_id.clone()),
             uptime_ms: self.roster().uptime().as_millis() as u64,
             frontends: Vec::new(),

@@ -300,7 +300,7 @@ pub struct Health {
     /// The newest cluster version that the replica's program supports.
     #[serde(default)]
     pub program_version: u8,
-    /// On the leader: the catalog's connection and lease.
+    /// The catalog's connection to this replica; on the leader, also its lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<leases::HolderStatus>,
     /// The id of the cluster. Order numbers, versions and log indexes are only comparable within one cluster.

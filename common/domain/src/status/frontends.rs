@@ -150,6 +150,11 @@ mod tests {
             remarks(|health| health.catalog = Some(HolderStatus { round_trip_micros: Some(300_000), problem: None })),
             "; the catalog is 300 ms from replica 3"
         );
+        let cut_off = |health: &mut Health| {
+            let problem = (health.id == 1).then(String::new);
+            health.catalog = Some(HolderStatus { round_trip_micros: None, problem });
+        };
+        assert_eq!(remarks(cut_off), "; the catalog loses contact with replica 1");
     }
 
     #[test]

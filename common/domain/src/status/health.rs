@@ -180,6 +180,11 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         return unavailable(Blocker::Frontend, reason, &problems);
     }
     let state = if problems.is_empty() { State::Healthy } else { State::Degraded };
+    if state == State::Healthy {
+        // Such a link is needed only after a failover, and trades would go on without it.
+        let cut_off = voters.iter().filter(|health| health.catalog.as_ref().is_some_and(|link| link.problem.is_some()));
+        problems.extend(cut_off.map(|health| format!("the catalog loses contact with replica {}", health.id)));
+    }
     problems.extend(distances(&voters, leader, frontends));
     let since = reports.iter().find(|report| report.id == leader.id).and_then(|report| report.leads_for);
     let since = since.map(|duration| format!(" for {}", format_duration(duration))).unwrap_or_default();
@@ -221,7 +226,11 @@ fn distances(voters: &[&Health], leader: &Health, frontends: &[FrontendReport]) 
     }
     // The other processes usually share the hosts of the replicas, and so have the same distances.
     let longest = pairs.values().copied().fold(0.0, f64::max);
-    compare("the catalog", &replica(leader.id), leader.catalog.as_ref().and_then(|link| link.round_trip_ms()), longest);
+    let to_catalog = |health: &Health| Some((health.id, health.catalog.as_ref()?.round_trip_ms()?));
+    let links = voters.iter().copied().chain([leader]).filter_map(to_catalog);
+    if let Some((id, ms)) = links.max_by(|a, b| a.1.total_cmp(&b.1)) {
+        compare("the catalog", &replica(id), Some(ms), longest);
+    }
     for frontend in frontends {
         let name = format!("frontend {}", frontend.address);
         if let Some((&id, &ms)) = frontend.round_trips_ms.iter().max_by(|a, b| a.1.total_cmp(b.1)) {
