@@ -35,7 +35,7 @@ struct Known {
     incarnation: u64,
     /// The incarnation that got the newest lease, and when all leases have ended.
     leased: (u64, MonotonicTime),
-    /// The last incarnation that was turned away, and until when it counts as running.
+    /// The last incarnation that was rejected, and until when it counts as running.
     rival: Option<(u64, MonotonicTime)>,
     /// Until when the status remembers a gap in the renewals, so that a flapping link shows.
     interrupted_until: MonotonicTime,

@@ -1,5 +1,5 @@
 //! Decides when a leader hands over to a replica with a higher number, if the configuration prefers that, or to one
-//! with a better place in the network. Without I/O.
+//! with a shorter round trip to a quorum. Without I/O.
 
 use std::time::{Duration, Instant};
 

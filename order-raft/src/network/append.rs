@@ -114,7 +114,7 @@ async fn try_without_entries(
     Ok(Some(append_item(response, previous, last).0))
 }
 
-/// Sends a heartbeat, and returns what is known about the follower a moment later. Over a long way, that is its reply
+/// Sends a heartbeat, and returns what is known about the follower a moment later. If it is distant, that is its reply
 /// to an earlier heartbeat; several are in flight.
 pub(super) async fn heartbeat(link: &Link, request: Request) -> Result<StreamAppendResult<TypeConfig>, CallError> {
     let (peer, work_max) = (&link.endpoint.peer, link.endpoint.work_max);

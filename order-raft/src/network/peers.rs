@@ -145,7 +145,7 @@ impl Peer {
     /// Records the round trip of a small message that was `sent` at this time, and whose reply has just arrived.
     pub(super) fn sample(&self, sent: Instant) {
         let (mut samples, now) = (self.samples.lock(), Instant::now());
-        // Keep one older sample, or a single pause of either process would look like a long way.
+        // Keep one older sample, or a single pause of either process would look like a long round trip.
         while samples.len() > 1 && now - samples[0].0 > SAMPLE_WINDOW {
             samples.pop_front();
         }

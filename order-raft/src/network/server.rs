@@ -324,7 +324,7 @@ impl<P: RaftPeer> Server<P> {
 
     /// Calls start in the order in which they arrive, run concurrently, and are answered in the same order.
     async fn serve_calls(&self, frames: Frames, from: RaftId) -> io::Result<()> {
-        // On a narrow link, one frame can take minutes. Without these signs of life, the sender would give up and
+        // On a narrow link, one frame can take minutes. Without these progress reports, the sender would give up and
         // begin again. Only a leader sends such frames, and they crowd out its heartbeats.
         let progress = stream::unfold(Arc::clone(&frames.codec().progress), |progress| async move {
             progress.notified().await;
