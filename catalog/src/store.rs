@@ -165,6 +165,9 @@ mod tests {
             version: 4,
             max_quantity: Some(9),
             is_removed: false,
+            held: 0,
+            sellers: bazaar_domain::Sellers::Anyone,
+            max_per_account: None,
         }
     }
 

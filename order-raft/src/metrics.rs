@@ -25,6 +25,7 @@ metric_table! {
             "Leader: log entries that the member lacks; NaN if unknown. Others: NaN.";
         FOLLOWER_LAG_SECONDS: gauge_named "bazaar_order_follower_lag_seconds" ["replica"]
             "Leader: age of the oldest log entry that the member lacks; NaN if unknown. Others: NaN.";
+        OPEN_HOLDS: gauge_named "bazaar_order_open_holds" "Baskets that are held. At 250,000, new holds are rejected.";
         ORDERS: gauge_named "bazaar_order_orders" "Orders stored by the replica.";
         WAITING_REQUESTS: gauge_named "bazaar_order_waiting_requests" "Leader: requests with trades or listing changes that are not answered yet.";
         LOG_BYTES: gauge_named "bazaar_log_file_bytes" "Size of the log files, without the newest entries.";

@@ -115,7 +115,7 @@ pub(super) async fn change_listing(
     let submitted = app.leader.submit_within(&[listing], SUBMIT_DEADLINE, &app.shutdown).await;
     let decision =
         submitted.map_err(|error| error.undecided(has_key)).and_then(|submitted| {
-            submitted.decisions.first().copied().ok_or_else(|| {
+            submitted.decisions.first().cloned().ok_or_else(|| {
                 ApiError::new(ErrorKind::Internal, "the leader's answer contains no result").undecided(true)
             })
         });

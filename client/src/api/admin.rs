@@ -196,6 +196,7 @@ pub async fn change_stock(caller: &Caller, catalog: &Address, listing: &Listing)
         }
         ListingChange::Reprice { price } => ListingRequest::Reprice { key, name, price },
         ListingChange::Restock { quantity } => ListingRequest::Restock { key, name, quantity },
+        ListingChange::ListWithRules { .. } | ListingChange::Update(_) => unreachable!("no command makes these"),
         ListingChange::Remove => ListingRequest::Remove { key, name },
     };
     let request = caller.http().post(caller.url(catalog, "/admin/stocks")).timeout(CHANGE_TIMEOUT);

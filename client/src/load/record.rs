@@ -129,7 +129,21 @@ mod tests {
         let Record { name, side, quantity, stock_version, key, .. } = record(number);
         let price = Cents::new(100).unwrap();
         let (transaction_number, time, reference) = (None, None, None);
-        OrderView { transaction_number, number, name, side, quantity, price, stock_version, time, reference, key }
+        OrderView {
+            transaction_number,
+            number,
+            name,
+            side,
+            quantity,
+            price,
+            stock_version,
+            time,
+            reference,
+            key,
+            account: None,
+            basket: None,
+            returns: None,
+        }
     }
 
     #[test]

@@ -70,8 +70,17 @@ pub(crate) struct Fake {
 impl Fake {
     pub(crate) async fn start() -> Self {
         let listed = ["BoarCo", "GameStart", "MenhirCo"].map(|name| StockName::new(name).unwrap());
-        let stock =
-            |name| StockView { name, price: Cents::new(1_599).unwrap(), quantity: LISTED, trade_volume: 0, version: 1 };
+        let stock = |name| StockView {
+            name,
+            price: Cents::new(1_599).unwrap(),
+            quantity: LISTED,
+            trade_volume: 0,
+            version: 1,
+            held: 0,
+            sellers: bazaar_domain::Sellers::Anyone,
+            max_per_account: None,
+            max_quantity: None,
+        };
         let stocks = listed.into_iter().map(|name| (name, stock(name))).collect();
         let state = Arc::new(Mutex::new(FakeState { stocks, ..FakeState::default() }));
         let address = serve(&state).await;
@@ -188,6 +197,9 @@ async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeB
         time,
         reference,
         key: kept,
+        account: None,
+        basket: None,
+        returns: None,
     };
     let receipt = OrderView { transaction_number: Some(number), ..order.clone() };
     state.orders.push(order);
@@ -224,7 +236,20 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
     }
     let (price, quantity) =
         (serde_json::from_value(body["price"].clone()).unwrap(), body["quantity"].as_u64().unwrap());
-    state.stocks.insert(name, StockView { name, price, quantity, trade_volume: 0, version: 1 });
+    state.stocks.insert(
+        name,
+        StockView {
+            name,
+            price,
+            quantity,
+            trade_volume: 0,
+            version: 1,
+            held: 0,
+            sellers: bazaar_domain::Sellers::Anyone,
+            max_per_account: None,
+            max_quantity: None,
+        },
+    );
     state.added.insert(key);
     if state.unknown_trades > 0 {
         state.unknown_trades -= 1;

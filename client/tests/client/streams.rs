@@ -82,6 +82,9 @@ fn make_orders(fake: &Fake, count: u64) {
             time: None,
             reference: None,
             key: IdempotencyKey::new(&format!("k{number}")).unwrap(),
+            account: None,
+            basket: None,
+            returns: None,
         });
     }
 }

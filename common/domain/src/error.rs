@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::values::ReplicaId;
+use crate::values::{Cents, ReplicaId};
 
 /// The kind of an error, for programs to compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
@@ -57,6 +57,25 @@ pub enum ErrorKind {
     WrongCluster,
     /// A bug in this service.
     Internal,
+    BasketNotFound,
+    /// At least one line of the basket failed; `lines` names them all.
+    BasketRejected,
+    HoldExpired,
+    BasketCancelled,
+    BasketConfirmed,
+    /// A return of more than is left of the order.
+    ReturnLimit,
+    /// The stock's rules need an account.
+    AccountRequired,
+    /// The account would own and hold more than the stock's `max_per_account`.
+    AccountLimit,
+    /// The account sells or returns more than it owns.
+    InsufficientPosition,
+    /// The stock has `sellers = "nobody"`.
+    SellingDisabled,
+    /// A stock with open holds cannot be removed.
+    StockHeld,
+    TooManyHolds,
 }
 
 impl ErrorKind {
@@ -66,7 +85,9 @@ impl ErrorKind {
             Self::InvalidRequest => 400,
             Self::Unauthenticated => 401,
             Self::Forbidden => 403,
-            Self::NotFound | Self::StockNotFound | Self::OrderNotFound | Self::KeyNotFound => 404,
+            Self::NotFound | Self::StockNotFound | Self::OrderNotFound | Self::KeyNotFound | Self::BasketNotFound => {
+                404
+            }
             Self::MethodNotAllowed => 405,
             Self::RequestTimeout => 408,
             Self::InsufficientQuantity
@@ -74,6 +95,17 @@ impl ErrorKind {
             | Self::AlreadyListed
             | Self::TooManyStocks
             | Self::PriceLimit
+            | Self::BasketRejected
+            | Self::HoldExpired
+            | Self::BasketCancelled
+            | Self::BasketConfirmed
+            | Self::ReturnLimit
+            | Self::AccountRequired
+            | Self::AccountLimit
+            | Self::InsufficientPosition
+            | Self::SellingDisabled
+            | Self::StockHeld
+            | Self::TooManyHolds
             | Self::MembershipConflict
             | Self::TransferFailed => 409,
             Self::StockChanged => 412,
@@ -127,6 +159,18 @@ impl ErrorKind {
             Self::OutcomeUnknown => "outcome_unknown",
             Self::WrongCluster => "wrong_cluster",
             Self::Internal => "internal",
+            Self::BasketNotFound => "basket_not_found",
+            Self::BasketRejected => "basket_rejected",
+            Self::HoldExpired => "hold_expired",
+            Self::BasketCancelled => "basket_cancelled",
+            Self::BasketConfirmed => "basket_confirmed",
+            Self::ReturnLimit => "return_limit",
+            Self::AccountRequired => "account_required",
+            Self::AccountLimit => "account_limit",
+            Self::InsufficientPosition => "insufficient_position",
+            Self::SellingDisabled => "selling_disabled",
+            Self::StockHeld => "stock_held",
+            Self::TooManyHolds => "too_many_holds",
         }
     }
 
@@ -168,11 +212,45 @@ pub struct ApiError {
     /// For lookups: whether `consistency=stale` would get an older value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stale_available: bool,
+    /// If the quantity was too large: the largest one that the failed rule allows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub available: Option<u64>,
+    /// For `price_limit`: the current price.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub price: Option<Cents>,
+    /// For `basket_rejected`: every line that failed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lines: Vec<LineError>,
+}
+
+/// Why a line of a basket failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LineError {
+    /// The position in `lines`, from 0.
+    pub index: usize,
+    pub kind: ErrorKind,
+    pub message: String,
+    /// The largest quantity that the failed rule allows after the earlier lines.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub available: Option<u64>,
+    /// For `price_limit`: the current price.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub price: Option<Cents>,
 }
 
 impl ApiError {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self { code: kind.status(), message: message.into(), kind, outcome: None, leader: None, stale_available: false }
+        Self {
+            code: kind.status(),
+            message: message.into(),
+            kind,
+            outcome: None,
+            leader: None,
+            stale_available: false,
+            available: None,
+            price: None,
+            lines: Vec::new(),
+        }
     }
 
     pub fn invalid(message: impl Into<String>) -> Self {

@@ -1,6 +1,6 @@
 //! The trade rule: decides whether a trade happens and computes the new state of the stock.
 //!
-//! Invariant: for every stock, `listed + sold - bought == quantity >= 0`, where clients sell and buy.
+//! Invariant: for every stock, `listed + sold - bought == quantity + held`, where clients sell and buy.
 
 use std::collections::BTreeMap;
 
@@ -8,24 +8,39 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     error::{ApiError, CommitStatus, ErrorKind},
-    limits::{STOCK_QUANTITY_MAX, STOCKS_MAX},
-    operation::{Listing, ListingChange, Trade},
-    values::{Cents, Side, StockName},
+    limits::{HOLDS_MAX, STOCK_QUANTITY_MAX, STOCKS_MAX},
+    operation::{Line, Listing, ListingChange, QuantityChange, Sellers, Trade, Update},
+    values::{Cents, Quantity, Side, StockName},
 };
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Stock {
     pub name: StockName,
     /// The price per unit.
     pub price: Cents,
+    /// What can be bought now.
     pub quantity: u64,
     /// The total quantity bought and sold. It stops counting at [`STOCK_QUANTITY_MAX`].
     pub trade_volume: u64,
-    /// 1 when first listed, plus one for each accepted trade or listing change of this stock, also after a removal.
+    /// 1 when first listed, plus one for each order, each listing change, and each line that is held or released.
+    /// It goes on after a removal.
     pub version: u64,
-    /// Sells and restocks that would exceed it are rejected. `None` stands for [`STOCK_QUANTITY_MAX`].
+    /// The limit of `quantity + held`, so that a hold can always end. `None` stands for [`STOCK_QUANTITY_MAX`].
     pub max_quantity: Option<u64>,
     pub is_removed: bool,
+    /// What open holds have reserved.
+    pub held: u64,
+    pub sellers: Sellers,
+    /// The most that one account may own and hold together.
+    pub max_per_account: Option<u64>,
+}
+
+/// What one account has of one stock.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccountPosition {
+    /// Bought minus sold and returned. It can be negative if anyone may sell the stock.
+    pub quantity: i64,
+    pub held: u64,
 }
 
 /// A stock as a replica stores it.
@@ -34,11 +49,40 @@ pub struct StockRecord {
     pub stock: Stock,
     /// The total quantity that was listed or restocked, without what was left when the stock was removed. Negative if
     /// clients had sold more than was listed.
-    /// Invariant: `stock.quantity == listed + sold by clients - bought by clients`, modulo 2^64.
+    /// Invariant: `stock.quantity + stock.held == listed + sold by clients - bought by clients`, modulo 2^64.
     pub listed: i64,
 }
 
 impl Stock {
+    /// A stock without rules, as it is when it is first listed.
+    pub fn new(name: StockName, price: Cents, quantity: u64) -> Self {
+        Self {
+            name,
+            price,
+            quantity,
+            trade_volume: 0,
+            version: 1,
+            max_quantity: None,
+            is_removed: false,
+            held: 0,
+            sellers: Sellers::Anyone,
+            max_per_account: None,
+        }
+    }
+
+    /// Rejects a stock that has more than its maximum.
+    pub fn check_maximum(&self) -> Result<(), Rejection> {
+        let max = self.max_quantity.unwrap_or(STOCK_QUANTITY_MAX).min(STOCK_QUANTITY_MAX);
+        if self.quantity.saturating_add(self.held) > max { Err(Rejection::QuantityLimit { max }) } else { Ok(()) }
+    }
+
+    fn check_version(&self, required: Option<u64>) -> Result<(), Rejection> {
+        match required {
+            Some(version) if version != self.version => Err(Rejection::StockChanged { version: self.version }),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether clients find the stock. A removed one keeps its record, so that no version is used again when it is listed
     /// again.
     pub fn is_listed(&self) -> bool {
@@ -66,7 +110,7 @@ impl StockChange {
     }
 }
 
-/// Why a trade or a listing change was rejected. Retries with the same key get the same rejection. Add new
+/// Why an operation was rejected. Retries with the same key get the same rejection. Add new
 /// variants at the end, because their position is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
@@ -86,11 +130,49 @@ pub enum Rejection {
     PriceLimit { price: Cents },
     #[error("the stock has changed: its version is {version}")]
     StockChanged { version: u64 },
+    #[error("this stock has rules for accounts; name the account that trades")]
+    AccountRequired,
+    #[error("limit per account exceeded: the account can buy {available} more")]
+    AccountLimit { available: u64 },
+    #[error("insufficient position: the account owns {available}")]
+    InsufficientPosition { available: u64 },
+    #[error("clients cannot sell this stock; return the order instead")]
+    SellingDisabled,
+    #[error("cannot remove the stock: holds reserve {held} of it; cancel them, or wait until they end")]
+    StockHeld { held: u64 },
+    #[error("cannot hold another basket: the limit is {HOLDS_MAX} open holds; try later with a new key")]
+    TooManyHolds,
+    #[error("basket not found")]
+    BasketNotFound,
+    #[error("the hold has expired, and nothing was bought; make a new basket")]
+    HoldExpired,
+    #[error("the basket was cancelled, and nothing was bought; make a new basket")]
+    BasketCancelled,
+    #[error("the basket is confirmed; return its orders instead")]
+    BasketConfirmed,
+    #[error("order not found")]
+    OrderNotFound,
+    #[error("return limit exceeded: {available} of this order can still be returned")]
+    ReturnLimit { available: u64 },
+    #[error("cannot return a sell; name the number of a buy")]
+    NotABuy,
+    #[error("another token made this basket or order; use that token, or one with the scope 'admin'")]
+    OtherToken,
 }
 
 impl From<Rejection> for ApiError {
     fn from(rejection: Rejection) -> Self {
-        Self::new(rejection.kind(), rejection.to_string()).with_outcome(CommitStatus::NotApplied)
+        let mut error = Self::new(rejection.kind(), rejection.to_string()).with_outcome(CommitStatus::NotApplied);
+        match rejection {
+            Rejection::InsufficientQuantity { available }
+            | Rejection::AccountLimit { available }
+            | Rejection::InsufficientPosition { available }
+            | Rejection::ReturnLimit { available } => error.available = Some(available),
+            Rejection::NotABuy => error.available = Some(0),
+            Rejection::PriceLimit { price } => error.price = Some(price),
+            _ => {}
+        }
+        error
     }
 }
 
@@ -104,70 +186,183 @@ impl Rejection {
             Self::TooManyStocks => ErrorKind::TooManyStocks,
             Self::PriceLimit { .. } => ErrorKind::PriceLimit,
             Self::StockChanged { .. } => ErrorKind::StockChanged,
+            Self::AccountRequired => ErrorKind::AccountRequired,
+            Self::AccountLimit { .. } => ErrorKind::AccountLimit,
+            Self::InsufficientPosition { .. } => ErrorKind::InsufficientPosition,
+            Self::SellingDisabled => ErrorKind::SellingDisabled,
+            Self::StockHeld { .. } => ErrorKind::StockHeld,
+            Self::TooManyHolds => ErrorKind::TooManyHolds,
+            Self::BasketNotFound => ErrorKind::BasketNotFound,
+            Self::HoldExpired => ErrorKind::HoldExpired,
+            Self::BasketCancelled => ErrorKind::BasketCancelled,
+            Self::BasketConfirmed => ErrorKind::BasketConfirmed,
+            Self::OrderNotFound => ErrorKind::OrderNotFound,
+            Self::ReturnLimit { .. } | Self::NotABuy => ErrorKind::ReturnLimit,
+            Self::OtherToken => ErrorKind::Forbidden,
         }
     }
 }
 
-/// Decides a trade and returns the new state of the stock.
-pub fn decide(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> {
-    let stock = stock.filter(|stock| stock.is_listed()).ok_or(Rejection::StockNotFound)?;
-    if trade.stock_version.is_some_and(|version| version != stock.version) {
-        return Err(Rejection::StockChanged { version: stock.version });
+/// The ways in which units move between the market, a hold and an account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Movement {
+    /// From the market to the account for a buy, and back for a sell or a return.
+    Trade(Side),
+    /// From the market to a hold.
+    Hold,
+    /// From a hold to the account.
+    Confirm,
+    /// From a hold to the market.
+    Release,
+}
+
+/// A stock, and the position in it of the account that trades, if there is one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Balances {
+    pub stock: Stock,
+    pub position: Option<AccountPosition>,
+}
+
+impl Balances {
+    /// Decides a trade, and returns the balances after it.
+    pub fn trade(self, trade: &Trade) -> Result<Self, Rejection> {
+        self.check_listed()?;
+        self.stock.check_version(trade.stock_version)?;
+        self.check(&trade.line())?;
+        Ok(self.moved(Movement::Trade(trade.side), trade.quantity))
     }
-    let is_worse = |limit: Cents| match trade.side {
-        Side::Buy => stock.price > limit,
-        Side::Sell => stock.price < limit,
-    };
-    if trade.limit_price.is_some_and(is_worse) {
-        return Err(Rejection::PriceLimit { price: stock.price });
-    }
-    let traded = trade.quantity.get();
-    let quantity = match trade.side {
-        Side::Buy => {
-            stock.quantity.checked_sub(traded).ok_or(Rejection::InsufficientQuantity { available: stock.quantity })?
+
+    /// The rule for every buy, sell and hold.
+    pub fn check(&self, line: &Line) -> Result<(), Rejection> {
+        let (stock, quantity) = (&self.stock, line.quantity.get());
+        self.check_listed()?;
+        if self.position.is_none() && (stock.sellers == Sellers::Owners || stock.max_per_account.is_some()) {
+            return Err(Rejection::AccountRequired);
         }
-        Side::Sell => add_quantity(stock, traded)?,
-    };
-    // The volume is a statistic. If its limit rejected trades, one client could stop a stock for good.
-    let trade_volume = stock.trade_volume.saturating_add(traded).min(STOCK_QUANTITY_MAX);
-    Ok(Stock { quantity, trade_volume, version: stock.version + 1, ..*stock })
+        let is_worse = |limit: Cents| match line.side {
+            Side::Buy => stock.price > limit,
+            Side::Sell => stock.price < limit,
+        };
+        if line.limit_price.is_some_and(is_worse) {
+            return Err(Rejection::PriceLimit { price: stock.price });
+        }
+        match line.side {
+            Side::Buy => self.check_buy(quantity),
+            Side::Sell if stock.sellers == Sellers::Nobody => Err(Rejection::SellingDisabled),
+            Side::Sell => self.check_take_back(quantity),
+        }
+    }
+
+    fn check_listed(&self) -> Result<(), Rejection> {
+        if self.stock.is_listed() { Ok(()) } else { Err(Rejection::StockNotFound) }
+    }
+
+    fn check_buy(&self, quantity: u64) -> Result<(), Rejection> {
+        if let (Some(max), Some(position)) = (self.stock.max_per_account, self.position) {
+            // Held units count. Otherwise an account could hold its limit many times, and confirm all of these holds.
+            let available = max.saturating_sub_signed(position.quantity).saturating_sub(position.held);
+            if quantity > available {
+                return Err(Rejection::AccountLimit { available });
+            }
+        }
+        if quantity > self.stock.quantity {
+            return Err(Rejection::InsufficientQuantity { available: self.stock.quantity });
+        }
+        Ok(())
+    }
+
+    /// What a sell and a return have in common. Without the check of the position, an owner could sell a ticket and also
+    /// return it, which would make two of one.
+    pub fn check_take_back(&self, quantity: u64) -> Result<(), Rejection> {
+        self.check_listed()?;
+        if let Some(position) = self.position
+            && self.stock.sellers != Sellers::Anyone
+        {
+            let available = u64::try_from(position.quantity).unwrap_or(0);
+            if quantity > available {
+                return Err(Rejection::InsufficientPosition { available });
+            }
+        }
+        Stock { quantity: self.stock.quantity.saturating_add(quantity), ..self.stock }.check_maximum()
+    }
+
+    /// Moves units without asking any rule. So the end of a hold cannot fail, whatever has changed since it began.
+    ///
+    /// # Panics
+    /// If the market or the holds have fewer units than leave them.
+    #[must_use]
+    pub fn moved(mut self, movement: Movement, quantity: Quantity) -> Self {
+        let units = quantity.get().cast_signed();
+        let (market, held, owned) = match movement {
+            Movement::Trade(Side::Buy) => (-units, 0, units),
+            Movement::Trade(Side::Sell) => (units, 0, -units),
+            Movement::Hold => (-units, units, 0),
+            Movement::Confirm => (0, -units, units),
+            Movement::Release => (units, -units, 0),
+        };
+        let stock = &mut self.stock;
+        stock.quantity = stock.quantity.strict_add_signed(market);
+        stock.held = stock.held.strict_add_signed(held);
+        // The volume is a statistic. If its limit rejected trades, one client could stop a stock for good.
+        stock.trade_volume = stock.trade_volume.saturating_add(owned.unsigned_abs()).min(STOCK_QUANTITY_MAX);
+        stock.version += 1;
+        if let Some(position) = &mut self.position {
+            position.quantity = position.quantity.saturating_add(owned);
+            position.held = position.held.strict_add_signed(held);
+        }
+        self
+    }
+}
+
+/// Decides a trade without an account, and returns the new state of the stock.
+pub fn decide(stock: Option<&Stock>, trade: &Trade) -> Result<Stock, Rejection> {
+    let stock = *stock.ok_or(Rejection::StockNotFound)?;
+    Ok(Balances { stock, position: None }.trade(trade)?.stock)
 }
 
 /// Decides a listing change and returns the new state of the stock. `records` is the number of stocks, including removed
 /// ones.
 pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) -> Result<Stock, Rejection> {
-    match (&listing.change, stock.filter(|stock| stock.is_listed())) {
-        (ListingChange::List { .. }, Some(_)) => Err(Rejection::AlreadyListed),
-        (ListingChange::List { .. }, None) if stock.is_none() && records >= STOCKS_MAX => Err(Rejection::TooManyStocks),
-        (ListingChange::List { price, quantity, max_quantity }, None) => {
-            let max = max_quantity.unwrap_or(STOCK_QUANTITY_MAX).min(STOCK_QUANTITY_MAX);
-            if *quantity > max {
-                return Err(Rejection::QuantityLimit { max });
-            }
-            Ok(Stock {
-                name: listing.name,
-                price: *price,
-                quantity: *quantity,
-                trade_volume: stock.map_or(0, |removed| removed.trade_volume),
-                version: stock.map_or(0, |removed| removed.version) + 1,
-                max_quantity: *max_quantity,
-                is_removed: false,
-            })
+    let listed = stock.copied().filter(Stock::is_listed).ok_or(Rejection::StockNotFound);
+    let new = |price, quantity| match stock {
+        Some(stock) if stock.is_listed() => Err(Rejection::AlreadyListed),
+        Some(removed) => Ok(Stock { trade_volume: removed.trade_volume, ..Stock::new(listing.name, price, quantity) }),
+        None if records >= STOCKS_MAX => Err(Rejection::TooManyStocks),
+        None => Ok(Stock::new(listing.name, price, quantity)),
+    };
+    let changed = match listing.change {
+        ListingChange::List { price, quantity, max_quantity } => Stock { max_quantity, ..new(price, quantity)? },
+        ListingChange::ListWithRules { price, quantity, max_quantity, sellers, max_per_account } => {
+            Stock { max_quantity, sellers, max_per_account, ..new(price, quantity)? }
         }
-        (_, None) => Err(Rejection::StockNotFound),
-        (ListingChange::Reprice { price }, Some(stock)) => {
-            Ok(Stock { price: *price, version: stock.version + 1, ..*stock })
-        }
-        (ListingChange::Restock { quantity }, Some(stock)) => {
-            Ok(Stock { quantity: add_quantity(stock, *quantity)?, version: stock.version + 1, ..*stock })
-        }
-        (ListingChange::Remove, Some(stock)) => {
-            Ok(Stock { quantity: 0, max_quantity: None, is_removed: true, version: stock.version + 1, ..*stock })
-        }
-    }
+        ListingChange::Reprice { price } => Stock { price, ..listed? },
+        ListingChange::Restock { quantity } => Stock { quantity: listed?.quantity.saturating_add(quantity), ..listed? },
+        ListingChange::Update(update) => updated(listed?, update)?,
+        ListingChange::Remove => match listed?.held {
+            0 => Stock { quantity: 0, max_quantity: None, is_removed: true, ..listed? },
+            held => return Err(Rejection::StockHeld { held }),
+        },
+    };
+    changed.check_maximum()?;
+    Ok(Stock { version: stock.map_or(0, |stock| stock.version) + 1, ..changed })
 }
 
-fn add_quantity(stock: &Stock, added: u64) -> Result<u64, Rejection> {
-    let max = stock.max_quantity.unwrap_or(STOCK_QUANTITY_MAX).min(STOCK_QUANTITY_MAX);
-    stock.quantity.checked_add(added).filter(|quantity| *quantity <= max).ok_or(Rejection::QuantityLimit { max })
+fn updated(stock: Stock, update: Update) -> Result<Stock, Rejection> {
+    stock.check_version(update.version)?;
+    let available = stock.quantity;
+    let quantity = match update.quantity {
+        None => available,
+        Some(QuantityChange::Set(quantity)) => quantity,
+        Some(QuantityChange::Lower(by)) => {
+            available.checked_sub(by).ok_or(Rejection::InsufficientQuantity { available })?
+        }
+    };
+    Ok(Stock {
+        quantity,
+        price: update.price.unwrap_or(stock.price),
+        max_quantity: update.max_quantity.unwrap_or(stock.max_quantity),
+        sellers: update.sellers.unwrap_or(stock.sellers),
+        max_per_account: update.max_per_account.unwrap_or(stock.max_per_account),
+        ..stock
+    })
 }

@@ -1,6 +1,7 @@
 //! The limits of the system. Each name ends with its unit.
 
-pub const STOCK_NAME_BYTES_MAX: usize = 32;
+pub const STOCK_NAME_BYTES_MAX: usize = 64;
+pub const ACCOUNT_BYTES_MAX: usize = 64;
 pub const KEY_BYTES_MAX: usize = 255;
 /// Characters in the reference of an order.
 pub const REFERENCE_CHARS_MAX: usize = 64;
@@ -12,6 +13,11 @@ pub const STOCK_QUANTITY_MAX: u64 = 1_000_000_000_000_000;
 pub const PRICE_CENTS_MAX: u64 = 100_000_000_000;
 /// Trades in one `POST /orders/batch`, and in one log entry.
 pub const BATCH_TRADES_MAX: usize = 8_192;
+pub const BASKET_LINES_MAX: usize = 2_048;
+/// A week.
+pub const HOLD_SECONDS_MAX: u32 = 604_800;
+/// Open holds in a cluster. Replicas keep their deadlines in memory, and their lines on disk.
+pub const HOLDS_MAX: usize = 250_000;
 pub const PAGE_ORDERS_MAX: usize = 1_000;
 /// Orders that all reads of one internal request may return together.
 pub const READS_ORDERS_MAX: usize = 1_024;

@@ -1,17 +1,21 @@
 //! The operations in the Raft log, as clients requested them. `CONTRIBUTING.md` shows how to add one.
 
-use std::{fmt, io::Write};
+use std::{fmt, io::Write, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
-    values::{Cents, IdempotencyKey, Quantity, Reference, RequestedPrice, Side, StockName, Timestamp},
+    error::ApiError,
+    limits::{BASKET_LINES_MAX, HOLD_SECONDS_MAX},
+    values::{
+        AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, RequestedPrice, Side, StockName, Timestamp,
+    },
     version::{self, ClusterVersion},
 };
 
 /// Fits the longest fingerprinted message. Hashing one buffer is faster than hashing its parts.
-const FINGERPRINTED_BYTES_MAX: usize = 128;
+const FINGERPRINTED_BYTES_MAX: usize = 160;
 
 /// The content of one log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +24,8 @@ pub struct Command {
     pub version: ClusterVersion,
     /// When the leader received the operations.
     pub time: Option<Timestamp>,
-    /// Decided in order, each on its own. Empty if the entry only raises the version.
+    /// Decided in order, each on its own. An entry without operations raises the version, or, if it has a time, ends
+    /// holds that have expired.
     pub operations: Vec<Operation>,
 }
 
@@ -36,6 +41,9 @@ impl Command {
 pub enum Operation {
     Trade(Trade),
     Listing(Listing),
+    Basket(NewBasket),
+    Settle(Settlement),
+    Return(Return),
 }
 
 impl Operation {
@@ -44,6 +52,9 @@ impl Operation {
         match self {
             Self::Trade(trade) => &trade.key,
             Self::Listing(listing) => &listing.key,
+            Self::Basket(basket) => &basket.key,
+            Self::Settle(settlement) => &settlement.key,
+            Self::Return(request) => &request.key,
         }
     }
 
@@ -52,6 +63,12 @@ impl Operation {
         match self {
             Self::Trade(trade) => trade.fingerprint(),
             Self::Listing(listing) => listing.fingerprint(),
+            Self::Basket(NewBasket { key: _, lines, account, reference, hold_seconds }) => {
+                fingerprint(2, &[&hash(&(lines, account, reference, hold_seconds))])
+            }
+            // The frontend adds the other fields, and they can differ in a retry.
+            Self::Settle(Settlement { id, action, .. }) => fingerprint(3, &[&hash(&(id, action))]),
+            Self::Return(Return { number, quantity, .. }) => fingerprint(4, &[&hash(&(number, quantity))]),
         }
     }
 
@@ -59,10 +76,12 @@ impl Operation {
     pub fn min_version(&self) -> ClusterVersion {
         // No wildcards: whoever adds a variant must choose its version.
         match self {
-            Self::Trade(_) => 4,
-            Self::Listing(listing) => match listing.change {
-                ListingChange::List { .. } | ListingChange::Remove => 4,
-                ListingChange::Reprice { .. } | ListingChange::Restock { .. } => 4,
+            Self::Trade(Trade { name, account: None, .. }) => name.min_version(),
+            Self::Trade(_) | Self::Basket(_) | Self::Settle(_) | Self::Return(_) => 5,
+            Self::Listing(Listing { name, change, .. }) => match change {
+                ListingChange::List { .. } | ListingChange::Remove => name.min_version(),
+                ListingChange::Reprice { .. } | ListingChange::Restock { .. } => name.min_version(),
+                ListingChange::ListWithRules { .. } | ListingChange::Update(_) => 5,
             },
         }
     }
@@ -71,7 +90,7 @@ impl Operation {
     /// all others only from frontends.
     pub fn is_administrative(&self) -> bool {
         match self {
-            Self::Trade(_) => false,
+            Self::Trade(_) | Self::Basket(_) | Self::Settle(_) | Self::Return(_) => false,
             Self::Listing(_) => true,
         }
     }
@@ -80,7 +99,19 @@ impl Operation {
     pub fn is_bound_to_cluster(&self) -> bool {
         match self {
             Self::Trade(trade) => trade.stock_version.is_some(),
-            Self::Listing(_) => false,
+            Self::Listing(listing) => matches!(listing.change, ListingChange::Update(Update { version: Some(_), .. })),
+            Self::Return(_) => true,
+            // A restored cluster never uses a basket id again.
+            Self::Basket(_) | Self::Settle(_) => false,
+        }
+    }
+
+    /// The work of applying it, as a number of trades; at least 1. Queues and log entries are bounded by it.
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Trade(_) | Self::Listing(_) | Self::Return(_) => 1,
+            Self::Basket(basket) => basket.lines.len().max(1),
+            Self::Settle(settlement) => usize::from(settlement.lines).max(1),
         }
     }
 
@@ -89,6 +120,8 @@ impl Operation {
         match self {
             Self::Trade(_) => "trades",
             Self::Listing(_) => "listings",
+            Self::Basket(_) | Self::Settle(_) => "baskets",
+            Self::Return(_) => "returns",
         }
     }
 }
@@ -106,7 +139,24 @@ impl fmt::Display for Operation {
                 ListingChange::Reprice { price } => write!(f, "reprice {name} to {price}"),
                 ListingChange::Restock { quantity } => write!(f, "restock {name} by {quantity}"),
                 ListingChange::Remove => write!(f, "remove {name}"),
+                ListingChange::ListWithRules { price, quantity, .. } => {
+                    write!(f, "list {name} with rules: {quantity} at {price}")
+                }
+                ListingChange::Update(update) => write!(f, "{} {name}{}", update.verb(), update.arguments()),
             },
+            Self::Basket(NewBasket { lines, hold_seconds, .. }) => {
+                let verb = if hold_seconds.is_some() { "hold" } else { "basket" };
+                match &lines[..] {
+                    [Line { side, quantity, name, .. }] => write!(f, "{verb}: {side} {quantity} {name}"),
+                    lines => write!(f, "{verb}: {} lines", lines.len()),
+                }
+            }
+            Self::Settle(Settlement { id, action: Settle::Confirm, .. }) => write!(f, "confirm basket {id}"),
+            Self::Settle(Settlement { id, action: Settle::Cancel, .. }) => write!(f, "cancel basket {id}"),
+            Self::Return(Return { number, quantity: Some(quantity), .. }) => {
+                write!(f, "return {quantity} of order {number}")
+            }
+            Self::Return(Return { number, quantity: None, .. }) => write!(f, "return order {number}"),
         }
     }
 }
@@ -125,7 +175,8 @@ impl From<Listing> for Operation {
 
 /// A trade with its idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+// The derived form is for JSON. `records/layouts.rs` has the one for records.
+#[serde(deny_unknown_fields, remote = "Self")]
 // Generated clients use this name.
 #[schema(as = KeyedTradeBody)]
 pub struct Trade {
@@ -143,27 +194,146 @@ pub struct Trade {
     pub stock_version: Option<u64>,
     /// The client's own text for the order.
     pub reference: Option<Reference>,
+    /// The account that buys or sells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<AccountId>,
 }
 
 impl Trade {
     /// A trade at any price.
     pub fn new(key: IdempotencyKey, name: StockName, side: Side, quantity: Quantity) -> Self {
-        Self { key, name, side, quantity, limit_price: None, stock_version: None, reference: None }
+        Self { key, name, side, quantity, limit_price: None, stock_version: None, reference: None, account: None }
+    }
+
+    pub fn line(&self) -> Line {
+        Line { name: self.name, side: self.side, quantity: self.quantity, limit_price: self.limit_price }
     }
 
     /// Tells a retry from another trade with the same key: the first eight bytes of a BLAKE3 hash of the request.
     pub fn fingerprint(&self) -> u64 {
         let (name, side, quantity) = (self.name.as_bytes(), self.side.as_str().as_bytes(), self.quantity.get());
         let options = (self.limit_price, self.stock_version, self.reference.as_ref());
-        if options == (None, None, None) {
+        if options == (None, None, None) && self.account.is_none() {
             return fingerprint(0, &[name, side, &quantity.to_be_bytes()]);
         }
-        let options = blake3::hash(&postcard::to_stdvec(&options).expect("options can be serialized"));
-        fingerprint(0, &[name, side, &quantity.to_be_bytes(), options.as_bytes()])
+        let options = match &self.account {
+            None => hash(&options),
+            Some(account) => hash(&(options, account)),
+        };
+        fingerprint(0, &[name, side, &quantity.to_be_bytes(), &options])
     }
 }
 
-/// A request to list, reprice, restock or remove a stock.
+/// A buy or a sell in a basket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Line {
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// A buy at a higher price, or a sell at a lower one, is rejected.
+    #[schema(value_type = Option<RequestedPrice>)]
+    pub limit_price: Option<Cents>,
+}
+
+/// Trades that happen together or not at all. The leader proposes only baskets that pass [`Self::validate`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewBasket {
+    pub key: IdempotencyKey,
+    pub lines: Vec<Line>,
+    pub account: Option<AccountId>,
+    pub reference: Option<Reference>,
+    /// Reserves quantities and prices for this long, instead of making orders at once.
+    pub hold_seconds: Option<u32>,
+}
+
+impl NewBasket {
+    /// # Errors
+    /// `invalid_request` if the number of lines or the duration is out of range, or a hold contains a sell.
+    pub fn validate(&self) -> Result<(), ApiError> {
+        let count = self.lines.len();
+        if !(1..=BASKET_LINES_MAX).contains(&count) {
+            return Err(ApiError::invalid(format!("lines: expected 1 to {BASKET_LINES_MAX} lines, got {count}")));
+        }
+        let Some(seconds) = self.hold_seconds else { return Ok(()) };
+        if !(1..=HOLD_SECONDS_MAX).contains(&seconds) {
+            return Err(ApiError::invalid(format!("hold_seconds: expected 1 to {HOLD_SECONDS_MAX}, got {seconds}")));
+        }
+        match self.lines.iter().position(|line| line.side == Side::Sell) {
+            Some(index) => {
+                Err(ApiError::invalid(format!("lines[{index}]: only buys can be held; sell in another basket")))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// A request to end a hold.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settlement {
+    pub key: IdempotencyKey,
+    /// The id of the basket.
+    pub id: u64,
+    pub action: Settle,
+    pub actor: Actor,
+    /// The number of lines in the basket, only for [`Operation::weight`].
+    pub lines: u16,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Settle {
+    Confirm,
+    Cancel,
+}
+
+/// A request to sell units of a buy back at its price.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Return {
+    pub key: IdempotencyKey,
+    /// The number of the order.
+    pub number: u64,
+    /// `None` returns all that is left of the order.
+    pub quantity: Option<Quantity>,
+    pub actor: Actor,
+}
+
+/// Which baskets and orders the sender of a request may change. The scope of the request's key names its token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Actor {
+    /// All of them. Without tokens, everyone is an administrator.
+    Admin,
+    /// Those that were made with the same token.
+    Token,
+    /// Like [`Self::Token`], and those of other accounts are not found.
+    Bound(AccountId),
+}
+
+/// Who may sell a stock: `anyone`, only accounts that own it (`owners`), or `nobody`. Returns are always allowed.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Sellers {
+    #[default]
+    Anyone,
+    Owners,
+    Nobody,
+}
+
+impl fmt::Display for Sellers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl FromStr for Sellers {
+    type Err = InvalidValue;
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let found = [Self::Anyone, Self::Owners, Self::Nobody].into_iter().find(|one| one.to_string() == text);
+        found.ok_or_else(|| InvalidValue("sellers must be 'anyone', 'owners' or 'nobody'".into()))
+    }
+}
+
+/// A request to list, change or remove a stock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listing {
     /// Ensures that the change happens at most once. Listings and trades share one key space.
@@ -189,6 +359,78 @@ pub enum ListingChange {
     },
     /// Takes the remaining quantity off the market. The stock is not found until it is listed again.
     Remove,
+    /// Use [`Self::list`] to make one.
+    ListWithRules {
+        price: Cents,
+        quantity: u64,
+        max_quantity: Option<u64>,
+        sellers: Sellers,
+        max_per_account: Option<u64>,
+    },
+    Update(Update),
+}
+
+impl ListingChange {
+    /// Without rules this is [`Self::List`], which works during an upgrade and keeps its fingerprint.
+    pub fn list(
+        price: Cents,
+        quantity: u64,
+        max_quantity: Option<u64>,
+        sellers: Sellers,
+        max_per_account: Option<u64>,
+    ) -> Self {
+        if sellers == Sellers::Anyone && max_per_account.is_none() {
+            Self::List { price, quantity, max_quantity }
+        } else {
+            Self::ListWithRules { price, quantity, max_quantity, sellers, max_per_account }
+        }
+    }
+}
+
+/// Changes several fields of a stock in one step. `None` keeps a field, and `Some(None)` removes a maximum.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Update {
+    pub price: Option<Cents>,
+    pub quantity: Option<QuantityChange>,
+    pub max_quantity: Option<Option<u64>>,
+    pub sellers: Option<Sellers>,
+    pub max_per_account: Option<Option<u64>>,
+    /// The update is rejected unless the stock has this version.
+    pub version: Option<u64>,
+}
+
+/// A change of what can be bought now. Held units stay reserved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QuantityChange {
+    Set(u64),
+    Lower(u64),
+}
+
+impl Update {
+    /// The subcommand of `bazaar stocks`.
+    fn verb(&self) -> &'static str {
+        if matches!(self.quantity, Some(QuantityChange::Lower(_))) { "lower" } else { "set" }
+    }
+
+    /// What follows the name in that command.
+    fn arguments(&self) -> String {
+        let maximum = |max: Option<u64>| max.map_or_else(|| "none".into(), |max| max.to_string());
+        let quantity = match self.quantity {
+            Some(QuantityChange::Lower(quantity)) => format!(" {quantity}"),
+            Some(QuantityChange::Set(quantity)) => format!(" --quantity {quantity}"),
+            None => String::new(),
+        };
+        quantity
+            + &flag("price", self.price)
+            + &flag("max-quantity", self.max_quantity.map(maximum))
+            + &flag("sellers", self.sellers)
+            + &flag("max-per-account", self.max_per_account.map(maximum))
+            + &flag("if-version", self.version)
+    }
+}
+
+fn flag(name: &str, value: Option<impl fmt::Display>) -> String {
+    value.map(|value| format!(" --{name} {value}")).unwrap_or_default()
 }
 
 impl Listing {
@@ -203,14 +445,23 @@ impl Listing {
         let name = self.name;
         match self.change {
             ListingChange::List { price, quantity, max_quantity } => {
-                let max = max_quantity.map(|max| format!(" --max-quantity {max}")).unwrap_or_default();
+                let max = flag("max-quantity", max_quantity);
                 format!("bazaar stocks add {name} --price {price} --quantity {quantity}{max}")
             }
             ListingChange::Reprice { price } => format!("bazaar stocks reprice {name} {price}"),
             ListingChange::Restock { quantity } => format!("bazaar stocks restock {name} {quantity}"),
             ListingChange::Remove => format!("bazaar stocks remove {name}"),
+            ListingChange::ListWithRules { price, quantity, max_quantity, sellers, max_per_account } => {
+                let limits = flag("max-quantity", max_quantity) + &flag("max-per-account", max_per_account);
+                format!("bazaar stocks add {name} --price {price} --quantity {quantity} --sellers {sellers}{limits}")
+            }
+            ListingChange::Update(update) => format!("bazaar stocks {} {name}{}", update.verb(), update.arguments()),
         }
     }
+}
+
+fn hash(fields: &impl Serialize) -> [u8; 32] {
+    blake3::hash(&postcard::to_stdvec(fields).expect("a request can be serialized")).into()
 }
 
 /// `kind` differs between operations. With eight bytes for the length of each, the parts must fit

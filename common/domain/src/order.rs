@@ -3,15 +3,17 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    basket::{Basket, RejectedLines},
     inventory::Rejection,
-    values::{Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp},
+    values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp},
 };
 
 /// An accepted trade. Orders are never changed or deleted.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Order {
     /// 1, 2, 3, … without gaps.
     pub number: u64,
+    /// All orders of a basket have the key of the request that made the basket.
     pub key: IdempotencyKey,
     pub name: StockName,
     pub side: Side,
@@ -25,12 +27,17 @@ pub struct Order {
     pub time: Option<Timestamp>,
     /// The client's own text.
     pub reference: Option<Reference>,
+    pub account: Option<AccountId>,
+    /// The id of the basket of which it is a line.
+    pub basket: Option<u64>,
+    /// The number of the buy that this sell returns.
+    pub returns: Option<u64>,
 }
 
 /// The final outcome of the request with a key. Add new variants at the end, because their position is stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The trade became the order with this number.
+    /// The trade or the return became the order with this number.
     Accepted {
         number: u64,
         stock_version: u64,
@@ -39,10 +46,15 @@ pub enum Outcome {
         stock_version: u64,
     },
     Rejected(Rejection),
+    /// The basket with this id was made, confirmed or cancelled.
+    Basket {
+        id: u64,
+    },
+    BasketRejected(RejectedLines),
 }
 
 /// The outcome stored for a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredOutcome {
     /// Tells a retry from another request with the same key.
     pub fingerprint: u64,
@@ -51,7 +63,7 @@ pub struct StoredOutcome {
 }
 
 /// The result of applying one operation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Decision {
     /// The key is new, and the operation made no order.
     Fresh(Outcome),
@@ -59,21 +71,24 @@ pub enum Decision {
     Replayed(Outcome),
     /// The key was used before for a different request.
     KeyReused,
-    /// The key is new, and the trade became an order. Price and time save the frontend a read of that order.
+    /// The key is new, and the trade or return became an order. Price and time save the frontend a read of that order.
     Ordered { number: u64, stock_version: u64, price: Cents, time: Option<Timestamp> },
+    /// The key is new, and this is the basket afterwards.
+    Basket(Box<Basket>),
 }
 
 impl Decision {
     /// The outcome that is stored for this operation; `None` if its key belongs to another one.
-    pub fn outcome(self) -> Option<Outcome> {
+    pub fn outcome(&self) -> Option<Outcome> {
         match self {
-            Self::Fresh(outcome) | Self::Replayed(outcome) => Some(outcome),
-            Self::Ordered { number, stock_version, .. } => Some(Outcome::Accepted { number, stock_version }),
+            Self::Fresh(outcome) | Self::Replayed(outcome) => Some(outcome.clone()),
+            Self::Basket(basket) => Some(Outcome::Basket { id: basket.id }),
+            &Self::Ordered { number, stock_version, .. } => Some(Outcome::Accepted { number, stock_version }),
             Self::KeyReused => None,
         }
     }
 
-    pub fn is_replay(self) -> bool {
+    pub fn is_replay(&self) -> bool {
         matches!(self, Self::Replayed(_))
     }
 }

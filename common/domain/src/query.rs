@@ -8,11 +8,13 @@ use std::ops::Bound;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
+    basket::Basket,
     codec,
     error::{ApiError, ErrorKind},
-    inventory::Stock,
+    inventory::{AccountPosition, Stock},
+    limits::READS_ORDERS_MAX,
     order::{Order, StoredOutcome},
-    values::{IdempotencyKey, StockName},
+    values::{AccountId, IdempotencyKey, StockName},
     version::ClusterVersion,
 };
 
@@ -38,6 +40,46 @@ pub struct NewestOrder;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StocksFrom {
     pub from: Bound<StockName>,
+    pub limit: usize,
+}
+
+/// Up to `limit` orders with numbers between `after` and `before`, both exclusive. The output is `None` while the leader
+/// builds its index, which takes a while after an upgrade.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindOrders {
+    pub name: Option<StockName>,
+    pub account: Option<AccountId>,
+    pub after: u64,
+    pub before: u64,
+    pub newest_first: bool,
+    pub limit: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundOrders {
+    /// With both a name and an account, there can be fewer than the limit although more follow.
+    pub orders: Vec<Order>,
+    /// The `after` of the next page, or its `before` if the newest come first. `None` on the last page.
+    pub next: Option<u64>,
+    pub log_index: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BasketById(pub u64);
+
+/// Up to `limit` held baskets with ids above `after`. A page ends early when its baskets have many lines.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenHolds {
+    pub account: Option<AccountId>,
+    pub after: u64,
+    pub limit: usize,
+}
+
+/// Up to `limit` positions of an account, in name order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PositionsOf {
+    pub account: AccountId,
+    pub after: Option<StockName>,
     pub limit: usize,
 }
 
@@ -103,7 +145,14 @@ queries! {
     Orders(OrdersAfter) -> Page<Order>,
     Newest(NewestOrder) -> Option<Order>,
     Stocks(StocksFrom) -> Page<Stock>,
+    Find(FindOrders) -> Option<FoundOrders>,
+    Basket(BasketById) -> Option<Basket>,
+    Holds(OpenHolds) -> Page<Basket>,
+    Positions(PositionsOf) -> Page<(StockName, AccountPosition)>,
 }
+
+/// What a basket counts as, before its size is known. A response then has at most 64 baskets, or 10 MB.
+const BASKET_ITEMS: usize = 16;
 
 impl Query {
     /// The largest number of orders or stocks in the output, but at least 1.
@@ -111,12 +160,18 @@ impl Query {
         match self {
             Self::Order(_) | Self::Outcome(_) | Self::Newest(_) => 1,
             Self::Orders(OrdersAfter { limit, .. }) | Self::Stocks(StocksFrom { limit, .. }) => (*limit).max(1),
+            Self::Find(FindOrders { name: Some(_), account: Some(_), .. }) => READS_ORDERS_MAX,
+            Self::Find(FindOrders { limit, .. }) | Self::Positions(PositionsOf { limit, .. }) => (*limit).max(1),
+            Self::Basket(_) => BASKET_ITEMS,
+            Self::Holds(query) => query.limit.max(2 * BASKET_ITEMS),
         }
     }
 
     /// The cluster version from which every leader can decode this query.
     pub fn min_version(&self) -> ClusterVersion {
         match self {
+            Self::Find(_) | Self::Basket(_) | Self::Holds(_) | Self::Positions(_) => 5,
+            Self::Stocks(StocksFrom { from: Bound::Included(name) | Bound::Excluded(name), .. }) => name.min_version(),
             Self::Order(_) | Self::Outcome(_) | Self::Orders(_) | Self::Newest(_) | Self::Stocks(_) => 4,
         }
     }

@@ -10,11 +10,12 @@
 //! | 2 | time, limit price, required version and reference; removal of stocks |
 //! | 3 | a full trade volume rejects no trade |
 //! | 4 | [`crate::Operation`]; apply normalizes keys; new layouts of orders and stocks |
+//! | 5 | baskets, holds, returns, accounts; rules and updates of stocks; longer names |
 
 pub type ClusterVersion = u8;
 
 /// The newest version that this program can apply.
-pub const NEWEST: ClusterVersion = 4;
+pub const NEWEST: ClusterVersion = 5;
 /// The oldest version that this program writes to the log. It reads the data of all versions, but does not talk to
 /// programs that lack this one.
 pub const OLDEST: ClusterVersion = 4;

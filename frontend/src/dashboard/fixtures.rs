@@ -74,6 +74,9 @@ pub(crate) fn stock(name: &str) -> Stock {
         version: 1,
         max_quantity: None,
         is_removed: false,
+        held: 0,
+        sellers: bazaar_domain::Sellers::Anyone,
+        max_per_account: None,
     }
 }
 

@@ -244,6 +244,8 @@ fn key_result((stored, order): (StoredOutcome, Option<Order>), sender: &Sender) 
             Err(ApiFailure::new(ErrorKind::Internal, format!("the leader lacks order {number}; run: bazaar check")))
         }
         (Outcome::Rejected(rejection), _) => Ok(KeyOutcome::Rejected { rejection: rejection.into() }),
+        (Outcome::BasketRejected(lines), _) => Ok(KeyOutcome::Rejected { rejection: lines.into() }),
+        (Outcome::Basket { .. }, _) => Err(bazaar_domain::ApiError::key_reused().into()),
         (Outcome::Listed { stock_version }, _) => Ok(KeyOutcome::Listed { stock_version }),
     }
 }

@@ -121,12 +121,13 @@ pub(crate) async fn trade_once(app: &App, head: &TradeHead, body: TradeBody) -> 
         Err(error) => return TradeResult { order: Err(head.undecided(error)), is_replay: false, cluster: None },
     };
     app.streams.wake();
-    let decision = *decided.decisions.first().expect("there is one decision for each trade");
+    let decision = decided.decisions.first().expect("there is one decision for each trade");
     let (replayed, receipt) = decided.receipt(0);
     let order = match (receipt, decision) {
         (Err(error), _) => Err(error),
-        (Ok(receipt), Decision::Ordered { price, time, .. }) => {
-            let (number, TradeBody { name, side, quantity, reference, .. }) = (receipt.transaction_number, body);
+        (Ok(receipt), &Decision::Ordered { price, time, .. }) => {
+            let (number, TradeBody { name, side, quantity, reference, account, .. }) =
+                (receipt.transaction_number, body);
             let (transaction_number, stock_version) = (Some(number), receipt.stock_version);
             Ok(OrderView {
                 transaction_number,
@@ -138,6 +139,9 @@ pub(crate) async fn trade_once(app: &App, head: &TradeHead, body: TradeBody) -> 
                 stock_version,
                 time,
                 reference,
+                account,
+                basket: None,
+                returns: None,
                 key: head.key.normalized().unwrap_or_else(|| head.key.clone()),
             })
         }

@@ -53,7 +53,7 @@ impl Item for Operation {
     const IS_WRITE: bool = true;
 
     fn size(&self) -> usize {
-        1
+        self.weight()
     }
 
     fn effect(output: Output<Self>) -> Effect {

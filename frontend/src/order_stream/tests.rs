@@ -16,6 +16,9 @@ fn order(number: u64) -> Order {
         log_index: number + 10,
         time: None,
         reference: None,
+        account: None,
+        basket: None,
+        returns: None,
     }
 }
 

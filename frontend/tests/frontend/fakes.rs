@@ -203,6 +203,9 @@ fn stock(name: &str, price: u64, quantity: u64) -> Stock {
         version: 1,
         max_quantity: None,
         is_removed: false,
+        held: 0,
+        sellers: bazaar_domain::Sellers::Anyone,
+        max_per_account: None,
     }
 }
 
@@ -443,7 +446,7 @@ impl World {
     fn decide(&mut self, trade: &Trade) -> Decision {
         if let Some(stored) = self.outcomes.get(&trade.key) {
             let same = stored.fingerprint == trade.fingerprint();
-            return if same { Decision::Replayed(stored.outcome) } else { Decision::KeyReused };
+            return if same { Decision::Replayed(stored.outcome.clone()) } else { Decision::KeyReused };
         }
         let outcome = match decide(self.stocks.get(&trade.name), trade) {
             Err(rejection) => Outcome::Rejected(rejection),
@@ -460,11 +463,15 @@ impl World {
                     log_index: self.log_index,
                     time: Some(order_time()),
                     reference: trade.reference.clone(),
+                    account: None,
+                    basket: None,
+                    returns: None,
                 });
                 Outcome::Accepted { number: self.orders.len() as u64, stock_version: stock.version }
             }
         };
-        let stored = StoredOutcome { fingerprint: trade.fingerprint(), log_index: self.log_index, outcome };
+        let stored =
+            StoredOutcome { fingerprint: trade.fingerprint(), log_index: self.log_index, outcome: outcome.clone() };
         self.outcomes.insert(trade.key.clone(), stored);
         let Outcome::Accepted { number, stock_version } = outcome else { return Decision::Fresh(outcome) };
         Decision::Ordered { number, stock_version, price: self.stocks[&trade.name].price, time: Some(order_time()) }
@@ -473,11 +480,14 @@ impl World {
     fn read(&self, query: &Query) -> QueryResult {
         let mut orders = self.orders.iter().cloned();
         match query {
+            Query::Find(_) | Query::Basket(_) | Query::Holds(_) | Query::Positions(_) => {
+                unreachable!("no test sends these")
+            }
             Query::Order(query) => query.encode_output(&orders.find(|order| order.number == query.0)),
             Query::Newest(query) => query.encode_output(&orders.next_back()),
             Query::Outcome(query) => {
                 let order = orders.find(|order| order.key == query.0);
-                query.encode_output(&self.outcomes.get(&query.0).map(|stored| (*stored, order)))
+                query.encode_output(&self.outcomes.get(&query.0).map(|stored| (stored.clone(), order)))
             }
             Query::Orders(query) => {
                 let rest = orders.filter(|order| order.number > query.after);

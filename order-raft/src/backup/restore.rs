@@ -6,10 +6,11 @@ use std::{
     fs::{self, File},
     io::{self, BufReader},
     path::{Path, PathBuf},
+    time::SystemTime,
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::{ReplicaId, config::ClusterConfig};
+use bazaar_domain::{ReplicaId, Timestamp, config::ClusterConfig};
 use bazaar_service::{
     backup::{Manifest, Restored, open_backup, read_archive},
     storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, DataDir, is_from_file_system, make_private},
@@ -29,11 +30,14 @@ use crate::{
     },
     snapshot_dir::SnapshotDir,
     state_machine::{
+        apply::AppliedState,
         snapshot::bootstrap_from,
         store::{Faults, Position, StateDb},
     },
 };
 
+/// More than a cluster can make. Ids that start at the time in this unit are exact in JSON until the year 2255.
+const BASKETS_PER_MS_MAX: u64 = 1_000;
 const DRAFT_FOLDER: &str = "restore.partial";
 
 /// Creates `data` with the data directories of a new cluster, whose members are the replicas of `config`. `data` must
@@ -163,8 +167,14 @@ impl Draft {
         let db = StateDb::open(&state.path, Faults::new(None))?;
         let last = db.position()?.last_applied.context("the state has no log position")?;
         // Loading also checks that this program supports the version of the data.
-        let totals = db.load()?.totals;
-        db.bootstrap_at(&Position { last_applied: Some(last), membership: initial_membership(config, last) })?;
+        let AppliedState { totals, last_basket, .. } = db.load()?;
+        // Clients may still have the ids of baskets that were made after the backup, and must not confirm a stranger's basket
+        // with them. The time is beyond the ids of every earlier cluster, also of one from this same backup.
+        let last_basket = last_basket.max(Timestamp::of(SystemTime::now()).millis() * BASKETS_PER_MS_MAX);
+        db.bootstrap_at(
+            &Position { last_applied: Some(last), membership: initial_membership(config, last) },
+            last_basket,
+        )?;
         drop(db);
         let cluster_id = new_cluster_id();
         for replica in &config.replicas {

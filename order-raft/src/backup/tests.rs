@@ -128,6 +128,8 @@ pub(super) fn without_position(db: &StateDb) -> Vec<Row> {
     let before = rows.len();
     rows.retain(|(key, _)| key != b"position");
     assert_eq!(rows.len(), before - 1);
+    // A restore skips basket ids on purpose.
+    rows.retain(|(key, _)| key != b"last-basket");
     rows
 }
 

@@ -244,7 +244,17 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
     let response = offload(move || -> Result<_, StoreFault> {
         let (log_index, records) = admin.state.inventory()?;
         let listed = |StockRecord { stock, listed }: &StockRecord| {
-            let StockView { name, price, quantity, trade_volume, version } = stock.into();
+            let StockView {
+                name,
+                price,
+                quantity,
+                trade_volume,
+                version,
+                held,
+                sellers,
+                max_quantity,
+                max_per_account,
+            } = stock.into();
             InventoryStock {
                 name,
                 price,
@@ -253,6 +263,10 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
                 version,
                 listed: *listed,
                 removed: !stock.is_listed(),
+                held,
+                sellers,
+                max_quantity,
+                max_per_account,
             }
         };
         let data = Inventory { log_index, stocks: records.iter().map(listed).collect() };

@@ -40,6 +40,7 @@ fn update_status(admin: &Admin) {
     DAMAGED_COPIES.gauge().set(health.damaged_copies as f64);
     DAMAGED.gauge().set(f64::from(admin.state.old_damage().is_some()));
     PROBLEMS.gauge().set(health.problems.len() as f64);
+    OPEN_HOLDS.gauge().set(admin.state.open_holds() as f64);
     ORDERS.gauge().set(health.orders as f64);
     let leads = status.role == Role::Leader;
     RELEASED_INDEX.gauge().set(if leads { admin.gate.released() as f64 } else { 0.0 });

@@ -257,7 +257,7 @@ fn is_batch(body: &[u8]) -> Result<bool, ApiFailure> {
 }
 
 async fn submit(node: &Arc<Node>, id: &RequestId, operations: Vec<Operation>) -> Result<Submitted, ApiFailure> {
-    if operations.is_empty() || operations.len() > BATCH_TRADES_MAX {
+    if operations.is_empty() || operations.iter().map(Operation::weight).sum::<usize>() > BATCH_TRADES_MAX {
         return Err(ApiFailure::invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
     }
     let count = operations.len();

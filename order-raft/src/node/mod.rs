@@ -3,6 +3,7 @@
 //! Its submodules start it, change its members, and transfer its leadership. Only they know its fields.
 
 mod auditor;
+mod background;
 pub(crate) mod catch_up;
 mod handover;
 mod maintenance;
@@ -15,11 +16,11 @@ use std::{
     cmp::Reverse,
     path::PathBuf,
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, Operation, ReplicaId,
+    ApiError, CommitStatus, ErrorKind, Operation, ReplicaId, Timestamp,
     api::{Health, Role},
     config::ClusterConfig,
     internal::{LeaseGrant, Submitted},
@@ -41,7 +42,10 @@ use crate::{
     leadership::{followers::Followers, frontends::Frontends, roster::Roster},
     membership::quorum_value,
     network::{PeerLiveness, PeerNetwork, Peers, Promises},
-    proposer::task::{Submission, overloaded},
+    proposer::{
+        clock::ClusterClock,
+        task::{Submission, overloaded},
+    },
     raft::{
         data_dir,
         events::{Events, describe},
@@ -87,6 +91,7 @@ pub struct Node {
     /// The queue of the proposer.
     submissions: mpsc::Sender<Submission>,
     catalog: Arc<CatalogHolder>,
+    clock: Arc<ClusterClock>,
     caller: Caller,
     handover: Handover,
     /// The leader's view of its followers; empty on other replicas.
@@ -220,6 +225,12 @@ impl Node {
         if operations.iter().any(|operation| operation.min_version() > version) {
             return Err(ApiError::upgrading());
         }
+        for operation in &operations {
+            if let Operation::Basket(basket) = operation {
+                // Apply relies on this, and an entry that it cannot handle would stop every replica.
+                basket.validate().map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
+            }
+        }
         let (reply, answer) = oneshot::channel();
         let submission = Submission { operations, context: RequestContext::current(), reply };
         self.submissions.try_send(submission).map_err(|error| match error {
@@ -272,6 +283,7 @@ impl Node {
         leadership_lost: &impl Fn() -> ApiError,
     ) -> Result<Vec<QueryResult>, ApiError> {
         let items = reads.iter().map(Query::items_max).fold(0, usize::saturating_add);
+        let is_slow = items > INLINE_READS_MAX || reads.iter().any(|read| matches!(read, Query::Find(_)));
         let state = Arc::clone(&self.state);
         let reads = reads.to_vec();
         let read = move || -> Result<_, StoreFault> {
@@ -284,8 +296,8 @@ impl Node {
             }
             Ok((answers, shown))
         };
-        // A few items are read quickly. More could block the runtime thread and with it Raft.
-        let result = if items > INLINE_READS_MAX {
+        // A few items are read quickly. More, or a wait for the index, could block the runtime thread and with it Raft.
+        let result = if is_slow {
             tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(StoreFault(error.to_string())))
         } else {
             read()
@@ -365,6 +377,7 @@ impl Node {
             }),
             cluster_id: Some(self.cluster_id.clone()),
             uptime_ms: self.roster().uptime().as_millis() as u64,
+            time: Some(Timestamp::of(SystemTime::now())),
             frontends: Vec::new(),
             voters: status.voters,
             problems: self.problems(),

@@ -106,6 +106,7 @@ pub(crate) async fn start(
         frontends: Arc::clone(&frontends),
         submissions,
         catalog: Arc::clone(&catalog),
+        clock: Arc::default(),
         caller: tls.caller(),
         handover: Handover::default(),
         followers: Mutex::default(),
@@ -122,7 +123,16 @@ pub(crate) async fn start(
         clock,
     };
     let mut tasks = JoinSet::new();
-    tasks.spawn(proposer::task::run(raft.clone(), Arc::clone(&node.state), gate, catalog, submitted, work.clone()));
+    tasks.spawn(proposer::task::run(
+        raft.clone(),
+        Arc::clone(&node.state),
+        gate,
+        catalog,
+        Arc::clone(&node.clock),
+        submitted,
+        work.clone(),
+    ));
+    tasks.spawn(super::background::run(Arc::clone(&node), work.clone()));
     tasks.spawn(upgrade::run(Arc::clone(&node), work.clone()));
     tasks.spawn(maintenance::run(Arc::clone(&node), work.clone()));
     tasks.spawn(monitor::run(Arc::clone(&node), work.clone()));

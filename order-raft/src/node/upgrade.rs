@@ -27,7 +27,7 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
 }
 
 async fn raise_version(node: &Node) {
-    let current = node.state.applied_version().unwrap_or(version::OLDEST);
+    let current = node.state.applied_version().unwrap_or_else(|| node.state.cluster_version());
     if current == version::NEWEST || node.admit().is_err() {
         return;
     }

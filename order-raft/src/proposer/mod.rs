@@ -4,6 +4,7 @@
 //! It batches only under load: while the pipeline is full, new requests wait and then share the next entry. Every queue
 //! is bounded.
 
+pub mod clock;
 pub mod task;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -17,7 +18,7 @@ const PROPOSALS_IN_FLIGHT_MAX: usize = 8;
 const PROPOSED_ITEMS_MAX: usize = 2 * BATCH_TRADES_MAX;
 /// Too few for small requests alone to reach [`PROPOSED_ITEMS_MAX`], so large ones always get their turn.
 const SMALL_REQUEST_ITEMS_MAX: usize = 256;
-/// Most items (operations) that wait for an entry or a response.
+/// Most items (trades, or lines of baskets) that wait for an entry or a response.
 const PENDING_ITEMS_MAX: usize = 262_144;
 
 /// Identifies a request within one process.
@@ -28,9 +29,9 @@ pub type ProposalKey = u64;
 /// The input of [`Proposer::step`].
 #[derive(Debug)]
 pub enum Event {
-    /// A request arrived.
-    Submit { request: RequestKey, items: usize },
-    /// A proposal's entry was committed and applied, with one decision per item.
+    /// A request arrived. `items` is the sum of the weights of its operations.
+    Submit { request: RequestKey, operations: usize, items: usize },
+    /// A proposal's entry was committed and applied, with one decision per operation.
     Applied { proposal: ProposalKey, index: u64, decisions: Vec<Decision> },
     /// A proposal failed. Its entry may still be applied.
     ProposalFailed { proposal: ProposalKey },
@@ -46,7 +47,7 @@ pub enum Event {
 pub enum Effect {
     /// Propose one entry with the items of these requests, in order.
     Propose { proposal: ProposalKey, requests: Vec<RequestKey> },
-    /// Answer a request with one decision per item.
+    /// Answer a request with one decision per operation.
     Answer { request: RequestKey, index: u64, decisions: Vec<Decision> },
     /// Answer that the outcome is unknown.
     Unknown { request: RequestKey },
@@ -57,6 +58,7 @@ pub enum Effect {
 #[derive(Debug, Clone, Copy)]
 struct Waiting {
     request: RequestKey,
+    operations: usize,
     items: usize,
 }
 
@@ -85,14 +87,14 @@ impl Proposer {
     pub fn step(&mut self, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         match event {
-            Event::Submit { request, items } => {
+            Event::Submit { request, operations, items } => {
                 // A request must leave room for another of its size. So the batches of some frontends are rejected
                 // before the single trades of others.
                 if items > (PENDING_ITEMS_MAX - self.items) / 2 {
                     return vec![Effect::Overloaded { request }];
                 }
                 self.items += items;
-                self.queue.push_back(Waiting { request, items });
+                self.queue.push_back(Waiting { request, operations, items });
             }
             Event::Applied { proposal, index, decisions } => {
                 let requests = self.proposed.remove(&proposal).unwrap_or_default();
@@ -144,8 +146,8 @@ impl Proposer {
             let mut decisions = entry.decisions.into_iter();
             for waiting in entry.requests {
                 self.items -= waiting.items;
-                let decisions: Vec<Decision> = decisions.by_ref().take(waiting.items).collect();
-                assert_eq!(decisions.len(), waiting.items, "apply makes one decision per item");
+                let decisions: Vec<Decision> = decisions.by_ref().take(waiting.operations).collect();
+                assert_eq!(decisions.len(), waiting.operations, "apply makes one decision per operation");
                 effects.push(Effect::Answer { request: waiting.request, index, decisions });
             }
         }
@@ -190,7 +192,7 @@ mod tests {
     }
 
     fn submit(request: u64, items: usize) -> Event {
-        Event::Submit { request, items }
+        Event::Submit { request, operations: items, items }
     }
 
     fn applied(proposal: u64, index: u64, items: usize) -> Event {

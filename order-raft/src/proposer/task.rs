@@ -1,12 +1,8 @@
 //! Runs the [`Proposer`]: proposes its entries to Raft, watches the gate and answers requests.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Instant, SystemTime},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
-use bazaar_domain::{ApiError, Command, CommitStatus, ErrorKind, Operation, Timestamp, internal::Submitted};
+use bazaar_domain::{ApiError, Command, CommitStatus, ErrorKind, Operation, internal::Submitted};
 use bazaar_service::{RequestContext, telemetry::traces::Span};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::{mpsc, oneshot};
@@ -18,7 +14,7 @@ use crate::{
         holder::CatalogHolder,
     },
     metrics,
-    proposer::{Effect, Event, ProposalKey, Proposer, RequestKey},
+    proposer::{Effect, Event, ProposalKey, Proposer, RequestKey, clock::ClusterClock},
     raft::types::{AppliedCommand, LogCommand},
     state_machine::{State, adapter::OrderRaft},
 };
@@ -38,6 +34,7 @@ struct Driver {
     raft: OrderRaft,
     state: Arc<State>,
     catalog: Arc<CatalogHolder>,
+    clock: Arc<ClusterClock>,
     proposer: Proposer,
     /// The requests that wait for their proposal.
     queued: BTreeMap<RequestKey, (Vec<Operation>, Option<RequestContext>)>,
@@ -54,6 +51,7 @@ pub async fn run(
     state: Arc<State>,
     gate: Arc<Gate>,
     catalog: Arc<CatalogHolder>,
+    clock: Arc<ClusterClock>,
     mut submissions: mpsc::Receiver<Submission>,
     shutdown: CancellationToken,
 ) {
@@ -61,6 +59,7 @@ pub async fn run(
         raft,
         state,
         catalog,
+        clock,
         proposer: Proposer::default(),
         queued: BTreeMap::new(),
         replies: BTreeMap::new(),
@@ -102,10 +101,11 @@ impl Driver {
     fn submit(&mut self, submission: Submission) {
         let request = self.next_request;
         self.next_request += 1;
-        let items = submission.operations.len();
+        let (operations, items) =
+            (submission.operations.len(), submission.operations.iter().map(Operation::weight).sum());
         self.queued.insert(request, (submission.operations, submission.context));
         self.replies.insert(request, submission.reply);
-        self.step(Event::Submit { request, items });
+        self.step(Event::Submit { request, operations, items });
     }
 
     fn proposed(&mut self, proposal: ProposalKey, result: Result<(u64, AppliedCommand), String>) {
@@ -153,8 +153,8 @@ impl Driver {
             contexts.extend(context);
             operations.extend(submitted);
         }
-        // The only look at the wall clock: replicas take the time from the entry, so that they all store the same.
-        let time = Some(Timestamp::of(SystemTime::now()));
+        // Replicas take the time from the entry, so that they all store the same.
+        let time = Some(self.clock.now());
         let command = LogCommand::encode(&Command { version: self.state.cluster_version(), time, operations });
         let span = Span::part("propose", contexts.iter().filter_map(|context| context.trace.clone()));
         let shared = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));

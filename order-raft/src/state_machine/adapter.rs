@@ -17,14 +17,15 @@ use openraft::{
 use super::State;
 use crate::{
     metrics::APPLY_SECONDS,
-    raft::types::{LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig},
+    raft::types::{Entry, LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig},
     snapshot_dir::SnapshotDir,
 };
 
-/// Entries that are applied together.
+/// Applying blocks the thread, so other tasks run after this time. The size of an entry would not tell when: a few bytes
+/// can confirm thousands of lines.
+const APPLY_TIME_MAX: Duration = Duration::from_millis(2);
+/// Entries that are taken from the log together.
 const APPLY_ENTRIES_MAX: usize = 32;
-/// Encoded commands that are applied together: some thousand trades. Applying them blocks the thread.
-const APPLY_BYTES: usize = 128 << 10;
 /// Pause after the first failed attempt to create a snapshot. Each further pause is twice as long.
 const SNAPSHOT_RETRY_PAUSE_MIN: Duration = Duration::from_millis(500);
 const SNAPSHOT_RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -65,28 +66,30 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut chunks = entries.ready_chunks(APPLY_ENTRIES_MAX);
         while let Some(chunk) = chunks.next().await {
-            let mut chunk = chunk.into_iter().collect::<Result<Vec<_>, _>>()?;
-            while !chunk.is_empty() {
-                let rest = chunk.split_off(batch_len(&chunk));
-                let entries: Vec<_> = chunk.iter().map(|(entry, _)| entry).collect();
-                if chunk.iter().all(|(_, responder)| responder.is_none()) {
-                    // A follower: no client waits for these entries, but the leader waits for the sync of newer ones.
-                    // Let the thread that syncs run first if it is queued on this processor.
-                    std::thread::yield_now();
+            let chunk = chunk.into_iter().collect::<Result<Vec<_>, _>>()?;
+            if chunk.iter().all(|(_, responder)| responder.is_none()) {
+                // A follower: no client waits for these entries, but the leader waits for the sync of newer ones.
+                // Let the thread that syncs run first if it is queued on this processor.
+                std::thread::yield_now();
+            }
+            let mut busy = Duration::ZERO;
+            for (entry, responder) in chunk {
+                if busy >= APPLY_TIME_MAX {
+                    tokio::task::yield_now().await;
+                    busy = Duration::ZERO;
                 }
                 let started = Instant::now();
-                let answers = self.state.apply(&entries).map_err(io::Error::other)?;
+                let response = self.state.apply(&[&entry]).map_err(io::Error::other)?.remove(0);
                 let elapsed = started.elapsed();
+                busy += elapsed;
                 APPLY_SECONDS.histogram().record(elapsed);
-                record_spans(&chunk, elapsed);
-                for ((_, responder), answer) in std::mem::replace(&mut chunk, rest).into_iter().zip(answers) {
-                    if let Some(responder) = responder {
-                        responder.send(answer);
-                    }
+                record_span(&entry, elapsed);
+                if let Some(responder) = responder {
+                    responder.send(response);
                 }
-                // Let heartbeats and other tasks run, however much there is to apply.
-                tokio::task::yield_now().await;
             }
+            // Let heartbeats and other tasks run, however much there is to apply.
+            tokio::task::yield_now().await;
         }
         Ok(())
     }
@@ -141,28 +144,13 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     }
 }
 
-/// Adds a span to the trace of each entry that has one.
-fn record_spans(chunk: &[EntryResponder<TypeConfig>], elapsed: Duration) {
-    for (entry, _) in chunk {
-        if let EntryPayload::Normal(LogCommand { context: Some(context), .. }) = &entry.payload
-            && let Some(trace) = &context.trace
-        {
-            Span::note("apply", trace, elapsed, None);
-        }
+/// Adds a span to the trace of the entry, if it has one.
+fn record_span(entry: &Entry, elapsed: Duration) {
+    if let EntryPayload::Normal(LogCommand { context: Some(context), .. }) = &entry.payload
+        && let Some(trace) = &context.trace
+    {
+        Span::note("apply", trace, elapsed, None);
     }
-}
-
-/// How many of the first entries are applied together: at least one.
-fn batch_len(chunk: &[EntryResponder<TypeConfig>]) -> usize {
-    let mut bytes = 0;
-    let small = chunk.iter().take_while(|(entry, _)| {
-        let fits = bytes < APPLY_BYTES;
-        if let EntryPayload::Normal(command) = &entry.payload {
-            bytes += command.bytes.len();
-        }
-        fits
-    });
-    small.count()
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> anyhow::Result<T> + Send + 'static) -> io::Result<T> {

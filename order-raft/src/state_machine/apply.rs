@@ -6,13 +6,17 @@
 use std::{collections::BTreeMap, fmt, iter};
 
 use bazaar_domain::{
-    Command, IdempotencyKey, Listing, Operation, Order, Outcome, Rejection, StockChange, StockName, Timestamp, Trade,
-    inventory::{StockRecord, decide, decide_listing},
+    AccountId, Command, IdempotencyKey, Listing, Operation, Order, Outcome, Quantity, Rejection, Side, Stock,
+    StockChange, StockName, Timestamp, Trade, codec,
+    inventory::{AccountPosition, Balances, StockRecord, decide_listing},
     order::{Decision, StoredOutcome},
     records::{Record, digest::Digest, v1},
     version::ClusterVersion,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::{holds::Holds, rows};
+use crate::raft::disk_errors::DAMAGED;
 
 /// The store keeps the digest at each multiple of this order number. The digest at any other number is computed from
 /// the nearest stored one.
@@ -23,14 +27,34 @@ pub const DIGEST_EVERY_ORDERS: u64 = 1_024;
 #[error("{0}")]
 pub struct StoreFault(pub String);
 
-/// Finds the outcomes of earlier entries. Everything else that apply needs is in [`AppliedState`].
-pub trait OutcomeLookup {
+impl StoreFault {
+    /// For rows that contradict each other. The replica is then repaired from the others.
+    pub(super) fn damaged(problem: impl fmt::Display) -> Self {
+        Self(format!("{problem}; {DAMAGED}"))
+    }
+}
+
+/// Why an operation was not executed.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(super) enum Failure {
+    Rejected(#[from] Rejection),
+    Store(#[from] StoreFault),
+}
+
+/// Finds what earlier entries have stored. Everything else that apply needs is in [`AppliedState`].
+pub trait Store {
     /// The stored outcome of each key, in the same order. Called once per command, because a database finds many keys
     /// together faster than one by one.
     fn outcomes<'k>(
         &self,
         keys: impl Iterator<Item = &'k IdempotencyKey>,
     ) -> Result<Vec<Option<StoredOutcome>>, StoreFault>;
+
+    fn order(&self, number: u64) -> Result<Option<Order>, StoreFault>;
+
+    /// The record under one of the keys of [`rows`].
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreFault>;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -41,11 +65,14 @@ pub struct Totals {
     pub digest: Digest,
 }
 
-/// The part of the replicated state that is kept in memory. Orders and outcomes are in the store.
+/// The part of the replicated state that is kept in memory. Orders, outcomes, baskets and positions are in the store.
 #[derive(Clone, Default)]
 pub struct AppliedState {
     pub stocks: BTreeMap<StockName, StockRecord>,
     pub totals: Totals,
+    pub holds: Holds,
+    /// The id of the newest basket.
+    pub last_basket: u64,
     /// The highest version of all applied entries; 0 before the first one, and in files of versions 1 and 2.
     pub version: ClusterVersion,
 }
@@ -64,6 +91,8 @@ pub struct Changes {
     pub outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
     /// The changed stocks, each with the cluster version of its last change, which decides its layout.
     pub stocks: BTreeMap<StockName, ClusterVersion>,
+    /// Records by their keys in [`rows`]. `None` deletes a row.
+    pub rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     /// Digests to store, by order number.
     pub digests: Vec<(u64, Digest)>,
 }
@@ -78,20 +107,20 @@ pub struct AppliedEntry {
 }
 
 /// Applies entries to the state in memory and collects the changes for the store.
-pub struct Applier<'a, L> {
-    state: &'a mut AppliedState,
-    stored: &'a L,
+pub struct Applier<'a, S> {
+    pub(super) state: &'a mut AppliedState,
+    stored: &'a S,
     pub changes: Changes,
     /// The log index of the current entry.
     index: u64,
     /// The time of the current entry.
-    time: Option<Timestamp>,
+    pub(super) time: Option<Timestamp>,
     /// The stocks that the current entry has changed so far.
     changed: BTreeMap<StockName, StockChange>,
 }
 
-impl<'a, L: OutcomeLookup> Applier<'a, L> {
-    pub fn new(state: &'a mut AppliedState, stored: &'a L) -> Self {
+impl<'a, S: Store> Applier<'a, S> {
+    pub fn new(state: &'a mut AppliedState, stored: &'a S) -> Self {
         Self { state, stored, changes: Changes::default(), index: 0, time: None, changed: BTreeMap::new() }
     }
 
@@ -103,6 +132,10 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
         (self.index, self.time) = (index, command.time);
         // Entries that were proposed while the version was being raised still name the old one. It must not fall again.
         self.state.version = self.state.version.max(command.version);
+        // Sweeps have entries of their own, so that no trade has to wait for more than one of them.
+        if let (Some(now), true) = (command.time, command.operations.is_empty()) {
+            self.sweep(now)?;
+        }
         let stored = self.stored.outcomes(command.operations.iter().map(Operation::key))?;
         assert_eq!(stored.len(), command.operations.len(), "one lookup result for each key");
         let mut decisions = Vec::with_capacity(stored.len());
@@ -119,7 +152,7 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
     fn decide_once(&mut self, operation: &Operation, stored: Option<StoredOutcome>) -> Result<Decision, StoreFault> {
         // The store lacks the newest outcomes, such as those of earlier operations in this entry.
         let mut key = operation.key().clone();
-        let mut known = self.changes.outcomes.get(&key).copied().or(stored);
+        let mut known = self.changes.outcomes.get(&key).cloned().or(stored);
         // Quotes and spaces around a key are not part of it. The spelling as it was sent comes first, because old data
         // can have it in that form, and its retry would otherwise trade a second time.
         if known.is_none()
@@ -127,7 +160,7 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
             && let Some(normalized) = key.normalized()
         {
             key = normalized;
-            known = self.changes.outcomes.get(&key).copied().or(self.stored.outcomes(iter::once(&key))?[0]);
+            known = self.changes.outcomes.get(&key).cloned().or(self.stored.outcomes(iter::once(&key))?.remove(0));
         }
         let fingerprint = operation.fingerprint();
         match known {
@@ -138,8 +171,11 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
             // Rejections are stored too. Otherwise a delayed copy of the request could succeed after the client was
             // told that it has failed.
             None => {
-                let result = self.execute(&key, operation);
-                let decision = result.unwrap_or_else(|rejection| Decision::Fresh(Outcome::Rejected(rejection)));
+                let decision = match self.execute(&key, operation) {
+                    Ok(decision) => decision,
+                    Err(Failure::Rejected(rejection)) => Decision::Fresh(Outcome::Rejected(rejection)),
+                    Err(Failure::Store(fault)) => return Err(fault),
+                };
                 let outcome = decision.outcome().expect("an executed operation has an outcome");
                 self.changes.outcomes.insert(key, StoredOutcome { fingerprint, log_index: self.index, outcome });
                 Ok(decision)
@@ -148,50 +184,110 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
     }
 
     /// Nothing is rolled back after a rejection, so each operation must finish its checks before its first change.
-    fn execute(&mut self, key: &IdempotencyKey, operation: &Operation) -> Result<Decision, Rejection> {
+    fn execute(&mut self, key: &IdempotencyKey, operation: &Operation) -> Result<Decision, Failure> {
         match operation {
             Operation::Trade(trade) => self.trade(key, trade),
-            Operation::Listing(listing) => self.listing(listing),
+            Operation::Listing(listing) => Ok(self.listing(listing)?),
+            Operation::Basket(basket) => self.basket(key, basket),
+            Operation::Settle(settlement) => self.settle(settlement),
+            Operation::Return(request) => self.return_order(key, request),
         }
     }
 
-    fn trade(&mut self, key: &IdempotencyKey, trade: &Trade) -> Result<Decision, Rejection> {
-        let before = *self.state.stocks.get(&trade.name).ok_or(Rejection::StockNotFound)?;
-        let stock = decide(Some(&before.stock), trade)?;
+    fn trade(&mut self, key: &IdempotencyKey, trade: &Trade) -> Result<Decision, Failure> {
+        let before = self.balances(&trade.name, trade.account.as_ref())?.ok_or(Rejection::StockNotFound)?;
+        let after = before.trade(trade)?;
         v1::check_volume(self.state.version, &before.stock, trade)?;
-        self.put_stock(StockRecord { stock, ..before });
-        // Only accepted trades take a number, so there are no gaps.
-        let number = self.state.totals.orders + 1;
-        self.put_order(&Order {
-            number,
-            key: key.clone(),
-            name: trade.name,
-            side: trade.side,
-            quantity: trade.quantity,
-            price: stock.price,
-            stock_version: stock.version,
-            log_index: self.index,
-            time: self.time,
-            reference: trade.reference.clone(),
-        });
-        Ok(Decision::Ordered { number, stock_version: stock.version, price: stock.price, time: self.time })
+        self.put_balances(after, trade.account.as_ref());
+        let order = self.next_order(key, &after.stock, trade.side, trade.quantity);
+        Ok(self.put_order(&Order { reference: trade.reference.clone(), account: trade.account.clone(), ..order }))
     }
 
     fn listing(&mut self, listing: &Listing) -> Result<Decision, Rejection> {
         let before = self.state.stocks.get(&listing.name);
         let stock = decide_listing(before.map(|record| &record.stock), self.state.stocks.len(), listing)?;
         let stock = v1::interpret(self.state.version, stock);
-        let (quantity, listed) = before.map_or((0, 0), |record| (record.stock.quantity, record.listed));
-        let added = stock.quantity.cast_signed() - quantity.cast_signed();
-        // Nothing limits the sum of all restocks, and an overflow would stop every replica at this entry.
-        self.put_stock(StockRecord { stock, listed: listed.wrapping_add(added) });
+        let added = stock.quantity.cast_signed() - before.map_or(0, |record| record.stock.quantity).cast_signed();
+        self.put_stock(stock, added);
         Ok(Decision::Fresh(Outcome::Listed { stock_version: stock.version }))
     }
 
-    /// The only way to change a stock. It tells the store and the catalog, which invalidates the caches.
-    fn put_stock(&mut self, record: StockRecord) {
-        let stock = record.stock;
-        let previous_version = self.state.stocks.insert(stock.name, record).map(|before| before.stock.version);
+    /// `None` if the stock has never been listed.
+    pub(super) fn balances(
+        &self,
+        name: &StockName,
+        account: Option<&AccountId>,
+    ) -> Result<Option<Balances>, StoreFault> {
+        let Some(record) = self.state.stocks.get(name) else { return Ok(None) };
+        let position = match account {
+            Some(account) => Some(self.row(&rows::position(account, name))?.unwrap_or_default()),
+            None => None,
+        };
+        Ok(Some(Balances { stock: record.stock, position }))
+    }
+
+    pub(super) fn put_balances(&mut self, Balances { stock, position }: Balances, account: Option<&AccountId>) {
+        self.put_stock(stock, 0);
+        if let (Some(account), Some(position)) = (account, position) {
+            let record = if position == AccountPosition::default() { None } else { Some(codec::encode(&position)) };
+            self.changes.rows.insert(rows::position(account, &stock.name), record);
+        }
+    }
+
+    /// Like [`Store::row`], and sees the changes that are not written yet.
+    pub(super) fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreFault> {
+        match self.changes.rows.get(key) {
+            Some(record) => Ok(record.as_ref().map(|record| codec::decode(record).expect("it was encoded here"))),
+            None => self.stored.row(key),
+        }
+    }
+
+    pub(super) fn put_row(&mut self, key: Vec<u8>, value: &impl Serialize) {
+        self.changes.rows.insert(key, Some(codec::encode(value)));
+    }
+
+    /// Like [`Store::order`], and sees the orders that are not written yet.
+    pub(super) fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
+        match self.changes.orders.binary_search_by_key(&number, |(number, _)| *number) {
+            Ok(found) => Ok(Some(Order::from_record(&self.changes.orders[found].1).expect("it was encoded here"))),
+            Err(_) => self.stored.order(number),
+        }
+    }
+
+    /// The order that has led to this state of the stock, at its current price. Only accepted trades take a number, so
+    /// there are no gaps.
+    pub(super) fn next_order(&self, key: &IdempotencyKey, stock: &Stock, side: Side, quantity: Quantity) -> Order {
+        Order {
+            number: self.state.totals.orders + 1,
+            key: key.clone(),
+            name: stock.name,
+            side,
+            quantity,
+            price: stock.price,
+            stock_version: stock.version,
+            log_index: self.index,
+            time: self.time,
+            reference: None,
+            account: None,
+            basket: None,
+            returns: None,
+        }
+    }
+
+    /// The only way to change a stock. It tells the store and the catalog, which invalidates the caches. `added` is
+    /// the part of the change in quantity that no order or hold explains.
+    fn put_stock(&mut self, stock: Stock, added: i64) {
+        let previous_version = match self.state.stocks.get_mut(&stock.name) {
+            Some(record) => {
+                // Nothing limits the sum of all restocks, and an overflow would stop every replica at this entry.
+                record.listed = record.listed.wrapping_add(added);
+                Some(std::mem::replace(&mut record.stock, stock).version)
+            }
+            None => {
+                self.state.stocks.insert(stock.name, StockRecord { stock, listed: added });
+                None
+            }
+        };
         assert_eq!(stock.version, previous_version.unwrap_or(0) + 1, "each change raises the version by one");
         self.changes.stocks.insert(stock.name, self.state.version);
         // The catalog needs the version from before the entry, and the stock from after it.
@@ -199,7 +295,7 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
     }
 
     /// The only way to add an order.
-    fn put_order(&mut self, order: &Order) {
+    pub(super) fn put_order(&mut self, order: &Order) -> Decision {
         assert_eq!(order.number, self.state.totals.orders + 1, "order numbers have no gaps");
         let record = order.to_record(self.state.version);
         let digest = self.state.totals.digest.extended_by_record(&record);
@@ -208,5 +304,7 @@ impl<'a, L: OutcomeLookup> Applier<'a, L> {
             self.changes.digests.push((order.number, digest));
         }
         self.changes.orders.push((order.number, record));
+        let Order { number, stock_version, price, time, .. } = *order;
+        Decision::Ordered { number, stock_version, price, time }
     }
 }

@@ -3,7 +3,11 @@
 pub mod adapter;
 pub mod apply;
 pub mod audit;
+mod baskets;
+pub mod holds;
+mod index;
 pub mod recent;
+pub mod rows;
 pub mod snapshot;
 pub mod store;
 #[cfg(test)]
@@ -13,21 +17,25 @@ use std::{fs, ops::Bound, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use bazaar_domain::{
-    Order, Stock,
+    Order, Stock, StockName, Timestamp,
+    basket::Basket,
     internal::InventorySnapshot,
-    inventory::StockRecord,
+    inventory::{AccountPosition, StockRecord},
+    limits::BASKET_LINES_MAX,
     order::{Decision, Outcome},
-    query::{Page, Query, QueryResult, TypedQuery},
+    query::{OpenHolds, Page, PositionsOf, Query, QueryResult, TypedQuery},
     version,
     version::ClusterVersion,
 };
 use bazaar_service::process::supervise::AbortOnPanic;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
+use rocksdb::{Direction, IteratorMode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use self::{
+    index::Index,
     recent::{RecentEntries, RecentEntry, RecentRange},
     snapshot::{Generations, TemporaryCheckpoint},
     store::{Faults, Position, StateDb},
@@ -38,13 +46,15 @@ use crate::{
         problems::Problems,
         types::{AppliedCommand, Entry, LogId, Member, StoredMembership},
     },
-    state_machine::apply::{AppliedEntry, AppliedState, Applier, Changes, OutcomeLookup, StoreFault, Totals},
+    state_machine::apply::{AppliedEntry, AppliedState, Applier, Changes, Store, StoreFault, Totals},
 };
 
 /// How often to check whether a replaced database is still in use.
 const IN_USE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Larger writes take less time for each row, but trades wait for them.
 const UNWRITTEN_OUTCOMES_MAX: usize = 512;
+/// Orders, stocks and other rows. One basket can make thousands.
+const UNWRITTEN_ROWS_MAX: usize = 8_192;
 
 /// A replica's state at one log entry, in the form in which replicas compare it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +73,7 @@ pub struct State {
     totals: RwLock<Totals>,
     recent: Mutex<RecentEntries>,
     applied: watch::Sender<Option<LogId>>,
+    index: Index,
     faults: Faults,
     snapshot_problem: Problems<()>,
 }
@@ -110,6 +121,7 @@ impl State {
             totals: RwLock::new(totals),
             recent: Mutex::new(RecentEntries::starting_at(index_of(applied))),
             applied: watch::Sender::new(applied),
+            index: Index::default(),
             faults,
             snapshot_problem: Problems::default(),
         }))
@@ -210,7 +222,24 @@ impl State {
     /// The version of new entries. Data of a version before [`version::OLDEST`] continues at that one without waiting for
     /// anybody, because no older program can connect.
     pub fn cluster_version(&self) -> ClusterVersion {
-        self.inner().state.version.max(version::OLDEST)
+        let state = &self.inner().state;
+        // A new cluster has nothing to upgrade. All requests work from its start, even if a member is down.
+        let is_new = state.version == 0 && state.stocks.is_empty();
+        if is_new { version::NEWEST } else { state.version.max(version::OLDEST) }
+    }
+
+    pub fn open_holds(&self) -> usize {
+        self.inner().state.holds.count()
+    }
+
+    /// Whether an entry with this time and without operations would end a hold.
+    pub fn has_expired_holds(&self, now: Timestamp) -> bool {
+        self.inner().state.holds.next_expired(now).is_some()
+    }
+
+    /// Adds the next orders to the index by stock and account. Returns whether there may be more. Blocks.
+    pub fn extend_index(&self) -> Result<bool, StoreFault> {
+        self.index.step(&self.current_db())
     }
 
     /// The highest version in the applied entries, if there is one.
@@ -244,7 +273,7 @@ impl State {
     /// must be released before a client sees it.
     pub fn read(&self, query: &Query) -> Result<(QueryResult, u64), StoreFault> {
         // Before the database is opened, so that it contains every order up to them.
-        let (log_index, newest) = (self.applied_index(), self.totals().orders);
+        let (log_index, newest) = self.progress();
         let shown = |order: Option<Order>| order.map_or(0, |order| order.log_index);
         match query {
             Query::Order(query) => {
@@ -262,7 +291,7 @@ impl State {
                     Outcome::Accepted { number, .. } => db.order(number)?,
                     _ => None,
                 };
-                Ok((query.encode_output(&Some((stored, order))), stored.log_index))
+                Ok((query.encode_output(&Some((stored.clone(), order))), stored.log_index))
             }
             Query::Orders(query) => {
                 let mut orders = self.flush_db()?.orders_after(query.after, query.limit.saturating_add(1))?;
@@ -277,7 +306,58 @@ impl State {
                     Page::new(stocks.filter(Stock::is_listed), query.limit, index_of(inner.position.last_applied));
                 Ok((query.encode_output(&page), page.log_index))
             }
+            Query::Find(query) => {
+                let found = self.index.find(&*self.flush_db()?, query, newest, log_index)?;
+                Ok((query.encode_output(&found), log_index))
+            }
+            Query::Basket(query) => {
+                let basket = self.flush_db()?.row(&rows::numbered(rows::BASKET, query.0))?;
+                // A basket can change during the read, so only the index from afterwards is sure to cover it.
+                Ok((query.encode_output(&basket), self.progress().0))
+            }
+            Query::Holds(query) => self.holds(query).map(|page| (query.encode_output(&page), page.log_index)),
+            Query::Positions(query) => self.positions(query).map(|page| (query.encode_output(&page), page.log_index)),
         }
+    }
+
+    /// The applied log index, and the number of orders at that index.
+    fn progress(&self) -> (u64, u64) {
+        let inner = self.inner();
+        (index_of(inner.position.last_applied), inner.state.totals.orders)
+    }
+
+    fn holds(&self, query: &OpenHolds) -> Result<Page<Basket>, StoreFault> {
+        let (ids, log_index) = {
+            let inner = self.inner();
+            let ids = inner.state.holds.ids(query.account.as_ref(), query.after, query.limit.saturating_add(1));
+            (ids, index_of(inner.position.last_applied))
+        };
+        let (db, mut items, mut lines) = (self.flush_db()?, Vec::new(), 0);
+        for id in ids.iter().take(query.limit) {
+            let basket: Option<Basket> = db.row(&rows::numbered(rows::BASKET, *id))?;
+            let basket = basket.ok_or_else(|| StoreFault::damaged(format!("the hold {id} has no basket")))?;
+            lines += basket.lines.len();
+            // The hold may have ended since, but the page shows one log index.
+            items.push(basket.as_made());
+            if lines >= BASKET_LINES_MAX {
+                break;
+            }
+        }
+        Ok(Page { more: items.len() < ids.len(), items, log_index })
+    }
+
+    fn positions(&self, query: &PositionsOf) -> Result<Page<(StockName, AccountPosition)>, StoreFault> {
+        let (db, prefix) = (self.flush_db()?, rows::positions_of(&query.account));
+        // With a zero byte at its end, this is the first key after that of the name.
+        let start = [&prefix[..], query.after.as_ref().map_or(&[][..], StockName::as_bytes), &[0]].concat();
+        let mut positions = Vec::new();
+        for row in db.rows(&prefix, IteratorMode::From(&start, Direction::Forward)).take(query.limit.saturating_add(1))
+        {
+            let (key, position) = row?;
+            let name = StockName::new(&String::from_utf8_lossy(&key[prefix.len()..])).map_err(StoreFault::damaged)?;
+            positions.push((name, position));
+        }
+        Ok(Page::new(positions, query.limit, self.progress().0))
     }
 
     /// Applies committed entries in order. Returns the response for the proposer of each entry. Errors are fatal.
@@ -303,7 +383,8 @@ impl State {
             applied = position.last_applied;
             self.set_totals(state.totals);
             // The log makes the changes durable, so they may stay in memory until there are many or a reader needs them.
-            if changes.outcomes.len() >= UNWRITTEN_OUTCOMES_MAX {
+            let rows = changes.orders.len() + changes.stocks.len() + changes.rows.len();
+            if changes.outcomes.len() >= UNWRITTEN_OUTCOMES_MAX || rows >= UNWRITTEN_ROWS_MAX {
                 inner.write_changes(&db)?;
             }
         }
@@ -374,7 +455,7 @@ impl Drop for State {
 
 /// Applies one entry. Returns the decisions for its proposer, and the entry for the catalog.
 pub fn apply_entry(
-    applier: &mut Applier<'_, impl OutcomeLookup>,
+    applier: &mut Applier<'_, impl Store>,
     position: &mut Position,
     entry: &Entry,
 ) -> Result<(Vec<Decision>, Option<RecentEntry>), StoreFault> {

@@ -93,7 +93,18 @@ mod tests {
 
     fn change(stock: u64, previous_version: u64, version: u64) -> StockChange {
         let (name, price) = (format!("S{stock}").parse().unwrap(), Cents::new(1).unwrap());
-        let stock = Stock { name, price, quantity: 1, trade_volume: 0, version, max_quantity: None, is_removed: false };
+        let stock = Stock {
+            name,
+            price,
+            quantity: 1,
+            trade_volume: 0,
+            version,
+            max_quantity: None,
+            is_removed: false,
+            held: 0,
+            sellers: bazaar_domain::Sellers::Anyone,
+            max_per_account: None,
+        };
         StockChange { previous_version: Some(previous_version), stock }
     }
 

@@ -1,4 +1,4 @@
-//! The state database: orders, outcomes, stocks and the applied position in one RocksDB database.
+//! The state database: orders, outcomes, stocks, baskets, accounts and the applied position in one RocksDB database.
 //!
 //! Each write changes only memory, is atomic and ends with a whole log entry. RocksDB later flushes all column families
 //! together (atomic flush), so the files always hold a prefix of the applied entries. There is no write-ahead log: after a
@@ -33,7 +33,10 @@ use crate::{
         disk_errors::with_advice,
         types::{LogId, StoredMembership},
     },
-    state_machine::apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, OutcomeLookup, StoreFault, Totals},
+    state_machine::{
+        apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, Store, StoreFault, Totals},
+        rows,
+    },
 };
 
 /// Big-endian order number -> [`Order`].
@@ -45,11 +48,16 @@ pub const STOCKS: &str = "stocks";
 /// Position, totals, digests by big-endian order number, and the cluster version.
 pub const META: &str = "meta";
 
+/// Baskets, holds, positions, returns and the index: see [`rows`]. Every RocksDB database has this family. A new one would
+/// lock out the programs of cluster version 4, which may still get our snapshots during an upgrade.
+pub const ROWS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
+
 pub const POSITION_KEY: &[u8] = b"position";
 pub const TOTALS_KEY: &[u8] = b"totals";
 pub const VERSION_KEY: &[u8] = b"cluster-version";
+pub const LAST_BASKET_KEY: &[u8] = b"last-basket";
 const DIGEST_KEY_PREFIX: &[u8] = b"digest/";
-pub(crate) const FAMILIES: [&str; 4] = [ORDERS, OUTCOMES, STOCKS, META];
+pub(crate) const FAMILIES: [&str; 5] = [ORDERS, OUTCOMES, STOCKS, META, ROWS];
 
 pub(super) const WRITE_BUFFER_BYTES: usize = 32 << 20;
 const WRITE_BUFFERS_MAX: i32 = 3;
@@ -133,7 +141,7 @@ impl StateDb {
     /// Like [`Self::open_read_only`], but fails unless every row can be read and the orders match their digest.
     pub fn open_intact(path: &Path) -> Result<Self> {
         let db = Self::open_read_only(path)?;
-        for family in [OUTCOMES, STOCKS, META] {
+        for family in [OUTCOMES, STOCKS, META, ROWS] {
             for row in db.db().iterator_cf(db.family(family), IteratorMode::Start) {
                 row.map_err(|error| db.failed(family, &error))?;
             }
@@ -199,8 +207,8 @@ impl StateDb {
 
     fn fault(&self, operation: &str, error: &str) -> StoreFault {
         let text = format!("cannot use the state database {} ({operation}): {error}", self.path.display());
-        // Only the reader of a damaged order or outcome fails. If that is apply, it stops the replica itself.
-        if [ORDERS, OUTCOMES].contains(&operation) && disk_errors::is_untrusted(error) {
+        // Only the reader of a damaged order, outcome or row fails. If that is apply, it stops the replica itself.
+        if [ORDERS, OUTCOMES, ROWS].contains(&operation) && disk_errors::is_untrusted(error) {
             self.old_damage.get_or_init(|| text.clone());
         } else {
             record(&self.faults, &text);
@@ -212,9 +220,10 @@ impl StateDb {
         Ok(self.read(META, POSITION_KEY)?.unwrap_or_default())
     }
 
-    /// Durably sets the position alone, for a state with which a new cluster starts.
-    pub fn bootstrap_at(&self, position: &Position) -> Result<(), StoreFault> {
+    /// Durably sets the position and the last basket id, for a state with which a new cluster starts.
+    pub fn bootstrap_at(&self, position: &Position, last_basket: u64) -> Result<(), StoreFault> {
         let mut batch = WriteBatch::default();
+        batch.put_cf(self.family(META), LAST_BASKET_KEY, codec::encode(&last_basket));
         batch.put_cf(self.family(META), POSITION_KEY, codec::encode(position));
         self.write(batch)?;
         self.db().flush_cf(self.family(META)).map_err(|error| self.failed("flush", &error))
@@ -253,7 +262,9 @@ impl StateDb {
             let advice = format!("it has cluster version {version}, but this program supports {NEWEST}; upgrade it");
             return Err(self.fault(META, &advice));
         }
-        Ok(AppliedState { stocks, totals: self.totals()?, version })
+        let holds = self.rows(&[rows::HOLD], IteratorMode::Start).map(|row| Ok(row?.1)).collect::<Result<_, _>>()?;
+        let last_basket = self.read(META, LAST_BASKET_KEY)?.unwrap_or(0);
+        Ok(AppliedState { stocks, totals: self.totals()?, holds, last_basket, version })
     }
 
     /// All stocks, sorted by name, with their log position.
@@ -272,7 +283,32 @@ impl StateDb {
     /// Atomically writes the changes and the position after them.
     pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &Position) -> Result<(), StoreFault> {
         let mut batch = WriteBatch::default();
-        put_rows(changes, state, position, |family, key, record| batch.put_cf(self.family(family), key, record));
+        put_rows(changes, state, position, |family, key, record| match record {
+            Some(record) => batch.put_cf(self.family(family), key, record),
+            None => batch.delete_cf(self.family(family), key),
+        });
+        self.write(batch)
+    }
+
+    /// The keys and records in [`ROWS`] whose keys begin with `prefix`, as they are at the time of the call.
+    pub(super) fn rows<T: DeserializeOwned>(
+        &self,
+        prefix: &[u8],
+        start: IteratorMode<'_>,
+    ) -> impl Iterator<Item = Result<(Box<[u8]>, T), StoreFault>> + use<'_, T> {
+        // Without bounds, RocksDB would step over all deleted rows next to the range.
+        let mut options = ReadOptions::default();
+        options.set_iterate_range(rocksdb::PrefixRange(prefix));
+        self.db().iterator_cf_opt(self.family(ROWS), options, start).map(|row| {
+            let (key, record) = row.map_err(|error| self.failed(ROWS, &error))?;
+            Ok((key, self.decode(ROWS, &record)?))
+        })
+    }
+
+    /// Atomically adds rows to [`ROWS`].
+    pub(super) fn write_rows(&self, rows: &[Row]) -> Result<(), StoreFault> {
+        let (mut batch, family) = (WriteBatch::default(), self.family(ROWS));
+        rows.iter().for_each(|(key, record)| batch.put_cf(family, key, record));
         self.write(batch)
     }
 
@@ -387,20 +423,22 @@ impl StateDb {
         Ok(None)
     }
 
-    /// Every stored key and value. Replicas with the same state have the same rows.
+    /// Every stored key and value, except the index. Replicas with the same state have the same rows.
     pub fn dump(&self) -> Result<Vec<Row>, StoreFault> {
         let mut rows = Vec::new();
         for family in FAMILIES {
             for row in self.db().iterator_cf(self.family(family), IteratorMode::Start) {
                 let (key, value) = row.map_err(|error| self.failed(family, &error))?;
-                rows.push((key.into_vec(), value.into_vec()));
+                if family != ROWS || !key.starts_with(&[rows::INDEX]) {
+                    rows.push((key.into_vec(), value.into_vec()));
+                }
             }
         }
         Ok(rows)
     }
 }
 
-impl OutcomeLookup for StateDb {
+impl Store for StateDb {
     fn outcomes<'k>(
         &self,
         keys: impl Iterator<Item = &'k IdempotencyKey>,
@@ -416,6 +454,14 @@ impl OutcomeLookup for StateDb {
         }
         Ok(outcomes)
     }
+
+    fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
+        Self::order(self, number)
+    }
+
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreFault> {
+        self.read(ROWS, key)
+    }
 }
 
 impl Drop for StateDb {
@@ -429,13 +475,20 @@ impl Drop for StateDb {
     }
 }
 
-/// Passes the rows for the changes to `put`: column family, key and record.
+/// Passes the rows for the changes to `write`: column family, key, and the record or `None` to delete it.
 pub fn put_rows(
     changes: &Changes,
     state: &AppliedState,
     position: &Position,
-    mut put: impl FnMut(&'static str, &[u8], &[u8]),
+    mut write: impl FnMut(&'static str, &[u8], Option<&[u8]>),
 ) {
+    for (key, record) in &changes.rows {
+        write(ROWS, key, record.as_deref());
+    }
+    let mut put = |family, key: &[u8], record: &[u8]| write(family, key, Some(record));
+    if !changes.rows.is_empty() {
+        put(META, LAST_BASKET_KEY, &codec::encode(&state.last_basket));
+    }
     for (number, record) in &changes.orders {
         put(ORDERS, &number.to_be_bytes(), record);
     }
@@ -508,7 +561,8 @@ fn families() -> Vec<ColumnFamilyDescriptor> {
     hashed.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
     vec![
         ColumnFamilyDescriptor::new(ORDERS, plain.clone()),
-        ColumnFamilyDescriptor::new(OUTCOMES, hashed),
+        ColumnFamilyDescriptor::new(OUTCOMES, hashed.clone()),
+        ColumnFamilyDescriptor::new(ROWS, hashed),
         ColumnFamilyDescriptor::new(STOCKS, plain.clone()),
         ColumnFamilyDescriptor::new(META, plain),
     ]

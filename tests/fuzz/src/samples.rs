@@ -53,13 +53,38 @@ pub(crate) fn commands() -> Vec<Command> {
 
 pub(crate) fn stock() -> Stock {
     let (name, price) = (name("GameStart"), price());
-    Stock { name, price, quantity: 97, trade_volume: 3, version: 2, max_quantity: Some(200), is_removed: false }
+    Stock {
+        name,
+        price,
+        quantity: 97,
+        trade_volume: 3,
+        version: 2,
+        max_quantity: Some(200),
+        is_removed: false,
+        held: 0,
+        sellers: bazaar_domain::Sellers::Anyone,
+        max_per_account: None,
+    }
 }
 
 pub(crate) fn order() -> Order {
     let Trade { key, name, side, quantity, .. } = trade(1);
     let (time, reference) = (Some(Timestamp::from_millis(1_700_000_000_123)), Reference::new("cart 17").ok());
-    Order { number: 1, key, name, side, quantity, price: price(), stock_version: 2, log_index: 7, time, reference }
+    Order {
+        number: 1,
+        key,
+        name,
+        side,
+        quantity,
+        price: price(),
+        stock_version: 2,
+        log_index: 7,
+        time,
+        reference,
+        account: None,
+        basket: None,
+        returns: None,
+    }
 }
 
 pub(crate) fn outcome() -> StoredOutcome {

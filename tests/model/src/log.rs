@@ -95,6 +95,9 @@ impl Log {
             version,
             max_quantity: None,
             is_removed: false,
+            held: 0,
+            sellers: bazaar_domain::Sellers::Anyone,
+            max_per_account: None,
         }
     }
 }

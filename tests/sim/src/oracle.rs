@@ -88,7 +88,7 @@ impl Oracle {
         let before = self.notes.values().next_back().map_or(0, |last| last.orders);
         let mut numbers = Vec::new();
         for (key, stored) in &note.outcomes {
-            if let Some(known) = self.outcomes.insert(key.clone(), *stored) {
+            if let Some(known) = self.outcomes.insert(key.clone(), stored.clone()) {
                 return violated(format!("key {} got a second outcome: {known:?}, then {stored:?}", key.as_str()));
             }
             if let Outcome::Accepted { number, .. } = stored.outcome {
@@ -147,19 +147,19 @@ impl Oracle {
                 let Some(view) = view else { return Err(Violation(format!("{stock} is reported as not listed"))) };
                 self.show_stock(*stock, before, view.version, view.quantity).map(|()| None)
             }
-            (Action::Trade(trade), Reply::Decided(decision)) => self.decided(trade, *decision),
+            (Action::Trade(trade), Reply::Decided(decision)) => self.decided(trade, decision.clone()),
             (Action::Read(read), Reply::Read(answer)) => self.read(read, before, answer).map(|()| None),
             (action, reply) => unreachable!("{reply:?} is no answer to {action}"),
         }
     }
 
     fn decided(&mut self, trade: &Trade, decision: Decision) -> Result<Option<Position>, Violation> {
-        let Some(stored) = self.outcomes.get(&trade.key).copied() else {
+        let Some(stored) = self.outcomes.get(&trade.key).cloned() else {
             return Err(Violation(format!("{decision:?} under {}, which no replica has applied", trade.key.as_str())));
         };
         let is_same = stored.fingerprint == trade.fingerprint();
         let is_true =
-            if is_same { decision.outcome() == Some(stored.outcome) } else { decision == Decision::KeyReused };
+            if is_same { decision.outcome() == Some(stored.outcome.clone()) } else { decision == Decision::KeyReused };
         if !is_true {
             return Err(Violation(format!("{decision:?} under {}, which has {stored:?}", trade.key.as_str())));
         }
@@ -189,6 +189,9 @@ impl Oracle {
     fn read(&mut self, read: &Query, before: Before, answer: &QueryResult) -> Verdict {
         let corrupt = |error: bazaar_domain::ApiError| Violation(error.message);
         match read {
+            Query::Find(_) | Query::Basket(_) | Query::Holds(_) | Query::Positions(_) => {
+                unreachable!("no test sends these")
+            }
             Query::Stocks(query) => {
                 let stocks = query.decode_output(answer).map_err(corrupt)?.items;
                 match stocks.first().filter(|stock| Bound::Included(stock.name) == query.from) {

@@ -10,7 +10,7 @@ use bazaar_domain::{
     records::{Record, digest::Digest},
 };
 use bazaar_order_raft::state_machine::{
-    apply::{AppliedState, Applier, OutcomeLookup, StoreFault, Totals},
+    apply::{AppliedState, Applier, Store, StoreFault, Totals},
     recent::{RecentEntries, RecentEntry},
 };
 
@@ -31,14 +31,25 @@ struct MemoryStore {
     outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
     /// As records; order 1 is the first.
     orders: Vec<Rc<[u8]>>,
+    rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
 }
 
-impl OutcomeLookup for MemoryStore {
+impl Store for MemoryStore {
     fn outcomes<'k>(
         &self,
         keys: impl Iterator<Item = &'k IdempotencyKey>,
     ) -> Result<Vec<Option<StoredOutcome>>, StoreFault> {
-        Ok(keys.map(|key| self.outcomes.get(key).copied()).collect())
+        Ok(keys.map(|key| self.outcomes.get(key).cloned()).collect())
+    }
+
+    fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
+        let record = number.checked_sub(1).and_then(|index| self.orders.get(index as usize));
+        Ok(record.map(|record| Order::from_record(record).expect("it was encoded here")))
+    }
+
+    fn row<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreFault> {
+        let record = self.rows.get(key).and_then(Option::as_ref);
+        Ok(record.map(|record| bazaar_domain::codec::decode(record).expect("it was encoded here")))
     }
 }
 
@@ -82,9 +93,10 @@ impl Applied {
             let applied = applier.apply(position.index, command).expect("a store in memory does not fail");
             let changes = applier.changes;
             note.stocks = changes.stocks.keys().map(|name| self.state.stocks[name].stock).collect();
-            note.outcomes = changes.outcomes.iter().map(|(key, outcome)| (key.clone(), *outcome)).collect();
+            note.outcomes = changes.outcomes.iter().map(|(key, outcome)| (key.clone(), outcome.clone())).collect();
             self.store.orders.extend(changes.orders.into_iter().map(|(_, record)| Rc::from(record)));
             self.store.outcomes.extend(changes.outcomes);
+            self.store.rows.extend(changes.rows);
             decisions = applied.decisions;
             published.push(RecentEntry { index: position.index, changed: applied.changed, context: None });
         }
@@ -108,14 +120,17 @@ impl Applied {
             Query::Newest(query) => (query.encode_output(&self.order(newest)), shown(newest)),
             Query::Outcome(query) => {
                 let found = self.store.outcomes.get(&query.0).map(|stored| match stored.outcome {
-                    Outcome::Accepted { number, .. } => (*stored, self.order(number)),
-                    _ => (*stored, None),
+                    Outcome::Accepted { number, .. } => (stored.clone(), self.order(number)),
+                    _ => (stored.clone(), None),
                 });
                 (query.encode_output(&found), found.map_or(0, |(stored, _)| stored.log_index))
             }
             Query::Orders(query) => {
                 let orders = (query.after + 1..).map_while(|number| self.order(number));
                 (query.encode_output(&Page::new(orders, query.limit, index)), index)
+            }
+            Query::Find(_) | Query::Basket(_) | Query::Holds(_) | Query::Positions(_) => {
+                unreachable!("no simulated client sends {read:?}")
             }
             Query::Stocks(query) => {
                 let stocks = self.state.stocks.range((query.from, Bound::Unbounded)).map(|(_, record)| record.stock);
@@ -125,8 +140,7 @@ impl Applied {
     }
 
     fn order(&self, number: u64) -> Option<Order> {
-        let record = self.store.orders.get(usize::try_from(number.checked_sub(1)?).ok()?)?;
-        Some(Order::from_record(record).expect("it was encoded here"))
+        self.store.order(number).expect("a store in memory does not fail")
     }
 
     pub fn inventory(&self) -> InventorySnapshot {

@@ -20,7 +20,18 @@ fn name(text: &str) -> StockName {
 
 fn stock(text: &str, quantity: u64, version: u64) -> Stock {
     let price = Cents::new(1_599).unwrap();
-    Stock { name: name(text), price, quantity, trade_volume: 0, version, max_quantity: None, is_removed: false }
+    Stock {
+        name: name(text),
+        price,
+        quantity,
+        trade_volume: 0,
+        version,
+        max_quantity: None,
+        is_removed: false,
+        held: 0,
+        sellers: bazaar_domain::Sellers::Anyone,
+        max_per_account: None,
+    }
 }
 
 /// A ledger with A and B at log index 10.

@@ -99,7 +99,7 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     let (mut accepted, mut replayed) = (0, 0);
     let (mut first, mut last) = (None, None);
     let TradeArgs { name, quantity, repeat, key, limit_price, reference } = args;
-    let body = TradeBody { name, side, quantity, limit_price, reference };
+    let body = TradeBody { name, side, quantity, limit_price, reference, account: None };
     let mut signals = Signals::handle()?;
     for left in (0..repeat).rev() {
         let change = Change::new(key.clone());

@@ -5,6 +5,7 @@ use utoipa::ToSchema;
 
 use crate::{
     api::StockView,
+    operation::Sellers,
     values::{Cents, IdempotencyKey, ReplicaId, RequestedPrice, StockName},
 };
 
@@ -21,6 +22,14 @@ pub struct InventoryStock {
     pub listed: i64,
     /// Whether the stock was removed. Its record stays for audits.
     pub removed: bool,
+    #[serde(default)]
+    pub held: u64,
+    #[serde(default)]
+    pub sellers: Sellers,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_quantity: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_per_account: Option<u64>,
 }
 
 impl InventoryStock {
@@ -32,6 +41,10 @@ impl InventoryStock {
             quantity: self.quantity,
             trade_volume: self.trade_volume,
             version: self.version,
+            held: self.held,
+            sellers: self.sellers,
+            max_quantity: self.max_quantity,
+            max_per_account: self.max_per_account,
         }
     }
 }

@@ -13,7 +13,7 @@ impl PartialSchema for StockName {
         ObjectBuilder::new()
             .schema_type(Type::String)
             .description(Some("The name of a stock."))
-            .pattern(Some(format!("^[A-Za-z0-9._-]{{1,{STOCK_NAME_BYTES_MAX}}}$")))
+            .pattern(Some("^[A-Za-z0-9._^/$+=:@&-]+( +[A-Za-z0-9._^/$+=:@&-]+)*$"))
             .min_length(Some(1))
             .max_length(Some(STOCK_NAME_BYTES_MAX))
             .examples(["GameStart"])
@@ -24,7 +24,7 @@ impl PartialSchema for StockName {
 impl ToSchema for StockName {}
 
 pub fn stock_example() -> Value {
-    json!({"name": "GameStart", "price": 15.99, "quantity": 100, "trade_volume": 0, "version": 1})
+    json!({"name": "GameStart", "price": 15.99, "quantity": 100, "trade_volume": 0, "version": 1, "held": 0, "sellers": "anyone"})
 }
 
 pub fn order_example() -> Value {

@@ -5,6 +5,7 @@
 //! stay valid. Types that have had only one layout use [`crate::codec`] directly.
 
 pub mod digest;
+mod layouts;
 pub mod v1;
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -17,7 +18,7 @@ use crate::{
     version::{self, ClusterVersion},
 };
 
-/// A type with a current layout, which it derives, and an older one.
+/// A type with a current layout and an older one.
 pub trait Record: Serialize + DeserializeOwned {
     /// The cluster version that introduced the current layout. Records in that layout begin with it.
     const SINCE: ClusterVersion;

@@ -72,7 +72,7 @@ struct TradeV1(IdempotencyKey, StockName, SideWith<(Option<Cents>, Option<u64>, 
 impl From<TradeV1> for Operation {
     fn from(TradeV1(key, name, side, quantity): TradeV1) -> Self {
         let (side, (limit_price, stock_version, reference)) = side.split();
-        Self::Trade(Trade { key, name, side, quantity, limit_price, stock_version, reference })
+        Self::Trade(Trade { key, name, side, quantity, limit_price, stock_version, reference, account: None })
     }
 }
 
@@ -105,7 +105,21 @@ pub struct OrderV1(u64, IdempotencyKey, StockName, OrderSide, Quantity, Cents, u
 impl From<OrderV1> for Order {
     fn from(OrderV1(number, key, name, side, quantity, price, stock_version, log_index): OrderV1) -> Self {
         let (side, (time, reference)) = side.split();
-        Self { number, key, name, side, quantity, price, stock_version, log_index, time, reference }
+        Self {
+            number,
+            key,
+            name,
+            side,
+            quantity,
+            price,
+            stock_version,
+            log_index,
+            time,
+            reference,
+            account: None,
+            basket: None,
+            returns: None,
+        }
     }
 }
 
@@ -124,7 +138,7 @@ impl From<StockV1> for Stock {
     fn from(StockV1(name, price, quantity, trade_volume, version, max_quantity): StockV1) -> Self {
         let is_removed = max_quantity == REMOVED;
         let max_quantity = if is_removed { None } else { max_quantity };
-        Self { name, price, quantity, trade_volume, version, max_quantity, is_removed }
+        Self { trade_volume, version, max_quantity, is_removed, ..Self::new(name, price, quantity) }
     }
 }
 

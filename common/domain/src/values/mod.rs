@@ -1,12 +1,14 @@
 //! Small value types that validate themselves.
 
 pub mod monotonic_time;
+mod names;
+mod total;
 
 use std::{
     fmt,
     str::FromStr,
     sync::Arc,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
@@ -14,9 +16,11 @@ use serde_json::value::RawValue;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use utoipa::ToSchema;
 
-use crate::limits::{
-    KEY_BYTES_MAX, PRICE_CENTS_MAX, REFERENCE_CHARS_MAX, STOCK_NAME_BYTES_MAX, TOKEN_NAME_BYTES_MAX, TRADE_QUANTITY_MAX,
+pub use self::{
+    names::{AccountId, StockName},
+    total::Total,
 };
+use crate::limits::{KEY_BYTES_MAX, PRICE_CENTS_MAX, REFERENCE_CHARS_MAX, TOKEN_NAME_BYTES_MAX, TRADE_QUANTITY_MAX};
 
 /// Separates the token's name from the client's key. Clients cannot send it, because keys are printable ASCII.
 const SCOPE_END: char = '\u{1f}';
@@ -31,52 +35,9 @@ pub type ReplicaId = u64;
 #[error("{0}")]
 pub struct InvalidValue(pub String);
 
-fn is_name(text: &str, bytes_max: usize) -> bool {
+fn is_plain_name(text: &str, bytes_max: usize) -> bool {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
     (1..=bytes_max).contains(&text.len()) && text.bytes().all(allowed)
-}
-
-/// A stock's name: 1 to 32 of `A-Z a-z 0-9 . _ -`. Stored inline, so that copies need no allocation.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct StockName {
-    len: u8,
-    bytes: [u8; STOCK_NAME_BYTES_MAX],
-}
-
-impl StockName {
-    pub fn new(text: &str) -> Result<Self, InvalidValue> {
-        if !is_name(text, STOCK_NAME_BYTES_MAX) {
-            return Err(InvalidValue("stock name must be 1 to 32 letters, digits, '.', '_' or '-'".into()));
-        }
-        let mut bytes = [0; STOCK_NAME_BYTES_MAX];
-        bytes[..text.len()].copy_from_slice(text.as_bytes());
-        Ok(Self { len: u8::try_from(text.len()).expect("checked: at most 32"), bytes })
-    }
-
-    pub fn as_str(&self) -> &str {
-        std::str::from_utf8(self.as_bytes()).expect("checked: ASCII")
-    }
-
-    fn read_record(text: &str) -> Result<Self, InvalidValue> {
-        Self::new(text)
-    }
-
-    pub fn as_bytes(&self) -> &[u8] {
-        &self.bytes[..usize::from(self.len)]
-    }
-}
-
-impl PartialOrd for StockName {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for StockName {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        // Same order as the text, without the UTF-8 check: apply compares names all the time.
-        self.as_bytes().cmp(other.as_bytes())
-    }
 }
 
 /// A client's idempotency key: 1 to 255 printable ASCII characters (0x20 to 0x7e). In records, the name of the client's
@@ -140,6 +101,11 @@ impl IdempotencyKey {
             Some(scope) => Self(format!("{scope}{SCOPE_END}{self}").into()),
             None => self.clone(),
         }
+    }
+
+    /// The name of the token with which the key was sent, if there was one.
+    pub fn scope(&self) -> Option<&str> {
+        self.as_str().split_once(SCOPE_END).map(|(scope, _)| scope)
     }
 
     /// The key as a client may see it: its owner sees the original key, others see a placeholder that is unique to the
@@ -245,11 +211,12 @@ macro_rules! impl_text {
     };
 }
 impl_text!(StockName);
+impl_text!(AccountId);
 impl_text!(IdempotencyKey);
 impl_text!(Reference);
 
-/// A time for people to read, in milliseconds since 1970 (UTC). No decision may depend on it, because clocks can
-/// be wrong. In JSON as in RFC 3339: `2026-03-01T09:30:00.123Z`.
+/// A time in milliseconds since 1970 (UTC). Clocks can be wrong, so it decides nothing but the expiry of holds
+/// (ADR 0020). In JSON as in RFC 3339: `2026-03-01T09:30:00.123Z`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
 #[schema(as = Time, description = "A time in UTC, with milliseconds.")]
 #[schema(value_type = String, format = DateTime, examples("2026-03-01T09:30:00.123Z"))]
@@ -266,6 +233,16 @@ impl Timestamp {
 
     pub fn from_millis(millis: u64) -> Self {
         Self(millis.min(Self::MAX))
+    }
+
+    pub fn millis(self) -> u64 {
+        self.0
+    }
+
+    /// Saturates at the end of the year 9999.
+    #[must_use]
+    pub fn plus(self, duration: Duration) -> Self {
+        Self::from_millis(self.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
     }
 }
 
@@ -311,7 +288,7 @@ pub struct KeyScope(Arc<str>);
 
 impl KeyScope {
     pub fn new(text: &str) -> Result<Self, InvalidValue> {
-        if !is_name(text, TOKEN_NAME_BYTES_MAX) {
+        if !is_plain_name(text, TOKEN_NAME_BYTES_MAX) {
             return Err(InvalidValue("token name must be 1 to 32 letters, digits, '.', '_' or '-'".into()));
         }
         Ok(Self(text.into()))

@@ -48,6 +48,9 @@ fn a_digest_hashes_the_previous_digest_and_the_record() {
             log_index: 3,
             time: None,
             reference: None,
+            account: None,
+            basket: None,
+            returns: None,
         };
         let first = Digest::default().extended(&order);
         let text = |bytes: &[u8]| blake3::hash(bytes).to_hex().to_string();

@@ -25,6 +25,9 @@ fn order(number: u64) -> Order {
         log_index: 7,
         time: None,
         reference: None,
+        account: None,
+        basket: None,
+        returns: None,
     }
 }
 
@@ -48,10 +51,30 @@ fn stored_layouts_never_change() {
     check(&full, 3, &[1, 1, 1, b'k', 1, b'S', 2, 1, 5, 1, 1, b'r', 3, 191, 12, 2, 7]);
     check(&full, 4, &[4, 1, 1, b'k', 1, b'S', 0, 3, 191, 12, 2, 7, 1, 5, 1, 1, b'r']);
     let Order { key, name, side, quantity, price, time, reference, .. } = full;
-    let stock = Stock { name, price, quantity: 0, trade_volume: 3, version: 2, max_quantity: None, is_removed: true };
+    let stock = Stock {
+        name,
+        price,
+        quantity: 0,
+        trade_volume: 3,
+        version: 2,
+        max_quantity: None,
+        is_removed: true,
+        held: 0,
+        sellers: bazaar_domain::Sellers::Anyone,
+        max_per_account: None,
+    };
     check(&StockRecord { stock, listed: 3 }, 3, &[1, 1, b'S', 191, 12, 0, 3, 2, 1, 0, 3]);
     check(&StockRecord { stock, listed: 3 }, 4, &[4, 1, b'S', 191, 12, 0, 3, 2, 0, 1, 6]);
-    let trade = Trade { key: key.clone(), name, side, quantity, limit_price: None, stock_version: Some(9), reference };
+    let trade = Trade {
+        key: key.clone(),
+        name,
+        side,
+        quantity,
+        limit_price: None,
+        stock_version: Some(9),
+        reference,
+        account: None,
+    };
     let operations = vec![trade.into(), Listing { key, name, change: ListingChange::Remove }.into()];
     let command = Command { version: 4, time, operations };
     let bytes = [4, 1, 5, 2, 0, 1, b'k', 1, b'S', 0, 3, 0, 1, 9, 1, 1, b'r', 1, 1, b'k', 1, b'S', 3];
@@ -123,7 +146,7 @@ fn error_kinds_have_the_same_name_as_in_json() {
 #[test]
 fn a_replay_gets_the_same_answer() {
     let outcome = Outcome::Accepted { number: 7, stock_version: 12 };
-    let (fresh, first) = trade_result(&Decision::Fresh(outcome));
+    let (fresh, first) = trade_result(&Decision::Fresh(outcome.clone()));
     let (replayed, again) = trade_result(&Decision::Replayed(outcome));
     assert_eq!((fresh, replayed), (false, true));
     assert_eq!(first, again);

@@ -10,7 +10,18 @@ use proptest::prelude::*;
 
 fn stock(quantity: u64, max_quantity: Option<u64>) -> Stock {
     let (name, price) = (StockName::new("S").unwrap(), Cents::new(1_599).unwrap());
-    Stock { name, price, quantity, trade_volume: 0, version: 1, max_quantity, is_removed: false }
+    Stock {
+        name,
+        price,
+        quantity,
+        trade_volume: 0,
+        version: 1,
+        max_quantity,
+        is_removed: false,
+        held: 0,
+        sellers: bazaar_domain::Sellers::Anyone,
+        max_per_account: None,
+    }
 }
 
 fn trade(side: Side, quantity: u64) -> Trade {

@@ -17,7 +17,17 @@ fn name(text: &str) -> StockName {
 
 fn response(text: &str, version: u64, log_index: u64) -> Arc<StockResponse> {
     let price = Cents::new(1_599).unwrap();
-    let stock = StockView { name: name(text), price, quantity: 100, trade_volume: 0, version };
+    let stock = StockView {
+        name: name(text),
+        price,
+        quantity: 100,
+        trade_volume: 0,
+        version,
+        held: 0,
+        sellers: bazaar_domain::Sellers::Anyone,
+        max_per_account: None,
+        max_quantity: None,
+    };
     Arc::new(StockResponse::new(stock, log_index, None))
 }
 

@@ -82,7 +82,7 @@ fn apply_old_listing(state: &State) {
 
 fn apply_bytes(state: &State, index: u64, bytes: Vec<u8>) -> Decision {
     let payload = EntryPayload::Normal(LogCommand { bytes: bytes.into(), context: None });
-    state.apply(&[&Entry { log_id: log_id(index), payload }]).unwrap()[0].decisions[0]
+    state.apply(&[&Entry { log_id: log_id(index), payload }]).unwrap()[0].decisions[0].clone()
 }
 
 fn apply(state: &State, index: u64, command: &Command) -> Vec<Decision> {
@@ -95,7 +95,7 @@ fn a_replayed_key_returns_its_outcome_and_changes_nothing() {
     apply(&state, 1, &listed());
     let buy = Command::new(vec![trade("k", "A", Side::Buy, 30)]);
     let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
-    assert_eq!(apply(&state, 2, &buy), [ordered(accepted)]);
+    assert_eq!(apply(&state, 2, &buy), [ordered(accepted.clone())]);
     let before = state.inventory().unwrap().1;
     assert_eq!(apply(&state, 3, &buy), [Decision::Replayed(accepted)]);
     let other = Command::new(vec![trade("k", "A", Side::Buy, 31)]);
@@ -112,7 +112,7 @@ fn a_key_that_an_earlier_version_stored_with_quotes_or_spaces_is_still_found() {
         apply_old_buy(&state, index, 2, key);
     }
     let buys = ["\"old\"", "padded ", "old", "\"new\"", " new", "new"].map(|key| trade(key, "A", Side::Buy, 2));
-    let outcomes = apply(&state, 5, &Command::new(buys.to_vec())).into_iter().map(Decision::outcome);
+    let outcomes = apply(&state, 5, &Command::new(buys.to_vec())).into_iter().map(|decision| decision.outcome());
     assert!(
         outcomes.eq([1, 2, 3, 4, 4, 4].map(|number| Some(Outcome::Accepted { number, stock_version: number + 1 })))
     );
@@ -128,7 +128,7 @@ fn a_key_repeated_within_one_entry_is_decided_once() {
     let buy = trade("k", "A", Side::Buy, 1);
     let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
     let decisions = apply(&state, 2, &Command::new(vec![buy.clone(), buy]));
-    assert_eq!(decisions, [ordered(accepted), Decision::Replayed(accepted)]);
+    assert_eq!(decisions, [ordered(accepted.clone()), Decision::Replayed(accepted)]);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn a_rejected_key_stays_rejected_even_if_the_trade_becomes_possible() {
     let too_many = Command::new(vec![trade("k", "B", Side::Buy, 60)]);
     let first = apply(&state, 2, &too_many);
     apply(&state, 3, &Command::new(vec![trade("more", "B", Side::Sell, 100)]));
-    let Decision::Fresh(outcome @ Outcome::Rejected(_)) = first[0] else { panic!("{first:?}") };
+    let Decision::Fresh(outcome @ Outcome::Rejected(_)) = first[0].clone() else { panic!("{first:?}") };
     assert_eq!(apply(&state, 4, &too_many), [Decision::Replayed(outcome)]);
 }
 
@@ -168,8 +168,8 @@ fn a_full_volume_rejects_trades_only_in_entries_of_earlier_versions() {
     apply_old_listing(&state);
     change_record(&state, |record| record.stock.trade_volume = STOCK_QUANTITY_MAX - 1);
     let rejected = Outcome::Rejected(Rejection::QuantityLimit { max: STOCK_QUANTITY_MAX });
-    assert_eq!(apply_old_buy(&state, 2, 1, "first"), Decision::Fresh(rejected));
-    assert_eq!(apply_old_buy(&state, 3, 2, "second"), Decision::Fresh(rejected));
+    assert_eq!(apply_old_buy(&state, 2, 1, "first"), Decision::Fresh(rejected.clone()));
+    assert_eq!(apply_old_buy(&state, 3, 2, "second"), Decision::Fresh(rejected.clone()));
     assert!(matches!(apply_old_buy(&state, 4, 3, "third"), Decision::Ordered { .. }));
     assert_eq!(apply_old_buy(&state, 5, 2, "second"), Decision::Replayed(rejected));
     drop(state);

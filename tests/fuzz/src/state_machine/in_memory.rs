@@ -11,11 +11,13 @@ use bazaar_domain::{
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     state_machine::{
-        apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, OutcomeLookup, StoreFault, Totals},
+        apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, Store, StoreFault, Totals},
         apply_entry, index_of,
         recent::RecentEntries,
+        rows::HOLD,
         store::{
-            META, ORDERS, OUTCOMES, POSITION_KEY, Position, Row, STOCKS, TOTALS_KEY, VERSION_KEY, digest_key, put_rows,
+            LAST_BASKET_KEY, META, ORDERS, OUTCOMES, POSITION_KEY, Position, ROWS, Row, STOCKS, TOTALS_KEY,
+            VERSION_KEY, digest_key, put_rows,
         },
     },
 };
@@ -39,12 +41,21 @@ impl Rows {
     }
 }
 
-impl OutcomeLookup for Rows {
+impl Store for Rows {
     fn outcomes<'k>(
         &self,
         keys: impl Iterator<Item = &'k IdempotencyKey>,
     ) -> Result<Vec<Option<StoredOutcome>>, StoreFault> {
         Ok(keys.map(|key| self.read(OUTCOMES, key.as_str().as_bytes())).collect())
+    }
+
+    fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
+        let record = self.0.get(&(ORDERS, number.to_be_bytes().to_vec()));
+        Ok(record.map(|record| Order::from_record(record).expect("a stored record can be decoded")))
+    }
+
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreFault> {
+        Ok(self.read(ROWS, key))
     }
 }
 
@@ -63,7 +74,10 @@ impl InMemory {
         let stocks = records.into_iter().map(|record| (record.stock.name, record)).collect();
         let recent = RecentEntries::starting_at(index_of(position.last_applied));
         let version = rows.read(META, VERSION_KEY).unwrap_or_default();
-        Self { rows, state: AppliedState { stocks, totals, version }, position, recent }
+        let holds = rows.0.keys().filter(|(family, key)| *family == ROWS && key[0] == HOLD);
+        let holds = holds.filter_map(|(_, key)| rows.read(ROWS, key)).collect();
+        let last_basket = rows.read(META, LAST_BASKET_KEY).unwrap_or_default();
+        Self { rows, state: AppliedState { stocks, totals, holds, last_basket, version }, position, recent }
     }
 }
 
@@ -84,7 +98,10 @@ impl Replica for InMemory {
         }
         let changes = applier.changes;
         put_rows(&changes, &self.state, &self.position, |family, key, record| {
-            self.rows.0.insert((family, key.to_vec()), record.to_vec());
+            match record {
+                Some(record) => self.rows.0.insert((family, key.to_vec()), record.to_vec()),
+                None => self.rows.0.remove(&(family, key.to_vec())),
+            };
         });
         self.recent.extend(published, index_of(self.position.last_applied));
         decisions

@@ -161,7 +161,7 @@ impl<R: Replica> Pair<R> {
         }
         let outcomes: BTreeMap<_, _> = self.model.outcomes().collect();
         for (key, outcome) in &outcomes {
-            assert_eq!(self.follower.outcome(key), Some(*outcome), "{key}");
+            assert_eq!(self.follower.outcome(key), Some(outcome.clone()), "{key}");
         }
         for key in plan::keys().filter(|key| !outcomes.contains_key(key)) {
             assert_eq!(self.follower.outcome(&key), None, "{key}");

@@ -50,7 +50,18 @@ impl ModelStock {
     fn to_stock(&self, name: StockName) -> Stock {
         let (quantity, trade_volume) = (to_u64(self.quantity()), to_u64(self.volume().min(MAX)));
         let (price, version, max_quantity) = (self.price, self.version, self.max_quantity);
-        Stock { name, price, quantity, trade_volume, version, max_quantity, is_removed: self.is_removed }
+        Stock {
+            name,
+            price,
+            quantity,
+            trade_volume,
+            version,
+            max_quantity,
+            is_removed: self.is_removed,
+            held: 0,
+            sellers: bazaar_domain::Sellers::Anyone,
+            max_per_account: None,
+        }
     }
 }
 
@@ -92,20 +103,24 @@ impl Model {
 
     fn item(&mut self, index: u64, item: Operation, expected: &mut Expected) {
         let (key, name) = match &item {
+            Operation::Basket(_) | Operation::Settle(_) | Operation::Return(_) => unreachable!("no plan has these"),
             Operation::Trade(trade) => (trade.key.clone(), trade.name),
             Operation::Listing(listing) => (listing.key.clone(), listing.name),
         };
         let decision = match self.decided.get(&key) {
-            Some((first, _, outcome)) if *first == item => Decision::Replayed(*outcome),
+            Some((first, _, outcome)) if *first == item => Decision::Replayed(outcome.clone()),
             Some(_) => Decision::KeyReused,
             None => {
                 let previous_version = self.stocks.get(&name).map(|stock| stock.version);
                 let result = match &item {
+                    Operation::Basket(_) | Operation::Settle(_) | Operation::Return(_) => {
+                        unreachable!("no plan has these")
+                    }
                     Operation::Trade(trade) => self.trade(index, trade),
                     Operation::Listing(listing) => self.listing(listing),
                 };
-                let outcome = result.unwrap_or_else(Outcome::Rejected);
-                let mut decision = Decision::Fresh(outcome);
+                let outcome = result.clone().unwrap_or_else(Outcome::Rejected);
+                let mut decision = Decision::Fresh(outcome.clone());
                 if result.is_ok() {
                     let stock = self.stocks[&name].to_stock(name);
                     expected.changes.push(StockChange { previous_version, stock });
@@ -140,7 +155,21 @@ impl Model {
         let number = self.orders.len() as u64 + 1;
         let Trade { key, name, side, quantity, reference, .. } = trade.clone();
         let log_index = index;
-        let order = Order { number, key, name, side, quantity, price, stock_version, log_index, time: None, reference };
+        let order = Order {
+            number,
+            key,
+            name,
+            side,
+            quantity,
+            price,
+            stock_version,
+            log_index,
+            time: None,
+            reference,
+            account: None,
+            basket: None,
+            returns: None,
+        };
         self.digests.push(self.digest().extended(&order));
         self.orders.push(order);
         Ok(Outcome::Accepted { number, stock_version })
@@ -173,6 +202,7 @@ impl Model {
             _ => self.listed(listing.name)?,
         };
         match listing.change {
+            ListingChange::ListWithRules { .. } | ListingChange::Update(_) => unreachable!("no plan has these"),
             ListingChange::List { .. } => {}
             ListingChange::Restock { quantity } if stock.quantity() + Number::from(quantity) > stock.max() => {
                 return Err(limit(stock.max()));
@@ -214,7 +244,7 @@ impl Model {
     pub(super) fn outcomes(&self) -> impl Iterator<Item = (IdempotencyKey, StoredOutcome)> {
         self.decided.iter().map(|(key, (item, log_index, outcome))| {
             let fingerprint = item.fingerprint();
-            (key.clone(), StoredOutcome { fingerprint, log_index: *log_index, outcome: *outcome })
+            (key.clone(), StoredOutcome { fingerprint, log_index: *log_index, outcome: outcome.clone() })
         })
     }
 }

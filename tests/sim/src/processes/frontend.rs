@@ -193,7 +193,10 @@ impl Frontend {
                 // Leaders do not hand over in the simulation.
                 GatewayEffect::AskToLead { .. } => {}
                 GatewayEffect::Operations(Output::Respond { id, result }) => {
-                    out.reply(id as OpId, result.map_or_else(Reply::Failed, |decisions| Reply::Decided(decisions[0])));
+                    out.reply(
+                        id as OpId,
+                        result.map_or_else(Reply::Failed, |decisions| Reply::Decided(decisions[0].clone())),
+                    );
                 }
                 GatewayEffect::Queries(Output::Respond { id, result }) => {
                     out.reply(id as OpId, result.map_or_else(Reply::Failed, |mut all| Reply::Read(all.remove(0))));

@@ -332,7 +332,7 @@ impl Replica {
         self.next_request += 1;
         let items = submission.trades.len();
         self.submissions.insert(request, submission);
-        self.proposer(ProposerEvent::Submit { request, items }, now, out);
+        self.proposer(ProposerEvent::Submit { request, operations: items, items }, now, out);
     }
 
     fn proposer(&mut self, event: ProposerEvent, now: MonotonicTime, out: &mut Effects) {

@@ -155,6 +155,9 @@ mod tests {
             time: None,
             reference: None,
             key: IdempotencyKey::new(&format!("k{number}")).unwrap(),
+            account: None,
+            basket: None,
+            returns: None,
         }
     }
 

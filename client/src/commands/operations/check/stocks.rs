@@ -139,6 +139,10 @@ mod tests {
             version: 5,
             listed: 100,
             removed: false,
+            held: 0,
+            sellers: bazaar_domain::Sellers::Anyone,
+            max_per_account: None,
+            max_quantity: None,
         }
     }
 

@@ -130,7 +130,7 @@ impl Report for StocksReport {
 
 pub(super) fn stocks_table<'a>(stocks: impl IntoIterator<Item = &'a StockView>, colour: bool) -> String {
     let mut rows = table(&["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION"], colour);
-    for StockView { name, price, quantity, trade_volume, version } in stocks {
+    for StockView { name, price, quantity, trade_volume, version, .. } in stocks {
         let numbers = [*quantity, *trade_volume, *version].map(|number| number.to_string());
         rows.add_row([name.to_string(), price.to_string()].into_iter().chain(numbers));
     }
@@ -175,6 +175,7 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
         ListingChange::List { price, quantity, .. } => format!("added {name}: {quantity} at {price}"),
         ListingChange::Reprice { price } => format!("repriced {name} to {price}"),
         ListingChange::Restock { quantity } => format!("restocked {name} with {quantity}"),
+        ListingChange::ListWithRules { .. } | ListingChange::Update(_) => unreachable!("no command makes these"),
         ListingChange::Remove => format!("removed {name}"),
     };
     let (stock_version, replayed) = (changed.stock_version, changed.replayed);

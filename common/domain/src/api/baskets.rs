@@ -1,0 +1,115 @@
+//! The JSON bodies of baskets, returns and accounts.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    basket::{Basket, BasketState, PricedLine},
+    operation::{Line, NewBasket},
+    values::{AccountId, IdempotencyKey, Quantity, Reference, StockName, Timestamp, Total},
+};
+
+/// Trades that happen together or not at all.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BasketBody {
+    /// Decided in order, so lines with the same stock add up.
+    #[schema(min_items = 1, max_items = 2048)]
+    pub lines: Vec<Line>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<AccountId>,
+    /// Your own text for the basket and its orders.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reference: Option<Reference>,
+    /// Reserves the quantities and prices for this long, instead of buying at once. Only for buys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 604_800)]
+    pub hold_seconds: Option<u32>,
+}
+
+impl BasketBody {
+    pub fn with_key(self, key: IdempotencyKey) -> NewBasket {
+        let Self { lines, account, reference, hold_seconds } = self;
+        NewBasket { key, lines, account, reference, hold_seconds }
+    }
+}
+
+/// A basket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Basket)]
+pub struct BasketView {
+    #[schema(minimum = 1)]
+    pub id: u64,
+    pub state: BasketState,
+    pub lines: Vec<PricedLine>,
+    /// Buys minus sells.
+    pub total: Total,
+    /// One order number for each line; empty unless the basket is confirmed.
+    pub orders: Vec<u64>,
+    /// When the basket was made.
+    pub time: Timestamp,
+    /// The deadline for the confirmation, if the basket was made as a hold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Timestamp>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<AccountId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reference: Option<Reference>,
+}
+
+impl From<Basket> for BasketView {
+    fn from(basket: Basket) -> Self {
+        let total = basket.total();
+        let Basket { id, state, lines, account, reference, time, expires, first_order, key: _ } = basket;
+        let orders = first_order.map_or_else(Vec::new, |first| (first..).take(lines.len()).collect());
+        Self { id, state, lines, total, orders, time, expires, account, reference }
+    }
+}
+
+/// A page of open holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BasketPage {
+    /// The baskets, sorted by id.
+    pub data: Vec<BasketView>,
+    /// The value of `after` for the next page, or null on the last page.
+    #[schema(required)]
+    pub next_after: Option<u64>,
+}
+
+/// A return.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReturnBody {
+    /// Default: all that has not been returned yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quantity: Option<Quantity>,
+}
+
+/// An account, with a page of its positions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AccountPage {
+    pub data: AccountView,
+    /// The value of `after` for the next page, or null on the last page.
+    #[schema(required)]
+    pub next_after: Option<StockName>,
+}
+
+/// An account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Account)]
+pub struct AccountView {
+    pub id: AccountId,
+    /// Sorted by name, without the stocks of which the account has nothing.
+    pub positions: Vec<PositionView>,
+}
+
+/// What an account has of one stock.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Position)]
+pub struct PositionView {
+    pub name: StockName,
+    /// Bought minus sold and returned. It can be negative if anyone may sell the stock.
+    pub quantity: i64,
+    /// What the account's open holds have reserved.
+    pub held: u64,
+}

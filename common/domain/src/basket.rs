@@ -1,0 +1,88 @@
+//! Baskets as replicas store them (ADR 0019).
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    error::{ApiError, CommitStatus, ErrorKind, LineError},
+    inventory::Rejection,
+    values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp, Total},
+};
+
+/// An accepted basket. Only a held one can change, and only once.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Basket {
+    /// Rises from 1. A restore skips ids, so that none names two baskets.
+    pub id: u64,
+    /// The key of the request that made it. Its scope names the token that owns the basket.
+    pub key: IdempotencyKey,
+    pub state: BasketState,
+    pub lines: Vec<PricedLine>,
+    pub account: Option<AccountId>,
+    pub reference: Option<Reference>,
+    /// When it was made.
+    pub time: Timestamp,
+    /// The deadline, if it was made as a hold.
+    pub expires: Option<Timestamp>,
+    /// The order number of the first line, once it is confirmed. The other lines have the following numbers.
+    pub first_order: Option<u64>,
+}
+
+/// The state of a basket. All but `held` are final.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BasketState {
+    Held,
+    Confirmed,
+    Cancelled,
+    Expired,
+}
+
+/// A line of an accepted basket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PricedLine {
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// The price per unit when the basket was made.
+    pub price: Cents,
+}
+
+impl Basket {
+    /// Buys minus sells.
+    pub fn total(&self) -> Total {
+        let amount = |line: &PricedLine| {
+            let amount = i128::from(line.price.get()) * i128::from(line.quantity.get());
+            if line.side == Side::Buy { amount } else { -amount }
+        };
+        Total(self.lines.iter().map(amount).sum())
+    }
+
+    /// The basket as it was when it was made, for a retry of that request.
+    #[must_use]
+    pub fn as_made(self) -> Self {
+        if self.expires.is_some() { Self { state: BasketState::Held, first_order: None, ..self } } else { self }
+    }
+}
+
+/// The lines that made a basket fail, by their position from 0.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejectedLines(pub Vec<(usize, Rejection)>);
+
+impl From<RejectedLines> for ApiError {
+    fn from(RejectedLines(lines): RejectedLines) -> Self {
+        let message = match &lines[..] {
+            [(index, rejection)] => format!("basket rejected: lines[{index}]: {rejection}"),
+            lines => format!("basket rejected: {} lines failed; change them, and send it with a new key", lines.len()),
+        };
+        let lines = lines.into_iter().map(|(index, rejection)| {
+            let Self { kind, message, available, price, .. } = rejection.into();
+            LineError { index, kind, message, available, price }
+        });
+        Self {
+            lines: lines.collect(),
+            ..Self::new(ErrorKind::BasketRejected, message).with_outcome(CommitStatus::NotApplied)
+        }
+    }
+}

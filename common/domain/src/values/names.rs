@@ -1,0 +1,102 @@
+//! The names of stocks and accounts.
+
+use std::{
+    cmp::Ordering,
+    hash::{Hash, Hasher},
+    sync::Arc,
+};
+
+use utoipa::ToSchema;
+
+use super::{InvalidValue, is_plain_name};
+use crate::{
+    limits::{ACCOUNT_BYTES_MAX, STOCK_NAME_BYTES_MAX},
+    version::ClusterVersion,
+};
+
+/// A stock's name: 1 to 64 of `A-Z a-z 0-9 . _ - ^ / $ + = : @ &` and inner spaces, which covers tickers such as `BRK/A`
+/// and `ABR^D`. Stored inline, so that copies need no allocation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub struct StockName {
+    len: u8,
+    /// Padded with zeros.
+    bytes: [u8; STOCK_NAME_BYTES_MAX],
+}
+
+impl StockName {
+    pub fn new(text: &str) -> Result<Self, InvalidValue> {
+        let allowed = |b: u8| b.is_ascii_alphanumeric() || b"._-^/$+=:@& ".contains(&b);
+        let is_padded = text.starts_with(' ') || text.ends_with(' ');
+        if !(1..=STOCK_NAME_BYTES_MAX).contains(&text.len()) || is_padded || !text.bytes().all(allowed) {
+            return Err(InvalidValue("stock name must be 1 to 64 letters, digits, inner spaces or ._-^/$+=:@&".into()));
+        }
+        let mut bytes = [0; STOCK_NAME_BYTES_MAX];
+        bytes[..text.len()].copy_from_slice(text.as_bytes());
+        Ok(Self { len: u8::try_from(text.len()).expect("checked: at most 64"), bytes })
+    }
+
+    pub(super) fn read_record(text: &str) -> Result<Self, InvalidValue> {
+        Self::new(text)
+    }
+
+    pub fn as_str(&self) -> &str {
+        std::str::from_utf8(self.as_bytes()).expect("checked: ASCII")
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes[..usize::from(self.len)]
+    }
+
+    /// The cluster version from which every process can decode this name.
+    pub fn min_version(&self) -> ClusterVersion {
+        if is_plain_name(self.as_str(), 32) { 4 } else { 5 }
+    }
+}
+
+impl Hash for StockName {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.as_bytes().hash(state);
+    }
+}
+
+impl PartialOrd for StockName {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for StockName {
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        // The order of the text. Apply compares names all the time, and nearly all differ in their first 16 bytes, which
+        // are compared as one integer.
+        let start = |name: &Self| u128::from_be_bytes(*name.bytes.first_chunk().expect("there are 64 bytes"));
+        start(self).cmp(&start(other)).then_with(|| self.as_bytes().cmp(other.as_bytes()))
+    }
+}
+
+/// Your own id for a customer: 1 to 64 visible ASCII characters, with a letter or a digit. Accounts need no registration.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
+#[schema(value_type = String, pattern = "^[!-~]*[A-Za-z0-9][!-~]*$", min_length = 1, max_length = 64, examples("customer-17"))]
+pub struct AccountId(Arc<str>);
+
+impl AccountId {
+    pub fn new(text: &str) -> Result<Self, InvalidValue> {
+        // HTTP clients remove `.` and `..` from paths, so nobody could read such an account.
+        let has_word = text.bytes().any(|b| b.is_ascii_alphanumeric());
+        if text.len() > ACCOUNT_BYTES_MAX || !has_word || !text.bytes().all(|b| b.is_ascii_graphic()) {
+            return Err(InvalidValue(
+                "account must be 1 to 64 visible ASCII characters, with a letter or a digit".into(),
+            ));
+        }
+        Ok(Self(text.into()))
+    }
+
+    pub(super) fn read_record(text: &str) -> Result<Self, InvalidValue> {
+        Self::new(text)
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}

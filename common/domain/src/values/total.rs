@@ -1,0 +1,37 @@
+//! Sums of money.
+
+use std::fmt;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
+
+/// A sum in whole cents. The largest basket needs 78 bits. Only for JSON, where it is a number with all its digits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ToSchema)]
+#[schema(description = "An exact amount with two decimals.", value_type = f64, format = "decimal", examples(47.97))]
+pub struct Total(pub i128);
+
+impl fmt::Display for Total {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (sign, cents) = (if self.0 < 0 { "-" } else { "" }, self.0.unsigned_abs());
+        write!(f, "{sign}{}.{:02}", cents / 100, cents % 100)
+    }
+}
+
+impl Serialize for Total {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        RawValue::from_string(self.to_string()).map_err(ser::Error::custom)?.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Total {
+    /// Reads the digits, because a float would round large sums. This does not work inside an untagged enum.
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = Box::<RawValue>::deserialize(deserializer)?;
+        let (whole, decimals) = text.get().split_once('.').unwrap_or((text.get(), ""));
+        match format!("{whole}{decimals:0<2}").parse() {
+            Ok(cents) if decimals.len() <= 2 => Ok(Self(cents)),
+            _ => Err(de::Error::custom(format_args!("expected an amount with two decimals, got {text}"))),
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! The keys of the column family [`super::store::ROWS`]. Their first byte says what kind of row they name.
+//!
+//! Numbers are big-endian, so that they sort by value. A zero byte ends a name, because no name contains one.
+
+use bazaar_domain::{AccountId, StockName};
+
+/// Basket id -> [`bazaar_domain::basket::Basket`].
+pub const BASKET: u8 = b'b';
+/// Basket id -> [`super::holds::Hold`], while the basket is held.
+pub const HOLD: u8 = b'h';
+/// Account, stock -> [`bazaar_domain::inventory::AccountPosition`], unless it is all zero.
+pub const POSITION: u8 = b'p';
+/// Order number -> the quantity that has been returned, unless it is zero.
+pub const RETURNED: u8 = b'r';
+/// The rows of [`super::index`]. Unlike all others, they differ between replicas.
+pub const INDEX: u8 = b'x';
+
+pub fn numbered(kind: u8, number: u64) -> Vec<u8> {
+    [&[kind][..], &number.to_be_bytes()].concat()
+}
+
+/// What the keys of all positions of an account begin with.
+pub fn positions_of(account: &AccountId) -> Vec<u8> {
+    [&[POSITION], account.as_str().as_bytes(), &[0]].concat()
+}
+
+pub fn position(account: &AccountId, name: &StockName) -> Vec<u8> {
+    [&[POSITION], account.as_str().as_bytes(), &[0], name.as_bytes()].concat()
+}
