@@ -22,6 +22,8 @@ IGNORED = [
     ("RejectedPositiveData", "POST /orders", b"send an Idempotency-Key header with the trade"),
     # In its coverage phase, Schemathesis cannot put quotes into a header. It sends an invalid value and calls it valid.
     ("RejectedPositiveData", "POST /orders", rb"with its quotes, got [^\\]*$"),
+    # The schema of a line does not depend on hold_seconds.
+    ("RejectedPositiveData", "POST /baskets", b"only buys can be held"),
     # Which replicas are voters, and which one leads, is not part of the description.
     ("RejectedPositiveData", "POST /admin/transfer", b"is not a voter"),
     ("RejectedPositiveData", "POST /admin/transfer", b"already leads"),

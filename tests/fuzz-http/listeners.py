@@ -98,6 +98,7 @@ class Public(Listener):
 
     weight = 7.0
     paths = ("/livez", "/leader", "/stocks", "/stocks/GameStart", "/orders?limit=1", "/lookup?stock=BoarCo")
+    paths += ("/baskets", "/accounts/alice", "/orders?name=BoarCo&order=desc&limit=1", "/token")
 
     def post(self, random, request_id, key):
         request = super().post(random, request_id, key)

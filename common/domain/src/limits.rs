@@ -23,8 +23,10 @@ pub const PAGE_ORDERS_MAX: usize = 1_000;
 pub const READS_ORDERS_MAX: usize = 1_024;
 pub const PAGE_ORDERS_DEFAULT: usize = 100;
 pub const TRADE_BODY_BYTES_MAX: usize = 16 * 1024;
-/// Fits a `POST /orders/batch` in which every trade has the longest key and name.
+/// Fits a `POST /orders/batch` in which every trade has the longest key, name and account.
 pub const BATCH_BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Fits a basket in which every line has the longest name, also with indentation.
+pub const BASKET_BODY_BYTES_MAX: usize = 1024 * 1024;
 /// For requests between processes. Fits an inventory of [`STOCKS_MAX`] stocks.
 pub const INTERNAL_BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
 pub const STOCKS_MAX: usize = 200_000;

@@ -31,12 +31,16 @@ pub const TEXT: &str = "text/plain; charset=utf-8";
 pub const SUBMIT_ERRORS: [ErrorKind; 5] =
     [ErrorKind::NoLeader, ErrorKind::NoQuorum, ErrorKind::Overloaded, ErrorKind::OutcomeUnknown, ErrorKind::Upgrading];
 /// The reasons for which the leader rejects a trade.
-pub const TRADE_ERRORS: [ErrorKind; 6] = [
+pub const TRADE_ERRORS: [ErrorKind; 10] = [
     ErrorKind::StockNotFound,
     ErrorKind::InsufficientQuantity,
     ErrorKind::QuantityLimit,
     ErrorKind::PriceLimit,
     ErrorKind::StockChanged,
+    ErrorKind::AccountRequired,
+    ErrorKind::AccountLimit,
+    ErrorKind::InsufficientPosition,
+    ErrorKind::SellingDisabled,
     ErrorKind::KeyReused,
 ];
 

@@ -13,7 +13,7 @@ use axum::{
 use bazaar_domain::ErrorKind;
 use bazaar_service::{
     ApiFailure,
-    security::auth::tokens::Permission,
+    security::auth::{Sender, tokens::Permission},
     server::fair::{Client, Share},
 };
 use futures::{Stream, StreamExt, stream};
@@ -28,11 +28,10 @@ pub(crate) const WATCHERS_MAX: usize = 64;
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
 /// The first event says what the client's token permits, and the name that its keys belong to. All others have new HTML.
-pub(super) async fn events(State(ui): State<Arc<Ui>>, headers: HeaderMap) -> Response {
-    let trader = ui.auth.check(&headers, Permission::Trade);
-    let may_trade = trader.is_ok();
-    let token_name = trader.unwrap_or(None).map(|name| name.to_string());
-    let may_read = ui.auth.still_permits(&headers, Permission::Read);
+pub(super) async fn events(State(ui): State<Arc<Ui>>, sender: Sender, headers: HeaderMap) -> Response {
+    let may_trade = sender.permits(Permission::Trade);
+    let token_name = sender.scope().filter(|_| may_trade).map(ToString::to_string);
+    let may_read = ui.auth.still_permits(&headers, sender);
     let shutdown = ui.shutdown.clone();
     let Some(watcher) = ui.watchers.try_take_one(&Client::current()) else {
         return ApiFailure::new(ErrorKind::Overloaded, "too many open dashboards; close one").into_response();

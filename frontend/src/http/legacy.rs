@@ -9,8 +9,8 @@ use axum::{
     response::Response,
 };
 use bazaar_domain::{
-    ApiError, ErrorKind, Quantity, Side, StockName,
-    api::{Data, TradeBody},
+    AccountId, ApiError, ErrorKind, Quantity, Side, StockName,
+    api::{Data, OrderView, TradeBody},
     limits::TRADE_BODY_BYTES_MAX,
 };
 use bazaar_service::{
@@ -99,6 +99,7 @@ struct LegacyTradeBody {
     stock_name: StockName,
     trade_type: Side,
     quantity: Quantity,
+    account: Option<AccountId>,
 }
 
 /// A body with one of these fields has the legacy form.
@@ -113,20 +114,22 @@ pub(crate) fn parse_trade(bytes: &[u8]) -> Option<Result<TradeBody, ApiFailure>>
     let fields: LegacyFields = serde_json::from_slice(bytes).ok()?;
     fields.stock_name.or(fields.trade_type)?;
     let body = parse_json::<LegacyTradeBody>(bytes);
-    Some(body.map(|body| TradeBody::new(body.stock_name, body.trade_type, body.quantity)))
+    Some(body.map(|body| TradeBody {
+        account: body.account,
+        ..TradeBody::new(body.stock_name, body.trade_type, body.quantity)
+    }))
 }
 
 /// Executes a trade and responds in the legacy form.
 pub(crate) async fn trade_json(app: &App, head: &TradeHead, body: Result<TradeBody, ApiFailure>) -> Response {
-    let result = match body {
-        Ok(body) => trade_once(app, head, body).await,
-        Err(failure) => return trade_failure(&failure.0),
-    };
-    let response = match &result.order {
+    let render = |order: Result<OrderView, ApiError>| match order {
         Ok(order) => exact(StatusCode::OK, &json_value!({"order_no": order.number})),
-        Err(error) => trade_failure(error),
+        Err(error) => trade_failure(&error),
     };
-    result.add_headers(response)
+    match body {
+        Ok(body) => trade_once(app, head, body, render).await,
+        Err(failure) => trade_failure(&failure.0),
+    }
 }
 
 fn trade_failure(error: &ApiError) -> Response {
@@ -144,6 +147,7 @@ struct TradeForm {
     name: StockName,
     quantity: Quantity,
     order_type: Side,
+    account: Option<AccountId>,
 }
 
 /// `POST /order` with a form.
@@ -154,7 +158,7 @@ pub(crate) async fn trade_form(State(app): State<Arc<App>>, request: Request) ->
         Err(rejection) => return *rejection,
     };
     let response = match read_form(request).await {
-        Ok(body) => trade_response(&trade_once(&app, &head, body).await),
+        Ok(body) => trade_once(&app, &head, body, trade_response).await,
         Err(failure) => head.reject(failure),
     };
     head.add_key_header(response)
@@ -170,7 +174,7 @@ async fn read_form(request: Request) -> Result<TradeBody, ApiFailure> {
     let Form(body) = Form::<TradeForm>::from_request(form, &())
         .await
         .map_err(|error| ApiFailure::invalid(format!("invalid form: {}", error.body_text())))?;
-    Ok(TradeBody::new(body.name, body.order_type, body.quantity))
+    Ok(TradeBody { account: body.account, ..TradeBody::new(body.name, body.order_type, body.quantity) })
 }
 
 #[derive(Serialize)]
@@ -205,7 +209,7 @@ pub(crate) async fn order(
     Query(query): Query<OrderQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    serve_order(&app, &query.order_number, sender.scope(), &headers).await
+    serve_order(&app, &query.order_number, &sender, &headers).await
 }
 
 #[derive(Debug, Deserialize)]

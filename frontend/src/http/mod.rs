@@ -1,5 +1,7 @@
 //! The routes of all three listeners, and the code that their handlers share.
 
+mod accounts;
+mod baskets;
 mod docs;
 pub(crate) mod internal;
 mod legacy;
@@ -33,6 +35,7 @@ use bazaar_service::{
     ApiFailure, Auth, HttpService, Routes, openapi,
     server::{
         extract::json_line,
+        fair::Share,
         probes::{liveness, liveness_and_metrics},
     },
 };
@@ -67,9 +70,9 @@ pub(crate) struct App {
     pub(crate) streams: Arc<Streams>,
     pub(crate) auth: Auth,
     pub(crate) timings: Timings,
-    /// For batches of trades.
+    /// For batches of trades, and baskets.
     pub(crate) batches: BodyMemory,
-    /// For pages of orders.
+    /// For pages of orders, holds and positions.
     pub(crate) pages: BodyMemory,
     /// For lists of all stocks.
     pub(crate) lists: BodyMemory,
@@ -88,6 +91,11 @@ pub(crate) struct Timings {
     pub(crate) order: Histogram,
     pub(crate) order_page: Histogram,
     pub(crate) order_by_key: Histogram,
+    pub(crate) basket: Histogram,
+    pub(crate) settle: Histogram,
+    pub(crate) order_return: Histogram,
+    pub(crate) basket_read: Histogram,
+    pub(crate) account: Histogram,
     pub(crate) leader: Histogram,
 }
 
@@ -102,6 +110,11 @@ impl Timings {
             order: of("order"),
             order_page: of("order_page"),
             order_by_key: of("order_by_key"),
+            basket: of("basket"),
+            settle: of("settle"),
+            order_return: of("order_return"),
+            basket_read: of("basket_read"),
+            account: of("account"),
             leader: of("leader"),
         }
     }
@@ -136,6 +149,14 @@ pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router, origins: Ori
         .routes(routes!(stream::stream))
         .routes(routes!(orders::one))
         .routes(routes!(orders::by_key))
+        .routes(routes!(trades::return_order))
+        .routes(routes!(baskets::create))
+        .routes(routes!(baskets::holds))
+        .routes(routes!(baskets::one))
+        .routes(routes!(baskets::confirm))
+        .routes(routes!(baskets::cancel))
+        .routes(routes!(accounts::account))
+        .routes(routes!(accounts::token))
         .routes(routes!(probes::leader))
         .routes(routes!(probes::readyz))
         .route("/lookup", get(legacy::lookup))
@@ -160,6 +181,11 @@ pub(crate) fn admin_routes(app: Arc<App>) -> Routes {
 
 pub(crate) fn json<T: Serialize>(status: StatusCode, body: &T) -> Response {
     json_bytes(status, json_line(body))
+}
+
+/// A successful response that holds its share of memory until it was sent.
+fn large_json<T: Serialize>(memory: Share, body: &T) -> Response {
+    json_bytes(StatusCode::OK, memory.until_sent(json_line(body)))
 }
 
 pub(crate) fn json_bytes(status: StatusCode, body: impl Into<Body>) -> Response {

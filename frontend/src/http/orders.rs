@@ -8,23 +8,26 @@ use axum::{
     response::Response,
 };
 use bazaar_domain::{
-    ErrorKind, IdempotencyKey, KeyScope, Order, StockName,
-    api::{Data, KeyOutcome, OrderPage, OrderView, RejectionView, schemas::order_example},
+    AccountId, ErrorKind, IdempotencyKey, Order, StockName,
+    api::{Data, KeyOutcome, OrderPage, OrderView, RejectionView, baskets::BasketView, schemas::order_example},
+    basket::Basket,
     internal::headers,
-    limits::{PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
-    order::{Outcome, StoredOutcome},
-    query::{OrderByNumber, OrdersAfter, OutcomeByKey, Page, TypedQuery},
+    limits::{BASKET_LINES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
+    order::Outcome,
+    query::{
+        BasketById, FindOrders, FoundOrders, NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Page, TypedQuery,
+    },
 };
 use bazaar_service::{
     ApiFailure, Query,
     openapi::ClusterHeader,
     security::auth::Sender,
-    server::extract::{add_cluster_header, json_line, named_cluster},
+    server::extract::{add_cluster_header, named_cluster},
 };
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{App, LEADER_ERRORS, Timer, json, json_bytes, legacy, path_text};
+use super::{App, LEADER_ERRORS, Timer, json, large_json, legacy, path_text};
 
 /// Read an order
 #[utoipa::path(
@@ -42,38 +45,52 @@ pub(super) async fn one(
     path: Result<Path<String>, PathRejection>,
     headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    serve_order(&app, &path_text(path)?, sender.scope(), &headers).await
+    serve_order(&app, &path_text(path)?, &sender, &headers).await
 }
 
 pub(super) async fn serve_order(
     app: &App,
     number: &str,
-    scope: Option<&KeyScope>,
+    sender: &Sender,
     headers: &HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    let mut reader = Reader::new(app, headers)?;
+    let mut reader = Reader::new(app, sender, headers)?;
     let order = reader.order(number).await?;
-    Ok(reader.add_cluster_header(json(StatusCode::OK, &Data { data: OrderView::seen_by(&order, scope) })))
+    Ok(reader.add_cluster_header(json(StatusCode::OK, &Data { data: OrderView::seen_by(&order, sender.scope()) })))
 }
 
-/// Reads the orders of one cluster: the one that the client has named, or else the first one that responds.
+/// Reads the orders of one cluster: the one that the client has named, or else the first one that responds. An order
+/// or a basket that the sender may not see is not found.
 pub(super) struct Reader<'a> {
     app: &'a App,
+    sender: &'a Sender,
     cluster: Option<Arc<str>>,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(app: &'a App, headers: &HeaderMap) -> Result<Self, ApiFailure> {
-        Ok(Self { app, cluster: named_cluster(headers)? })
+    pub(super) fn new(app: &'a App, sender: &'a Sender, headers: &HeaderMap) -> Result<Self, ApiFailure> {
+        Ok(Self { app, sender, cluster: named_cluster(headers)? })
+    }
+
+    /// For keys and basket ids, which keep their meaning after a restore.
+    pub(super) fn of_any_cluster(app: &'a App, sender: &'a Sender) -> Self {
+        Self { app, sender, cluster: None }
     }
 
     /// # Errors
     /// `invalid_request`, `order_not_found`, `wrong_cluster`, or the error of the request to the leader.
     pub(super) async fn order(&mut self, number: &str) -> Result<Order, ApiFailure> {
         let _timer = Timer::start(&self.app.timings.order);
-        let not_found = || ApiFailure::new(ErrorKind::OrderNotFound, "order not found");
-        let number = order_number(number)?.ok_or_else(not_found)?;
-        self.read(OrderByNumber(number)).await?.ok_or_else(not_found)
+        let order = self.read(OrderByNumber(parse_number("order number", number)?)).await?;
+        let visible = order.filter(|order| self.sender.sees(order.account.as_ref()));
+        visible.ok_or_else(|| ApiFailure::new(ErrorKind::OrderNotFound, "order not found"))
+    }
+
+    /// # Errors
+    /// `basket_not_found`, or the error of the request to the leader.
+    pub(super) async fn basket(&mut self, id: u64) -> Result<Basket, ApiFailure> {
+        let visible = self.read(BasketById(id)).await?.filter(|basket| self.sender.sees(basket.account.as_ref()));
+        visible.ok_or_else(|| ApiFailure::new(ErrorKind::BasketNotFound, "basket not found"))
     }
 
     async fn read<Q: TypedQuery>(&mut self, query: Q) -> Result<Q::Output, ApiFailure> {
@@ -96,18 +113,34 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Parses an order number. Returns `None` if it is 0 or too large for any order.
-fn order_number(text: &str) -> Result<Option<u64>, ApiFailure> {
+/// Parses an order number or a basket id. One that is too large becomes 0, which is never found.
+pub(super) fn parse_number(what: &str, text: &str) -> Result<u64, ApiFailure> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(ApiFailure::invalid(format!("invalid order number '{text}': expected a whole number from 1")));
+        return Err(ApiFailure::invalid(format!("invalid {what} '{text}': expected a whole number from 1")));
     }
-    Ok(text.parse().ok().filter(|number| *number > 0))
+    Ok(text.parse().unwrap_or(0))
 }
 
-/// Most orders that one request for the orders of a stock searches. There is no index by stock.
-const SEARCHED_ORDERS_MAX: usize = 20_000;
+/// Checks the parameter `limit`, and fills in its default.
+pub(super) fn page_limit(limit: Option<usize>) -> Result<usize, ApiFailure> {
+    match limit.unwrap_or(PAGE_ORDERS_DEFAULT) {
+        limit @ 1..=PAGE_ORDERS_MAX => Ok(limit),
+        limit => Err(ApiFailure::invalid(format!("limit: expected 1 to {PAGE_ORDERS_MAX}, got {limit}"))),
+    }
+}
+
 /// About the size of an order with a long key in JSON.
-const ORDER_BYTES: usize = 512;
+pub(super) const ORDER_BYTES: usize = 512;
+/// About the size of a basket's line, or of a position, with a long name in JSON.
+pub(super) const LINE_BYTES: usize = 144;
+pub(super) const BASKET_BYTES_MAX: usize = BASKET_LINES_MAX * LINE_BYTES;
+
+#[derive(Debug, PartialEq, Eq, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum Direction {
+    Asc,
+    Desc,
+}
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -115,12 +148,21 @@ pub(super) struct PageQuery {
     /// Return orders with a higher number than this. Default: 0.
     #[param(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
     after: Option<u64>,
+    /// Return orders with a lower number than this.
+    #[param(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
+    before: Option<u64>,
+    /// `desc` returns the newest orders first. Default: `asc`.
+    #[param(inline)]
+    order: Option<Direction>,
     /// Maximum number of orders. Default: 100.
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
-    /// Return only orders of this stock. A page can then be short or empty although `next_after` is set.
+    /// Return only orders of this stock.
     #[param(inline)]
     name: Option<StockName>,
+    /// Return only orders of this account.
+    #[param(inline)]
+    account: Option<AccountId>,
     /// Legacy form for one order.
     #[param(ignore)]
     order_no: Option<String>,
@@ -128,7 +170,8 @@ pub(super) struct PageQuery {
 
 /// List orders
 ///
-/// Returns orders sorted by number. For the next page, set `after` to `next_after`.
+/// Returns orders sorted by number. For the next page, set `after` to `next_after`, or with `order=desc`, `before` to
+/// `next_before`. Continue until that is null, because a page can be short or empty although more orders follow.
 #[utoipa::path(
     get, path = "/orders", operation_id = "orders", tag = "orders",
     params(ClusterHeader, PageQuery),
@@ -136,7 +179,7 @@ pub(super) struct PageQuery {
         status = 200, description = "The orders.", body = OrderPage, headers(("X-Log-Index"), ("X-Cluster-Id")),
         example = json!({"data": [order_example()], "next_after": null}),
     )),
-    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::WrongCluster]))),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Upgrading, ErrorKind::WrongCluster]))),
 )]
 pub(super) async fn page(
     State(app): State<Arc<App>>,
@@ -144,49 +187,68 @@ pub(super) async fn page(
     Query(query): Query<PageQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    let mut reader = Reader::new(&app, &headers)?;
+    let mut reader = Reader::new(&app, &sender, &headers)?;
     if let Some(number) = query.order_no {
         return legacy::flat_order(reader, &number).await;
     }
     let _timer = Timer::start(&app.timings.order_page);
-    let limit = query.limit.unwrap_or(PAGE_ORDERS_DEFAULT);
-    if !(1..=PAGE_ORDERS_MAX).contains(&limit) {
-        return Err(ApiFailure::invalid(format!("limit: expected 1 to {PAGE_ORDERS_MAX}, got {limit}")));
-    }
-    let memory = app.pages.reserve(limit * ORDER_BYTES).await?;
-    let (orders, next_after, log_index) = read_page(&mut reader, query.after.unwrap_or(0), limit, query.name).await?;
-    let page =
-        OrderPage { data: orders.iter().map(|order| OrderView::seen_by(order, sender.scope())).collect(), next_after };
-    let mut response = json_bytes(StatusCode::OK, memory.until_sent(json_line(&page)));
+    let wanted = FindOrders {
+        name: query.name,
+        account: sender.choose_account(query.account)?,
+        after: query.after.unwrap_or(0),
+        before: query.before.unwrap_or(u64::MAX),
+        newest_first: query.order == Some(Direction::Desc),
+        limit: page_limit(query.limit)?,
+    };
+    let memory = app.pages.reserve(wanted.limit * ORDER_BYTES).await?;
+    let FoundOrders { orders, next, log_index } = find(&mut reader, &wanted).await?;
+    let visible = orders.iter().filter(|order| sender.sees(order.account.as_ref()));
+    let data = visible.map(|order| OrderView::seen_by(order, sender.scope())).collect();
+    let (next_after, next_before) = if wanted.newest_first { (None, next) } else { (next, None) };
+    let mut response = large_json(memory, &OrderPage { data, next_after, next_before });
     response.headers_mut().insert(headers::LOG_INDEX, HeaderValue::from(log_index));
     Ok(reader.add_cluster_header(response))
 }
 
-/// At most `limit` orders after a number, where the next page starts, and the log index of the response. With a name, the
-/// page can be short or empty although more orders follow.
-async fn read_page(
-    reader: &mut Reader<'_>,
-    mut after: u64,
-    limit: usize,
-    name: Option<StockName>,
-) -> Result<(Vec<Order>, Option<u64>, u64), ApiFailure> {
-    let read_limit = if name.is_some() { PAGE_ORDERS_MAX } else { limit };
-    let (mut found, mut searched) = (Vec::new(), 0);
-    loop {
-        let Page { items: orders, more, log_index } = reader.read(OrdersAfter { after, limit: read_limit }).await?;
-        searched += orders.len();
-        let last = orders.last().map_or(after, |order| order.number);
-        found.extend(orders.into_iter().filter(|order| name.is_none_or(|name| order.name == name)));
-        if found.len() > limit {
-            found.truncate(limit);
-            let next_after = found.last().map(|order| order.number);
-            return Ok((found, next_after, log_index));
+async fn find(reader: &mut Reader<'_>, wanted: &FindOrders) -> Result<FoundOrders, ApiFailure> {
+    let is_filtered = wanted.name.is_some() || wanted.account.is_some();
+    if is_filtered || wanted.newest_first {
+        match reader.read(wanted.clone()).await {
+            Ok(Some(found)) => return Ok(found),
+            // The leader is still building its index.
+            Ok(None) => {}
+            // Cluster version 4 has no index, but its clients already read pages by stock.
+            Err(failure) if failure.0.kind == ErrorKind::Upgrading && wanted.account.is_none() => {}
+            Err(failure) => return Err(failure),
         }
-        if !more || found.len() == limit || searched >= SEARCHED_ORDERS_MAX {
-            return Ok((found, if more { Some(last) } else { None }, log_index));
-        }
-        after = last;
     }
+    scan(reader, wanted, if is_filtered { PAGE_ORDERS_MAX } else { wanted.limit }).await
+}
+
+/// Makes a page without the index, from the next `count` orders.
+async fn scan(reader: &mut Reader<'_>, wanted: &FindOrders, count: usize) -> Result<FoundOrders, ApiFailure> {
+    let (mut after, last) = (wanted.after, wanted.before.saturating_sub(1));
+    if wanted.newest_first {
+        let newest = reader.read(NewestOrder).await?.map_or(0, |order| order.number);
+        after = after.max(last.min(newest).saturating_sub(count as u64));
+    }
+    let Page { items: mut orders, more, log_index } = reader.read(OrdersAfter { after, limit: count }).await?;
+    let mut next = if wanted.newest_first {
+        orders.reverse();
+        if after > wanted.after { Some(after + 1) } else { None }
+    } else {
+        orders.last().map(|order| order.number).filter(|number| more && *number < last)
+    };
+    orders.retain(|order| {
+        order.number <= last
+            && wanted.name.is_none_or(|name| order.name == name)
+            && (wanted.account.is_none() || order.account == wanted.account)
+    });
+    if orders.len() > wanted.limit {
+        orders.truncate(wanted.limit);
+        next = orders.last().map(|order| order.number);
+    }
+    Ok(FoundOrders { orders, next, log_index })
 }
 
 // Generated clients have a type for each form of the whole response, so this describes `Data<KeyOutcome>`.
@@ -197,6 +259,12 @@ enum KeyResponse {
     Order(Data<OrderView>),
     Rejected(Data<Rejection>),
     Listed(Data<Listing>),
+    Basket(Data<KeyBasket>),
+}
+
+#[derive(Serialize, ToSchema)]
+struct KeyBasket {
+    basket: BasketView,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -212,16 +280,16 @@ struct Listing {
     stock_version: u64,
 }
 
-/// Read the result of a trade by its key
+/// Read the result of a request by its key
 #[utoipa::path(
     get, path = "/orders/by-key/{*key}", operation_id = "order_by_key", tag = "orders",
     params(("key" = inline(IdempotencyKey), Path, description = "The idempotency key, percent-encoded.")),
     responses((
-        status = 200, description = "The order, the reason for the rejection, or the result of a listing change.",
+        status = 200, description = "The order, the basket as it is now, the rejection, or the result of a listing change.",
         body = inline(KeyResponse), headers(("X-Cluster-Id")),
         example = json!({"data": order_example()}),
     )),
-    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::KeyNotFound]))),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Upgrading, ErrorKind::KeyNotFound]))),
 )]
 pub(super) async fn by_key(
     State(app): State<Arc<App>>,
@@ -231,21 +299,26 @@ pub(super) async fn by_key(
     let _timer = Timer::start(&app.timings.order_by_key);
     let key = IdempotencyKey::new(&path_text(path)?)?.scoped(sender.scope());
     // A key means the same trade in every cluster, so this is how a client finds its orders after a restore.
-    let mut reader = Reader { app: &app, cluster: None };
-    let found = reader.read(OutcomeByKey(key)).await?;
-    let found = found.ok_or_else(|| ApiFailure::new(ErrorKind::KeyNotFound, "key not found"))?;
-    Ok(reader.add_cluster_header(json(StatusCode::OK, &Data { data: key_result(found, &sender)? })))
-}
-
-fn key_result((stored, order): (StoredOutcome, Option<Order>), sender: &Sender) -> Result<KeyOutcome, ApiFailure> {
-    match (stored.outcome, order) {
-        (Outcome::Accepted { .. }, Some(order)) => Ok(KeyOutcome::Order(OrderView::seen_by(&order, sender.scope()))),
+    let mut reader = Reader::of_any_cluster(&app, &sender);
+    let not_found = || ApiFailure::new(ErrorKind::KeyNotFound, "key not found");
+    let (stored, order) = reader.read(OutcomeByKey(key)).await?.ok_or_else(not_found)?;
+    let is_basket = matches!(stored.outcome, Outcome::Basket { .. } | Outcome::BasketRejected(_));
+    let memory = app.pages.reserve(if is_basket { BASKET_BYTES_MAX } else { ORDER_BYTES }).await?;
+    let data = match (stored.outcome, order) {
+        // A token keeps its keys when it is bound to another account, but must not see their orders and baskets.
+        (_, Some(order)) if !sender.sees(order.account.as_ref()) => return Err(not_found()),
+        (Outcome::Basket { id }, _) => match reader.basket(id).await {
+            Err(failure) if failure.0.kind == ErrorKind::BasketNotFound => return Err(not_found()),
+            basket => KeyOutcome::Basket { basket: BasketView::seen_by(basket?, sender.scope()) },
+        },
+        (Outcome::Accepted { .. }, Some(order)) => KeyOutcome::Order(OrderView::seen_by(&order, sender.scope())),
         (Outcome::Accepted { number, .. }, None) => {
-            Err(ApiFailure::new(ErrorKind::Internal, format!("the leader lacks order {number}; run: bazaar check")))
+            let message = format!("the leader lacks order {number}; run: bazaar check");
+            return Err(ApiFailure::new(ErrorKind::Internal, message));
         }
-        (Outcome::Rejected(rejection), _) => Ok(KeyOutcome::Rejected { rejection: rejection.into() }),
-        (Outcome::BasketRejected(lines), _) => Ok(KeyOutcome::Rejected { rejection: lines.into() }),
-        (Outcome::Basket { .. }, _) => Err(bazaar_domain::ApiError::key_reused().into()),
-        (Outcome::Listed { stock_version }, _) => Ok(KeyOutcome::Listed { stock_version }),
-    }
+        (Outcome::Rejected(rejection), _) => KeyOutcome::Rejected { rejection: rejection.into() },
+        (Outcome::BasketRejected(lines), _) => KeyOutcome::Rejected { rejection: lines.into() },
+        (Outcome::Listed { stock_version }, _) => KeyOutcome::Listed { stock_version },
+    };
+    Ok(reader.add_cluster_header(large_json(memory, &Data { data })))
 }

@@ -30,7 +30,7 @@ impl PublicPolicy for Policy {
         if let Err(reason) = self.origins.check(request.method(), request.uri().path(), request.headers()) {
             return Err(ApiError::new(ErrorKind::Forbidden, reason));
         }
-        self.auth.admit(request.headers(), permission(request))
+        self.auth.admit(request.headers(), permission(request, &self.auth))
     }
 
     fn count(&self, response: &Response) {
@@ -44,13 +44,20 @@ impl PublicPolicy for Policy {
 }
 
 /// The permission that a public request needs if tokens are on.
-fn permission(request: &Request) -> Option<Permission> {
+fn permission(request: &Request, auth: &Auth) -> Option<Permission> {
     match (request.method(), request.uri().path()) {
         (_, "/livez" | "/readyz" | "/openapi.json" | "/docs") => None,
         // Without a token, the dashboard only has a form for one.
         (_, "/" | "/ui" | "/ui/page.css" | "/ui/page.js") => None,
         (_, path) if path.starts_with("/docs/") => None,
         (&Method::GET | &Method::HEAD, _) => Some(Permission::Read),
+        // An administrator needs no scope `trade` to end a hold or to return an order.
+        (_, path)
+            if ["/confirm", "/cancel", "/returns"].iter().any(|end| path.ends_with(end))
+                && auth.check(request.headers(), Permission::Admin).is_ok() =>
+        {
+            Some(Permission::Admin)
+        }
         _ => Some(Permission::Trade),
     }
 }

@@ -8,14 +8,15 @@ use axum::{
     http::{HeaderMap, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{Position, api::schemas::order_example};
+use bazaar_domain::{AccountId, Position, api::schemas::order_example};
 use bazaar_service::{
-    ApiFailure, Query, openapi::ClusterHeader, security::auth::tokens::Permission, server::extract::named_cluster,
+    ApiFailure, Query, openapi::ClusterHeader, security::auth::Sender, server::extract::named_cluster,
 };
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::{App, LEADER_ERRORS};
+use crate::order_stream::Filter;
 
 /// Browsers and client libraries send this header when they reconnect.
 const LAST_EVENT_ID: &str = "last-event-id";
@@ -26,6 +27,9 @@ pub(super) struct StreamQuery {
     /// Send the orders after this `id`, or all for 0. Default: only new ones.
     #[param(pattern = "^[0-9]{1,19}(@[!-~]+)?$")]
     after: Option<String>,
+    /// Send only the orders of this account.
+    #[param(inline)]
+    account: Option<AccountId>,
 }
 
 /// Stream new orders
@@ -53,6 +57,7 @@ pub(super) struct StreamQuery {
 )]
 pub(super) async fn stream(
     State(app): State<Arc<App>>,
+    sender: Sender,
     Query(query): Query<StreamQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
@@ -61,8 +66,12 @@ pub(super) async fn stream(
     let named = named_cluster(&headers)?;
     let after = from_header.transpose()?.or(from_query);
     let after = after.map(|Position { number, cluster }| Position { number, cluster: cluster.or(named) });
-    let may_read = app.auth.still_permits(&headers, Permission::Read);
-    let chunks = app.streams.subscribe(after, may_read).await?.into_chunks();
+    let filter = match sender.choose_account(query.account)? {
+        None if sender.sees_all() => Filter::All,
+        account => Filter::Account(account),
+    };
+    let may_read = app.auth.still_permits(&headers, sender);
+    let chunks = app.streams.subscribe(after, filter, may_read).await?.into_chunks();
     Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(chunks)).into_response())
 }
 

@@ -1,44 +1,46 @@
-//! `POST /orders` and `POST /orders/batch`
+//! Trades, batches and returns, and what all requests with an idempotency key have in common.
 
 use std::sync::Arc;
 
 use axum::{
     body::HttpBody,
-    extract::{FromRequest, Request, State},
+    extract::{FromRequest, Path, Request, State, rejection::PathRejection},
     http::{HeaderName, HeaderValue, StatusCode},
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, IdempotencyKey, KeyScope, Position,
-    api::{BatchResult, Data, OrderView, TradeBatchBody, TradeBody},
+    ApiError, CommitStatus, ErrorKind, IdempotencyKey, Position, Rejection,
+    api::{BatchResult, Data, OrderView, TradeBatchBody, TradeBody, baskets::ReturnBody},
     internal::headers,
     limits::{BATCH_BODY_BYTES_MAX, BATCH_TRADES_MAX, TRADE_BODY_BYTES_MAX},
+    operation::{Actor, Return},
     order::Decision,
     query::OutcomeByKey,
 };
 use bazaar_service::{
     ApiFailure, Payload, offload,
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS, TRADE_ERRORS},
-    security::auth::Sender,
+    security::auth::{Sender, tokens::Permission},
     server::extract::{
-        accept_media_type, add_cluster_header, idempotency_key, json_line, named_cluster, parse_object,
-        reject_if_match, required_version,
+        accept_media_type, add_cluster_header, idempotency_key, named_cluster, parse_object, reject_if_match,
+        required_version,
     },
 };
+use serde::de::DeserializeOwned;
 use uuid::Uuid;
 
-use super::{App, Timer, json, json_bytes, legacy, versions};
+use super::{App, Timer, json, large_json, legacy, orders::parse_number, path_text, versions};
 use crate::metrics::FAILURES;
 
-/// Larger batches are parsed on another thread, so that other requests do not wait for them.
-const INLINE_BATCH_BYTES_MAX: usize = 128 * 1024;
+/// Larger bodies are parsed on another thread, so that other requests do not wait for them.
+const INLINE_BODY_BYTES_MAX: usize = 128 * 1024;
 
 /// What the headers of a request say about its trade.
+#[derive(Clone)]
 pub(crate) struct TradeHead {
     /// As the client knows it.
     key: IdempotencyKey,
-    /// The name of the client's token, if tokens are on.
-    scope: Option<KeyScope>,
+    pub(super) sender: Sender,
     is_generated: bool,
     required_version: Option<Position>,
 }
@@ -51,11 +53,11 @@ impl TradeHead {
         let head = given.map_or_else(Self::fresh, Self::given);
         let required_version = required_version(request.headers())
             .map_err(|failure| Box::new(head.add_key_header(head.reject(failure))))?;
-        Ok(Self { scope: Sender::of(request.extensions()).scope().cloned(), required_version, ..head })
+        Ok(Self { sender: Sender::of(request.extensions()), required_version, ..head })
     }
 
     fn given(key: IdempotencyKey) -> Self {
-        Self { key, scope: None, is_generated: false, required_version: None }
+        Self { key, sender: Sender::Anonymous, is_generated: false, required_version: None }
     }
 
     fn fresh() -> Self {
@@ -80,8 +82,31 @@ impl TradeHead {
         error
     }
 
-    fn scoped_key(&self) -> IdempotencyKey {
-        self.key.scoped(self.scope.as_ref())
+    pub(super) fn scoped_key(&self) -> IdempotencyKey {
+        self.key.scoped(self.sender.scope())
+    }
+
+    /// Whose baskets and orders the request may change.
+    pub(super) fn actor(&self) -> Actor {
+        match self.sender.account() {
+            Some(account) => Actor::Bound(account.clone()),
+            None if self.sender.permits(Permission::Admin) => Actor::Admin,
+            None => Actor::Token,
+        }
+    }
+
+    /// Marks the response to a repeated request, and names the cluster of its order numbers.
+    pub(super) fn add_result_headers(
+        &self,
+        mut response: Response,
+        is_replay: bool,
+        cluster: Option<&str>,
+    ) -> Response {
+        // With a generated key, only this frontend can have sent the request before.
+        if is_replay && !self.is_generated {
+            response.headers_mut().insert(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
+        }
+        if response.status().is_success() { add_cluster_header(response, cluster) } else { response }
     }
 
     /// Adds the key to a response.
@@ -92,96 +117,98 @@ impl TradeHead {
     }
 }
 
-/// The result of a trade.
-pub(crate) struct TradeResult {
-    pub(crate) order: Result<OrderView, ApiError>,
-    /// Whether the client has sent this trade before.
-    is_replay: bool,
-    /// The cluster of the order, if there is one.
-    cluster: Option<Arc<str>>,
+/// Handles a request with a key that is not a trade. `respond` fails if it has no result for the client; the leader's
+/// rejections are responses.
+pub(super) async fn with_head<F: Future<Output = Result<Response, ApiFailure>>>(
+    request: Request,
+    respond: impl FnOnce(TradeHead, Request) -> F,
+) -> Response {
+    let head = match TradeHead::of(&request) {
+        Ok(head) => head,
+        Err(rejection) => return *rejection,
+    };
+    let result = match head.required_version {
+        // Ignoring the header could execute a request that the client wanted rejected.
+        Some(_) => Err(ApiFailure::invalid("only a single trade can have If-Match; in a basket, send limit_price")),
+        None => respond(head.clone(), request).await,
+    };
+    head.add_key_header(result.unwrap_or_else(|failure| head.reject(failure)))
 }
 
-impl TradeResult {
-    /// Marks a response to a repeated trade, and names the cluster.
-    pub(crate) fn add_headers(&self, mut response: Response) -> Response {
-        if self.is_replay {
-            response.headers_mut().insert(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
-        }
-        add_cluster_header(response, self.cluster.as_deref())
-    }
-}
-
-/// Executes one trade. Sending it again with the same key returns the same order or rejection.
-pub(crate) async fn trade_once(app: &App, head: &TradeHead, body: TradeBody) -> TradeResult {
+/// Executes one trade, and responds in the form that `render` makes. Sending it again with the same key returns the same
+/// order or rejection.
+pub(crate) async fn trade_once(
+    app: &App,
+    head: &TradeHead,
+    mut body: TradeBody,
+    render: fn(Result<OrderView, ApiError>) -> Response,
+) -> Response {
+    body.account = match head.sender.choose_account(body.account) {
+        Ok(account) => account,
+        Err(error) => return render(Err(head.undecided(error))),
+    };
     let required = head.required_version.as_ref();
     let trade = body.clone().with_key(head.scoped_key(), required.map(|version| version.number));
     let named = required.and_then(|version| version.cluster.clone());
     let decided = match versions::execute(&app.gateway, vec![trade], named).await {
         Ok(decided) => decided,
-        Err(error) => return TradeResult { order: Err(head.undecided(error)), is_replay: false, cluster: None },
+        Err(error) => return render(Err(head.undecided(error))),
     };
     app.streams.wake();
-    let decision = decided.decisions.first().expect("there is one decision for each trade");
-    let (replayed, receipt) = decided.receipt(0);
-    let order = match (receipt, decision) {
+    let (is_replay, receipt) = decided.receipt(0);
+    let order = match (receipt, &decided.decisions[0]) {
         (Err(error), _) => Err(error),
-        (Ok(receipt), &Decision::Ordered { price, time, .. }) => {
-            let (number, TradeBody { name, side, quantity, reference, account, .. }) =
-                (receipt.transaction_number, body);
-            let (transaction_number, stock_version) = (Some(number), receipt.stock_version);
-            Ok(OrderView {
-                transaction_number,
-                number,
-                name,
-                side,
-                quantity,
-                price,
-                stock_version,
-                time,
-                reference,
-                account,
-                basket: None,
-                returns: None,
-                key: head.key.normalized().unwrap_or_else(|| head.key.clone()),
-            })
-        }
+        (Ok(_), &Decision::Ordered { number, stock_version, price, time }) => Ok(OrderView {
+            transaction_number: Some(number),
+            number,
+            name: body.name,
+            side: body.side,
+            quantity: body.quantity,
+            price,
+            stock_version,
+            time,
+            reference: body.reference,
+            account: body.account,
+            basket: None,
+            returns: None,
+            key: head.key.normalized().unwrap_or_else(|| head.key.clone()),
+        }),
         // Outcomes are stored without the price and the time.
-        (Ok(receipt), _) => {
-            read_order(app, head, receipt.transaction_number).await.map_err(|error| head.undecided(error))
-        }
+        (Ok(receipt), _) => read_order(app, head, receipt.transaction_number).await,
     };
-    let cluster = if order.is_ok() { decided.cluster } else { None };
-    // With a generated key, only this frontend can have sent the trade before.
-    TradeResult { order, is_replay: replayed && !head.is_generated, cluster }
+    head.add_result_headers(render(order), is_replay, decided.cluster.as_deref())
 }
 
-/// The order of an accepted trade. Reads it by its key, because a restore can give its number to another order.
+/// The order of an accepted request. Reads it by its key, because a restore can give its number to another order.
 async fn read_order(app: &App, head: &TradeHead, number: u64) -> Result<OrderView, ApiError> {
     let error = match app.gateway.query(OutcomeByKey(head.scoped_key())).await {
+        // The token was bound to another account after the first attempt.
+        Ok(Some((_, Some(order)))) if !head.sender.sees(order.account.as_ref()) => Rejection::OrderNotFound.into(),
         Ok(Some((_, Some(order)))) if order.number == number => {
-            return Ok(OrderView {
-                transaction_number: Some(number),
-                ..OrderView::seen_by(&order, head.scope.as_ref())
-            });
+            let view = OrderView::seen_by(&order, head.sender.scope());
+            return Ok(OrderView { transaction_number: Some(number), ..view });
         }
         Ok(_) => ApiError::new(ErrorKind::Internal, "the leader does not return an accepted order"),
-        // Not the kind of the read's error: for a trade, `no_leader` would mean that this attempt had no effect.
-        Err(error) => {
-            let message = format!("order {number} was accepted, but cannot be read: {error}");
-            ApiError::new(ErrorKind::OutcomeUnknown, message)
-        }
+        Err(error) => error,
     };
-    // The client gets the order if it sends the trade again.
-    Err(error.with_outcome(CommitStatus::Unknown))
+    Err(head.undecided(unreadable(&format!("order {number}"), error)))
+}
+
+/// The error for an accepted request whose `result` cannot be read. The client gets it if it sends the request again.
+pub(super) fn unreadable(result: &str, mut error: ApiError) -> ApiError {
+    if error.code == StatusCode::SERVICE_UNAVAILABLE {
+        // Not the kind of the read's error: for a trade, `no_leader` would mean that this attempt had no effect.
+        error = ApiError::new(ErrorKind::OutcomeUnknown, format!("{result} was accepted, but cannot be read: {error}"));
+    }
+    error.with_outcome(CommitStatus::Unknown)
 }
 
 /// Response in the current form, as opposed to the legacy forms.
-pub(crate) fn trade_response(result: &TradeResult) -> Response {
-    let response = match &result.order {
+pub(crate) fn trade_response(order: Result<OrderView, ApiError>) -> Response {
+    match order {
         Ok(order) => json(StatusCode::OK, &Data { data: order }),
-        Err(error) => ApiFailure(error.clone()).into_response(),
-    };
-    result.add_headers(response)
+        Err(error) => ApiFailure(error).into_response(),
+    }
 }
 
 /// Buy or sell
@@ -217,7 +244,7 @@ pub(super) async fn trade(State(app): State<Arc<App>>, request: Request) -> Resp
     let response = match read_json_bytes::<TRADE_BODY_BYTES_MAX>(request).await {
         Err(failure) => head.reject(failure),
         Ok(bytes) => match parse_object::<TradeBody>(&bytes) {
-            Ok(body) => trade_response(&trade_once(&app, &head, body).await),
+            Ok(body) => trade_once(&app, &head, body, trade_response).await,
             // The legacy form comes second, so that a current body is parsed only once.
             Err(failure) => match legacy::parse_trade(&bytes) {
                 Some(body) => legacy::trade_json(&app, &head, body).await,
@@ -255,15 +282,8 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     let sender = Sender::of(request.extensions());
     reject_if_match(request.headers())?;
     let named = named_cluster(request.headers())?;
-    // Before the body is read, so that a batch costs nothing while it waits for its turn.
-    let announced = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
-    let memory = app.batches.reserve(announced.unwrap_or(usize::MAX).min(BATCH_BODY_BYTES_MAX)).await?;
-    let bytes = read_json_bytes::<BATCH_BODY_BYTES_MAX>(request).await?;
-    let mut body: TradeBatchBody = if bytes.len() > INLINE_BATCH_BYTES_MAX {
-        offload(move || parse_object(&bytes)).await?
-    } else {
-        parse_object(&bytes)?
-    };
+    let memory = app.batches.reserve(announced_bytes(&request, BATCH_BODY_BYTES_MAX)).await?;
+    let mut body = read_large::<TradeBatchBody, BATCH_BODY_BYTES_MAX>(request).await?;
     if !(1..=BATCH_TRADES_MAX).contains(&body.orders.len()) {
         return Err(ApiFailure::invalid(format!(
             "orders: expected 1 to {BATCH_TRADES_MAX} trades, got {}",
@@ -272,6 +292,7 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     }
     for trade in &mut body.orders {
         trade.key = trade.key.scoped(sender.scope());
+        trade.account = sender.choose_account(trade.account.take())?;
     }
     let decided = versions::execute(&app.gateway, body.orders, named).await?;
     app.streams.wake();
@@ -279,8 +300,69 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     let counted =
         results.map(|result| result.inspect_err(|error| FAILURES.counter_of(&[error.kind.as_str()]).increment(1)));
     let results: Vec<BatchResult> = counted.map(BatchResult::from).collect();
-    let body = memory.until_sent(json_line(&Data { data: results }));
-    Ok(add_cluster_header(json_bytes(StatusCode::OK, body), decided.cluster.as_deref()))
+    Ok(add_cluster_header(large_json(memory, &Data { data: results }), decided.cluster.as_deref()))
+}
+
+/// Return an order
+///
+/// Sells units of a buy back at its price. All returns of an order together never exceed its quantity.
+#[utoipa::path(
+    post, path = "/orders/{number}/returns", tag = "trades",
+    params(ClusterHeader, KeyHeader, ("number" = u64, Path, minimum = 1, description = "The number of the buy.")),
+    request_body(content = Option<ReturnBody>, example = json!({"quantity": 1})),
+    responses((
+        status = 200, description = "The new order, a sell.", body = Data<OrderView>,
+        headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
+    )),
+    extensions(("x-errors" = json!([
+        SUBMIT_ERRORS, ErrorKind::OrderNotFound, ErrorKind::StockNotFound, ErrorKind::ReturnLimit,
+        ErrorKind::QuantityLimit, ErrorKind::InsufficientPosition, ErrorKind::KeyReused, ErrorKind::WrongCluster,
+    ]))),
+)]
+pub(super) async fn return_order(
+    State(app): State<Arc<App>>,
+    path: Result<Path<String>, PathRejection>,
+    request: Request,
+) -> Response {
+    let _timer = Timer::start(&app.timings.order_return);
+    with_head(request, async |head, request| {
+        let (number, named) = (parse_number("order number", &path_text(path)?)?, named_cluster(request.headers())?);
+        let ReturnBody { quantity } = read_optional(request).await?;
+        let request = Return { key: head.scoped_key(), number, quantity, actor: head.actor() };
+        let decided = versions::execute_return(&app.gateway, request, named).await?;
+        app.streams.wake();
+        let (is_replay, receipt) = decided.receipt(0);
+        let order = match receipt {
+            Ok(receipt) => read_order(&app, &head, receipt.transaction_number).await,
+            Err(error) => Err(error),
+        };
+        Ok(head.add_result_headers(trade_response(order), is_replay, decided.cluster.as_deref()))
+    })
+    .await
+}
+
+/// The size that a body can have. Reserve it before the body is read, so that a request costs nothing while it waits.
+pub(super) fn announced_bytes(request: &Request, bytes_max: usize) -> usize {
+    let announced = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+    announced.unwrap_or(usize::MAX).min(bytes_max)
+}
+
+pub(super) async fn read_large<T: DeserializeOwned + Send + 'static, const MAX: usize>(
+    request: Request,
+) -> Result<T, ApiFailure> {
+    let bytes = read_json_bytes::<MAX>(request).await?;
+    if bytes.len() > INLINE_BODY_BYTES_MAX { offload(move || parse_object(&bytes)).await } else { parse_object(&bytes) }
+}
+
+/// Reads a body that can be left out or be `null`. An empty one can have any media type, because `curl -d ''` and some
+/// libraries call it a form.
+pub(super) async fn read_optional<T: DeserializeOwned + Default>(request: Request) -> Result<T, ApiFailure> {
+    let media_type = accept_media_type(request.headers(), "application/json");
+    let Payload(bytes) = Payload::<TRADE_BODY_BYTES_MAX>::from_request(request, &()).await?;
+    match bytes.trim_ascii() {
+        b"" | b"null" => Ok(T::default()),
+        _ => media_type.and_then(|()| parse_object(&bytes)),
+    }
 }
 
 async fn read_json_bytes<const MAX: usize>(request: Request) -> Result<bytes::Bytes, ApiFailure> {

@@ -1,10 +1,11 @@
-//! Executes trades, and keeps a version of one cluster from matching the same number in another (ADR 0016).
+//! Executes trades and returns, and keeps a version or an order number of one cluster from matching in another (ADR 0016).
 
 use std::sync::Arc;
 
 use bazaar_domain::{
     ApiError, ErrorKind, Operation, Trade,
     api::{TradeReceipt, position::is_own, trade_result},
+    operation::Return,
     order::Decision,
     query::{NewestOrder, OutcomeByKey},
 };
@@ -106,4 +107,26 @@ async fn submit(gateway: &Gateway, trades: Vec<Trade>) -> Result<Decided, ApiErr
     let voided = (0..trades.len()).filter(|position| trades[*position].stock_version == Some(NO_VERSION)).collect();
     let decisions = gateway.execute(trades.into_iter().map(Operation::Trade).collect()).await?;
     Ok(Decided { decisions, cluster: gateway.cluster(), voided })
+}
+
+/// Executes a return. `named` is the cluster of its order number; as for a read, none means the current one.
+///
+/// # Errors
+/// As [`Gateway::execute`].
+pub(super) async fn execute_return(
+    gateway: &Gateway,
+    request: Return,
+    named: Option<Arc<str>>,
+) -> Result<Decided, ApiError> {
+    if named.is_some() && named != gateway.cluster() {
+        // The read also makes the gateway find a cluster that the client already knows. If the backup contains the key,
+        // the request goes on: the leader only repeats the first result.
+        let (current, stored) = gateway.query_with_cluster(OutcomeByKey(request.key.clone())).await?;
+        if named != current && stored.is_none() {
+            let message = "the order number belongs to another cluster; find the order in this one by its key";
+            return Err(ApiError::new(ErrorKind::WrongCluster, message));
+        }
+    }
+    let decisions = gateway.execute(vec![Operation::Return(request)]).await?;
+    Ok(Decided { decisions, cluster: gateway.cluster(), voided: Vec::new() })
 }

@@ -19,7 +19,7 @@ use bazaar_domain::{
     api::LeaderView,
     config::ClusterConfig,
     order::Decision,
-    query::TypedQuery,
+    query::{NewestOrder, TypedQuery},
     version::{self, ClusterVersion},
 };
 use bazaar_service::{
@@ -48,7 +48,7 @@ pub(crate) struct GatewayStatus {
     pub(crate) leader: Option<ReplicaId>,
     /// The cluster of the current or the last leader.
     cluster: Option<Arc<str>>,
-    /// As the current or the last leader has reported it.
+    /// As the current or the last leader has reported it. Every health check renews it.
     cluster_version: Option<ClusterVersion>,
     /// What to add to a timeout for the distance between the hosts.
     pub(crate) travel_time: Duration,
@@ -99,8 +99,8 @@ impl Gateway {
     /// The leader could only reject the whole call, with the requests of other clients in it.
     async fn require_version(&self, needed: ClusterVersion) -> Result<(), ApiError> {
         if needed > version::OLDEST && self.cluster().is_none() {
-            // This frontend has just started, and does not know the version yet.
-            self.leader().await?;
+            // This frontend has just started, and does not know the version yet. A read waits for a leader, as a trade does.
+            self.submit(&self.inboxes.queries, vec![NewestOrder.into()]).await?;
         }
         let version = self.status.lock().cluster_version.unwrap_or(version::OLDEST);
         if needed > version { Err(ApiError::upgrading()) } else { Ok(()) }

@@ -22,7 +22,10 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::ring::Ring;
-pub(crate) use self::subscription::{KEEP_ALIVE_EVERY, Subscription};
+pub(crate) use self::{
+    ring::Filter,
+    subscription::{KEEP_ALIVE_EVERY, Subscription},
+};
 use crate::{leader_client::Gateway, metrics};
 
 pub(crate) const STREAMS_MAX: usize = 1_024;
@@ -71,6 +74,7 @@ impl Streams {
     pub(crate) async fn subscribe(
         self: &Arc<Self>,
         after: Option<Position>,
+        filter: Filter,
         may_read: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<Subscription, ApiError> {
         let Some(slot) = self.slots.try_take_one(&Client::current()) else {
@@ -81,7 +85,7 @@ impl Streams {
             Some(position) => position,
             None => self.newest().await?,
         };
-        Ok(Subscription::new(Arc::clone(self), after, is_new, Box::new(may_read), slot))
+        Ok(Subscription::new(Arc::clone(self), after, is_new, filter, Box::new(may_read), slot))
     }
 
     /// Makes the poller read now, because there are probably new orders.

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use bazaar_domain::{Order, Position, api::OrderView};
+use bazaar_domain::{AccountId, Order, Position, api::OrderView};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::json;
 
@@ -11,11 +11,22 @@ pub(super) const RING_ORDERS_MAX: usize = 8_192;
 /// Bounds the memory of a subscription, which holds one chunk at a time.
 pub(super) const CHUNK_ORDERS_MAX: usize = 256;
 
+/// Which orders a subscription sends.
+#[derive(Debug)]
+pub(crate) enum Filter {
+    All,
+    /// Those of this account, or those without one.
+    Account(Option<AccountId>),
+}
+
+/// A serialized order with its account.
+type Event = (Option<AccountId>, Bytes);
+
 /// Consecutive events that are sent together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Chunk {
     pub(super) bytes: Bytes,
-    /// The number of the last order.
+    /// The number of the last order that the chunk covers, even if the filter has left it out.
     pub(super) last: u64,
     /// The number of orders.
     pub(super) count: u64,
@@ -37,7 +48,7 @@ pub(super) enum RingRead {
 #[derive(Debug)]
 pub(super) struct Ring {
     cluster: Option<Arc<str>>,
-    events: VecDeque<Bytes>,
+    events: VecDeque<Event>,
     last: u64,
 }
 
@@ -66,7 +77,7 @@ impl Ring {
     }
 
     /// Reads the orders after this number.
-    pub(super) fn after(&self, number: u64) -> RingRead {
+    pub(super) fn after(&self, number: u64, filter: &Filter) -> RingRead {
         if number >= self.last {
             // A subscription that has read from the leader itself can be ahead of the poller.
             return RingRead::UpToDate;
@@ -74,22 +85,25 @@ impl Ring {
         let missing = usize::try_from(self.last - number).unwrap_or(usize::MAX);
         let Some(first) = self.events.len().checked_sub(missing) else { return RingRead::Behind };
         let events = self.events.iter().skip(first).take(CHUNK_ORDERS_MAX);
-        RingRead::Chunk(chunk(number, events))
+        RingRead::Chunk(chunk(number + events.len() as u64, events, filter))
     }
 }
 
-fn chunk<'a>(after: u64, events: impl Iterator<Item = &'a Bytes>) -> Chunk {
+fn chunk<'a>(last: u64, events: impl Iterator<Item = &'a Event>, filter: &Filter) -> Chunk {
     let (mut bytes, mut count) = (BytesMut::new(), 0);
-    for event in events {
+    for (account, event) in events {
+        if matches!(filter, Filter::Account(wanted) if wanted != account) {
+            continue;
+        }
         bytes.put_slice(event);
         count += 1;
     }
-    Chunk { bytes: bytes.freeze(), last: after + count, count }
+    Chunk { bytes: bytes.freeze(), last, count }
 }
 
-pub(super) fn chunk_of(after: u64, cluster: Option<Arc<str>>, orders: &[Order]) -> Chunk {
-    let events: Vec<Bytes> = orders.iter().map(|order| event(order, cluster.clone())).collect();
-    chunk(after, events.iter())
+pub(super) fn chunk_of(last: u64, cluster: Option<Arc<str>>, orders: &[Order], filter: &Filter) -> Chunk {
+    let events: Vec<Event> = orders.iter().map(|order| event(order, cluster.clone())).collect();
+    chunk(last, events.iter(), filter)
 }
 
 /// The first chunk of a stream, so that a client that reconnects before the first order misses nothing.
@@ -109,8 +123,9 @@ pub(super) fn reset(cluster: Option<Arc<str>>, message: &str) -> Chunk {
 }
 
 /// Serializes an order as a server-sent event.
-fn event(order: &Order, cluster: Option<Arc<str>>) -> Bytes {
+fn event(order: &Order, cluster: Option<Arc<str>>) -> Event {
     // All clients get the same bytes, so keys that belong to a token are hidden.
     let data = serde_json::to_string(&OrderView::seen_by(order, None)).expect("an order can be serialized");
-    format!("event: order\nid: {}\ndata: {data}\n\n", Position { number: order.number, cluster }).into()
+    let position = Position { number: order.number, cluster };
+    (order.account.clone(), format!("event: order\nid: {position}\ndata: {data}\n\n").into())
 }

@@ -5,18 +5,18 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use bazaar_domain::{Position, api::position::is_own};
+use bazaar_domain::{Position, api::position::is_own, query::FindOrders};
 use bazaar_service::server::fair::Share;
 use bytes::Bytes;
 use futures::{Stream, stream};
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, timeout},
+    time::{sleep, timeout},
 };
 
 use super::{
     Page, Streams,
-    ring::{CHUNK_ORDERS_MAX, Chunk, Ring, RingRead, chunk_of, reset, start},
+    ring::{CHUNK_ORDERS_MAX, Chunk, Filter, Ring, RingRead, chunk_of, reset, start},
 };
 
 /// Interval between comments on an idle stream.
@@ -37,23 +37,29 @@ pub(crate) struct Subscription {
     /// The event `start`, if it needs no check and was not sent yet.
     first: Option<Chunk>,
     may_read: MayRead,
-    /// When `may_read` was called last.
-    checked: Instant,
+    filter: Filter,
     slot: Share,
 }
 
-/// Whether the client still has permission: its token can be revoked or expire while the stream is open.
+/// Whether the client still has permission: its token can be revoked, expire or be bound to another account.
 pub(super) type MayRead = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl Subscription {
     /// `is_new` means that the position comes from the leader. The client has none, and must get it without delay.
-    pub(super) fn new(streams: Arc<Streams>, after: Position, is_new: bool, may_read: MayRead, slot: Share) -> Self {
+    pub(super) fn new(
+        streams: Arc<Streams>,
+        after: Position,
+        is_new: bool,
+        filter: Filter,
+        may_read: MayRead,
+        slot: Share,
+    ) -> Self {
         let ring = streams.ring.subscribe();
         streams.open.increment(1);
         streams.wakeup.notify_one();
         let first = if is_new { Some(start(&after)) } else { None };
         let Position { number: after, cluster } = after;
-        Self { streams, ring, after, cluster, is_started: is_new, first, may_read, checked: Instant::now(), slot }
+        Self { streams, ring, after, cluster, is_started: is_new, first, may_read, filter, slot }
     }
 
     /// The stream's body. It ends when the frontend stops or the client loses its permission.
@@ -72,12 +78,8 @@ impl Subscription {
             () = shutdown.cancelled() => return None,
             chunk = timeout(keep_alive_every, client.scope(self.chunk())) => chunk,
         };
-        // Check by time, because a busy stream is never idle.
-        if self.checked.elapsed() >= keep_alive_every {
-            if !(self.may_read)() {
-                return None;
-            }
-            self.checked = Instant::now();
+        if !(self.may_read)() {
+            return None;
         }
         let Ok(chunk) = chunk else { return Some(KEEP_ALIVE) };
         let Chunk { bytes, last, count } = chunk?;
@@ -94,7 +96,9 @@ impl Subscription {
         loop {
             let next = match &*self.ring.borrow_and_update() {
                 None => RingRead::UpToDate,
-                Some(ring) if self.is_started && ring.cluster() == self.cluster.as_ref() => ring.after(self.after),
+                Some(ring) if self.is_started && ring.cluster() == self.cluster.as_ref() => {
+                    ring.after(self.after, &self.filter)
+                }
                 Some(ring) => RingRead::NewCluster(Position { number: ring.last(), cluster: ring.cluster().cloned() }),
             };
             let chunk = match next {
@@ -107,6 +111,8 @@ impl Subscription {
                 RingRead::NewCluster(newest) => self.start(newest).await,
             };
             match chunk {
+                // The filter has left nothing. Waiting on lets `next` send its comments in time.
+                Some(chunk) if chunk.bytes.is_empty() => self.after = chunk.last,
                 Some(chunk) => return Some(chunk),
                 None => sleep(RETRY_PAUSE).await,
             }
@@ -155,12 +161,23 @@ impl Subscription {
 
     /// Reads orders from the leader that are no longer in the buffer. `None` if that fails.
     async fn catch_up(&self) -> Option<Chunk> {
+        let (after, newest) = (self.after, self.ring.borrow().as_ref()?.last());
         let _turn = self.streams.page_reads.take(1).await?;
-        match self.streams.page(self.after, CHUNK_ORDERS_MAX).await {
+        // A client resumes at its account's last order, which can be millions of orders ago. The index skips them.
+        if let Filter::Account(account @ Some(_)) = &self.filter {
+            let (account, limit) = (account.clone(), CHUNK_ORDERS_MAX);
+            let query = FindOrders { name: None, account, after, before: newest + 1, newest_first: false, limit };
+            if let Ok((cluster, Some(found))) = self.streams.gateway.query_with_cluster(query).await
+                && cluster == self.cluster
+            {
+                return Some(chunk_of(found.next.unwrap_or(newest), cluster, &found.orders, &self.filter));
+            }
+        }
+        match self.streams.page(after, CHUNK_ORDERS_MAX).await {
             // After a restore, the page does not continue what the client has. The poller notices the new cluster too,
             // and then `start` sends a reset.
-            Ok(page) if page.cluster != self.cluster || page.orders.is_empty() => None,
-            Ok(Page { cluster, orders, .. }) => Some(chunk_of(self.after, cluster, &orders)),
+            Ok(page) if page.cluster != self.cluster => None,
+            Ok(Page { cluster, orders, .. }) => Some(chunk_of(orders.last()?.number, cluster, &orders, &self.filter)),
             Err(error) => {
                 tracing::debug!(%error, "cannot read older orders for a stream");
                 None

@@ -13,7 +13,7 @@ async fn document(bazaar: &Bazaar) -> Document {
 
 /// A path with a value for every parameter.
 pub(crate) fn filled(template: &str) -> String {
-    template.replace("{name}", "GameStart").replace("{number}", "1").replace("{key}", "a%2Fb")
+    template.replace("{name}", "GameStart").replace("{number}", "1").replace("{id}", "1").replace("{key}", "a%2Fb")
 }
 
 #[tokio::test]

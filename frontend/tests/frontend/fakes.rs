@@ -398,13 +398,18 @@ async fn submit(
     head: HeaderMap,
     Postcard(operations): Postcard<Vec<Operation>>,
 ) -> Result<Postcard<Submitted>, ApiFailure> {
-    let trade = |operation| if let Operation::Trade(trade) = operation { trade } else { panic!("not a trade") };
-    let trades: Vec<Trade> = operations.into_iter().map(trade).collect();
     let mut world = shared.world();
     world.check_cluster(&head)?;
     if world.leader != Some(id) {
         return Err(not_leader(world.leader));
     }
+    let trade =
+        |operation: &Operation| if let Operation::Trade(trade) = operation { Some(trade.clone()) } else { None };
+    let Some(trades) = operations.iter().map(trade).collect::<Option<Vec<Trade>>>() else {
+        // The fake executes only trades. Any operation can get this decision.
+        let decisions = vec![Decision::KeyReused; operations.len()];
+        return Ok(Postcard(Submitted { log_index: world.log_index, decisions }));
+    };
     if world.is_overloaded {
         world.refused_keys.extend(trades.iter().map(|trade| trade.key.as_str().to_owned()));
         return Err(ApiFailure::new(ErrorKind::Overloaded, "overloaded"));
@@ -480,9 +485,11 @@ impl World {
     fn read(&self, query: &Query) -> QueryResult {
         let mut orders = self.orders.iter().cloned();
         match query {
-            Query::Find(_) | Query::Basket(_) | Query::Holds(_) | Query::Positions(_) => {
-                unreachable!("no test sends these")
-            }
+            // The fake has no index, baskets or accounts. The tests with real clusters cover them.
+            Query::Find(query) => query.encode_output(&None),
+            Query::Basket(query) => query.encode_output(&None),
+            Query::Holds(query) => query.encode_output(&Page::new([], query.limit, self.log_index)),
+            Query::Positions(query) => query.encode_output(&Page::new([], query.limit, self.log_index)),
             Query::Order(query) => query.encode_output(&orders.find(|order| order.number == query.0)),
             Query::Newest(query) => query.encode_output(&orders.next_back()),
             Query::Outcome(query) => {

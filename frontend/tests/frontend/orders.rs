@@ -89,3 +89,39 @@ async fn a_key_returns_the_result_of_its_trade() {
     assert_eq!((unknown.status, unknown.kind().as_str()), (404, "key_not_found"));
     assert_eq!(bazaar.get("/orders/by-key/%00").await.status, 400);
 }
+
+#[tokio::test]
+async fn pages_work_during_an_upgrade_and_accounts_right_after_it() {
+    const ORDERS: u64 = 2_100;
+    let bazaar = bazaar().await;
+    let name = |number: u64| if number % 1_000 < 2 { "BoarCo" } else { "GameStart" };
+    let sell = |number| json!({"key": format!("k{number}"), "name": name(number), "type": "sell", "quantity": 1});
+    bazaar.post("/orders/batch", json!({"orders": Vec::from_iter((1..=ORDERS).map(sell))}).to_string()).await;
+    let until_status = async |status| {
+        let has_status = || async { (bazaar.get("/orders?account=a").await.status == status).then_some(()) };
+        bazaar_tests::wait_until("the frontend knows the version", has_status).await.unwrap();
+    };
+    bazaar.shared.world().cluster_version = 4;
+    until_status(503).await;
+    assert_eq!(bazaar.post("/baskets/1/confirm", "").await.kind(), "upgrading");
+    for (query, cursor, first, expected) in [
+        ("name=BoarCo", "after", 0, &[1, 1_000, 1_001, 2_000, 2_001][..]),
+        ("name=BoarCo&limit=1&before=2001", "after", 1, &[1_000, 1_001, 2_000]),
+        ("name=BoarCo&order=desc", "before", u64::MAX, &[2_001, 2_000, 1_001, 1_000, 1]),
+        ("name=BoarCo&order=desc&limit=1&after=1", "before", 2_001, &[2_000, 1_001, 1_000]),
+        ("order=desc&limit=2&after=2097", "before", u64::MAX, &[2_100, 2_099, 2_098]),
+        ("limit=2&before=4", "after", 0, &[1, 2, 3]),
+        ("order=desc", "before", 0, &[]),
+        ("order=desc&after=18446744073709551615", "before", 9, &[]),
+    ] {
+        let (mut next, mut numbers) = (Some(first), Vec::new());
+        while let Some(position) = next {
+            let page = bazaar.get(&format!("/orders?{query}&{cursor}={position}")).await.json();
+            numbers.extend(page["data"].as_array().unwrap().iter().map(|order| order["number"].as_u64().unwrap()));
+            next = page[format!("next_{cursor}")].as_u64();
+        }
+        assert_eq!(numbers, expected, "{query}");
+    }
+    bazaar.shared.world().cluster_version = 5;
+    until_status(200).await;
+}

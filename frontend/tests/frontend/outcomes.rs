@@ -11,6 +11,7 @@ use crate::{
 const JSON: &str = "application/json";
 const TRADE: &str = r#"{"name":"GameStart","type":"buy","quantity":1}"#;
 const BATCH: &str = r#"{"orders":[{"key":"k","name":"GameStart","type":"buy","quantity":1}]}"#;
+const BASKET: &str = r#"{"lines":[{"name":"GameStart","type":"buy","quantity":1}]}"#;
 const FORM: &str = "application/x-www-form-urlencoded";
 const FIELDS: &str = "name=GameStart&order_type=buy&quantity=1";
 
@@ -21,6 +22,10 @@ async fn check_outcomes(bazaar: &Bazaar, status: u16, query: &str, spoil: impl F
         ("/orders", JSON, TRADE, None, "not_applied"),
         ("/orders", JSON, TRADE, Some("k"), "unknown"),
         ("/orders/batch", JSON, BATCH, None, "unknown"),
+        ("/baskets", JSON, BASKET, None, "not_applied"),
+        ("/baskets", JSON, BASKET, Some("k"), "unknown"),
+        ("/orders/1/returns", JSON, "{}", None, "not_applied"),
+        ("/orders/1/returns", JSON, "{}", Some("k"), "unknown"),
         ("/order", FORM, FIELDS, None, "not_applied"),
         ("/order", FORM, FIELDS, Some("k"), "unknown"),
     ] {

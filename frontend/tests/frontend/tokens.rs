@@ -97,9 +97,9 @@ async fn every_public_path_except_probes_and_the_api_description_needs_a_token()
         }
         assert_eq!((nobody.status, nobody.kind().as_str()), (401, "unauthenticated"), "{method} {path}");
         for token in ["till", "boss"] {
-            // Only the status, because a stream never ends. An admin may read, but not trade.
+            // Only the status, because a stream never ends. An admin may read, and change a basket or an order, but not trade.
             let status = request().bearer_auth(token).send().await.unwrap().status().as_u16();
-            let is_forbidden = token == "boss" && !method.eq_ignore_ascii_case("get");
+            let is_forbidden = token == "boss" && method == "post" && !path.contains("/1/");
             assert!(status != 401 && (status == 403) == is_forbidden, "{token}: {method} {path}: {status}");
         }
         asked += 1;

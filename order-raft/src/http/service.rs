@@ -374,7 +374,11 @@ async fn order_page(
     }
     let page = node.query(OrdersAfter { after: query.after, limit }).await?;
     let next_after = if page.more { page.items.last().map(|order| order.number) } else { None };
-    Ok(JsonResponse(OrderPage { data: page.items.iter().map(OrderView::from).collect(), next_after }))
+    Ok(JsonResponse(OrderPage {
+        data: page.items.iter().map(OrderView::from).collect(),
+        next_after,
+        next_before: None,
+    }))
 }
 
 async fn connect_catalog(

@@ -1,8 +1,8 @@
 //! `bazaar tokens`: creates tokens for the file in `[auth]` of the configuration.
 
 use anyhow::Result;
-use bazaar_domain::KeyScope;
-use bazaar_service::security::auth::tokens::{Permission, date_in, hash};
+use bazaar_domain::{AccountId, KeyScope};
+use bazaar_service::security::auth::tokens::{Permission, Tokens, date_in, hash};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
@@ -15,6 +15,7 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar tokens new till-1 --scope trade             may trade and read
   bazaar tokens new watcher --scope read --days 90   may read, for 90 days
+  bazaar tokens new app-17 --scope trade --account customer-17
   bazaar tokens new ops --scope admin --scope trade";
 
 #[derive(Debug, Clone, Args)]
@@ -39,6 +40,9 @@ pub struct NewArgs {
     /// Permission: read, trade or admin. Each includes read. Can be repeated.
     #[arg(long = "scope", required = true)]
     pub scopes: Vec<Permission>,
+    /// The only account that the token sees and trades as [default: all accounts].
+    #[arg(long, value_name = "ID", value_parser = AccountId::new)]
+    pub account: Option<AccountId>,
     /// Days until the token expires [default: never].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     pub days: Option<u32>,
@@ -50,7 +54,9 @@ fn parse_name(text: &str) -> Result<KeyScope, String> {
 
 pub fn run(context: &Context, args: &TokensArgs) -> Result<()> {
     let TokensAction::New(args) = &args.action;
-    context.printer.print(&made(args));
+    let made = made(args);
+    Tokens::parse(&made.entry)?;
+    context.printer.print(&made);
     Ok(())
 }
 
@@ -65,6 +71,10 @@ pub(super) fn made(args: &NewArgs) -> Made {
     let scopes: Vec<String> = args.scopes.iter().map(|scope| format!("\"{scope}\"")).collect();
     let mut entry =
         format!("[[token]]\nname = \"{}\"\nhash = \"{}\"\nscopes = [{}]\n", args.name, hash(&token), scopes.join(", "));
+    if let Some(account) = &args.account {
+        // JSON and TOML escape visible ASCII in the same way.
+        entry += &format!("account = {}\n", serde_json::json!(account));
+    }
     if let Some(days) = args.days {
         entry += &format!("expires = {}\n", date_in(days));
     }
@@ -83,15 +93,14 @@ impl Report for Made {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_service::security::auth::tokens::Tokens;
-
     use super::*;
 
     #[test]
     fn the_printed_entry_is_valid_and_tokens_are_unique() {
         let args = NewArgs {
             name: KeyScope::new("till-1").unwrap(),
-            scopes: vec![Permission::Trade, Permission::Admin],
+            scopes: vec![Permission::Trade, Permission::Read],
+            account: Some(AccountId::new(r#"a"'\b"#).unwrap()),
             days: Some(30),
         };
         let (one, other) = (made(&args), made(&args));

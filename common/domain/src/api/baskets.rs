@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use crate::{
     basket::{Basket, BasketState, PricedLine},
     operation::{Line, NewBasket},
-    values::{AccountId, IdempotencyKey, Quantity, Reference, StockName, Timestamp, Total},
+    values::{AccountId, IdempotencyKey, KeyScope, Quantity, Reference, StockName, Timestamp, Total},
 };
 
 /// Trades that happen together or not at all.
@@ -55,14 +55,17 @@ pub struct BasketView {
     pub account: Option<AccountId>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reference: Option<Reference>,
+    /// The idempotency key that made the basket, or a placeholder if it was sent with another token.
+    pub key: IdempotencyKey,
 }
 
-impl From<Basket> for BasketView {
-    fn from(basket: Basket) -> Self {
+impl BasketView {
+    /// Hides the key from clients that sent another token.
+    pub fn seen_by(basket: Basket, scope: Option<&KeyScope>) -> Self {
         let total = basket.total();
-        let Basket { id, state, lines, account, reference, time, expires, first_order, key: _ } = basket;
+        let Basket { id, state, lines, account, reference, time, expires, first_order, key } = basket;
         let orders = first_order.map_or_else(Vec::new, |first| (first..).take(lines.len()).collect());
-        Self { id, state, lines, total, orders, time, expires, account, reference }
+        Self { id, state, lines, total, orders, time, expires, account, reference, key: key.seen_by(scope, id) }
     }
 }
 

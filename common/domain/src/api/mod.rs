@@ -253,13 +253,20 @@ pub struct OrderPage {
     /// The value of `after` for the next page, or null on the last page.
     #[schema(required, minimum = 1)]
     pub next_after: Option<u64>,
+    /// With `order=desc`: the value of `before` for the next page, or null on the last page.
+    #[schema(minimum = 1)]
+    pub next_before: Option<u64>,
 }
 
 /// The outcome stored for an idempotency key, as in `GET /orders/by-key/{key}`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum KeyOutcome {
     Order(OrderView),
+    /// The basket that the request made, confirmed or cancelled, as it is now.
+    Basket {
+        basket: baskets::BasketView,
+    },
     Rejected {
         rejection: RejectionView,
     },
@@ -267,6 +274,26 @@ pub enum KeyOutcome {
     Listed {
         stock_version: u64,
     },
+}
+
+// The derived form of an untagged enum cannot read the exact total of a basket.
+impl<'de> Deserialize<'de> for KeyOutcome {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct Fields {
+            basket: Option<baskets::BasketView>,
+            rejection: Option<RejectionView>,
+            number: Option<u64>,
+            stock_version: Option<u64>,
+        }
+        let text = Box::<serde_json::value::RawValue>::deserialize(deserializer)?;
+        match serde_json::from_str(text.get()) {
+            Ok(Fields { basket: Some(basket), .. }) => Ok(Self::Basket { basket }),
+            Ok(Fields { rejection: Some(rejection), .. }) => Ok(Self::Rejected { rejection }),
+            Ok(Fields { number: None, stock_version: Some(stock_version), .. }) => Ok(Self::Listed { stock_version }),
+            _ => serde_json::from_str(text.get()).map(Self::Order).map_err(serde::de::Error::custom),
+        }
+    }
 }
 
 /// The reason why a trade was rejected. A retry with the same key gets the same rejection.

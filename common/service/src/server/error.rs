@@ -4,7 +4,9 @@ use axum::{
     http::{HeaderMap, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{ApiError, CommitStatus, ErrorKind, Rejection, api::ErrorBody, values::InvalidValue};
+use bazaar_domain::{
+    ApiError, Cents, CommitStatus, ErrorKind, Rejection, api::ErrorBody, error::LineError, values::InvalidValue,
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -90,13 +92,30 @@ pub(crate) struct Problem {
     outcome: Option<CommitStatus>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     stale_available: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    available: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    price: Option<Cents>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lines: Vec<LineError>,
 }
 
 impl Problem {
     pub(crate) fn of(error: &ApiError) -> Self {
-        let ApiError { code: status, message: detail, kind, outcome, stale_available, .. } = error.clone();
+        let ApiError {
+            code: status,
+            message: detail,
+            kind,
+            outcome,
+            stale_available,
+            available,
+            price,
+            lines,
+            leader: _,
+        } = error.clone();
         let title = kind.as_str();
-        Self { r#type: format!("urn:bazaar:error:{title}"), title, status, detail, kind, outcome, stale_available }
+        let r#type = format!("urn:bazaar:error:{title}");
+        Self { r#type, title, status, detail, kind, outcome, stale_available, available, price, lines }
     }
 }
 

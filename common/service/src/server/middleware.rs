@@ -213,9 +213,11 @@ impl HttpService {
 
 /// Tells the handler who sent the request. Returns the client: the token, or else the address of the connection.
 pub(super) fn set_sender(request: &mut Request, sender: Sender) -> Client {
-    let Some(name) = sender.scope().cloned() else { return Client::current() };
-    request.extensions_mut().insert(sender);
-    Client::Token(name)
+    let client = sender.scope().cloned().map_or_else(Client::current, Client::Token);
+    if !matches!(sender, Sender::Unrestricted) {
+        request.extensions_mut().insert(sender);
+    }
+    client
 }
 
 /// Adds the errors for unknown paths and methods.

@@ -39,7 +39,7 @@ fn with(values: &[&str]) -> HeaderMap {
 
 fn checked(auth: &Auth, values: &[&str], wanted: Permission) -> Result<Option<String>, ErrorKind> {
     let checked = auth.check(&with(values), wanted);
-    checked.map(|name| name.map(|name| name.to_string())).map_err(|error| error.kind)
+    checked.map(|sender| sender.scope().map(ToString::to_string)).map_err(|error| error.kind)
 }
 
 #[tokio::test]
@@ -106,6 +106,8 @@ fn invalid_files_are_rejected() {
         (duplicate, "two tokens have the name a"),
         (entry("a", "x", "", ""), "token a: scopes: expected"),
         (entry("a b", "x", "\"read\"", ""), "token name must be"),
+        (entry("a", "x", "\"admin\"", "account = \"b\""), "token a: the scope admin acts for all accounts"),
+        (entry("a", "x", "\"read\"", "account = \"\""), "token.account"),
         (short, "token a: hash: expected"),
         (
             entry("a", "x", "\"read\"", "expires = 12:00:00"),

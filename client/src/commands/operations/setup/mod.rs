@@ -108,7 +108,7 @@ fn create(args: &SetupArgs) -> Result<()> {
     }
     let issuer = Issuer::new()?;
     let scopes = vec![Permission::Admin, Permission::Trade];
-    let token = tokens::made(&NewArgs { name: KeyScope::new(OPERATOR)?, scopes, days: None });
+    let token = tokens::made(&NewArgs { name: KeyScope::new(OPERATOR)?, scopes, account: None, days: None });
     let operator = args.dir.join(OPERATOR);
     let certs = operator.join("certs");
     let files = [

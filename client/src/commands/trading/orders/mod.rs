@@ -143,6 +143,7 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
             return Ok(());
         }
         KeyOutcome::Rejected { rejection } => format!("the trade with this key was rejected: {}", rejection.message),
+        KeyOutcome::Basket { basket } => format!("this key belongs to basket {}", basket.id),
         KeyOutcome::Listed { .. } => "this key belongs to a change of a stock, not to an order".to_owned(),
     };
     bail!(CliError::new(Exit::Refused, no_order))

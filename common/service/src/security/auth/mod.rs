@@ -9,27 +9,75 @@ use axum::{
     extract::FromRequestParts,
     http::{HeaderMap, header, request::Parts},
 };
-use bazaar_domain::{ApiError, ErrorKind, KeyScope, config::AuthConfig};
+use bazaar_domain::{AccountId, ApiError, ErrorKind, KeyScope, config::AuthConfig};
 
-use self::tokens::{Permission, Tokens};
+use self::tokens::{Permission, Token, Tokens};
 use crate::{
     security::{reload, reload::Reloaded},
     telemetry::metrics::AUTH_REFUSALS,
 };
 
-/// The name of the token that a request was sent with, if it needed one.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Sender(pub Option<KeyScope>);
+const MISSING_TOKEN: &str = "missing token; send the header 'Authorization: Bearer TOKEN' once";
+
+/// Who has sent a request. Cheap to clone.
+#[derive(Debug, Clone)]
+pub enum Sender {
+    /// Tokens are off, so everyone may do everything.
+    Unrestricted,
+    /// Tokens are on, but the request has needed none.
+    Anonymous,
+    Token(Arc<Token>),
+}
 
 impl Sender {
     /// The sender of a request that passed [`Auth::admit`].
     pub fn of(extensions: &axum::http::Extensions) -> Self {
-        extensions.get().cloned().unwrap_or(Self(None))
+        extensions.get().cloned().unwrap_or(Self::Unrestricted)
     }
 
-    /// The scope of the sender's idempotency keys.
+    /// The name of the token, which is the scope of the sender's idempotency keys.
     pub fn scope(&self) -> Option<&KeyScope> {
-        self.0.as_ref()
+        if let Self::Token(token) = self { Some(&token.name) } else { None }
+    }
+
+    /// The account to which the token is bound.
+    pub fn account(&self) -> Option<&AccountId> {
+        if let Self::Token(token) = self { token.account.as_ref() } else { None }
+    }
+
+    pub fn permits(&self, wanted: Permission) -> bool {
+        match self {
+            Self::Unrestricted => true,
+            Self::Anonymous => wanted == Permission::Read,
+            Self::Token(token) => token.permits(wanted),
+        }
+    }
+
+    /// Whether the sender may see the data of all accounts.
+    pub fn sees_all(&self) -> bool {
+        !matches!(self, Self::Anonymous) && self.account().is_none()
+    }
+
+    /// Whether the sender may see an order or a basket of this account. Anonymous senders see only those without one.
+    /// Otherwise the holder of a bound token could read other accounts by leaving the token out.
+    pub fn sees(&self, account: Option<&AccountId>) -> bool {
+        self.sees_all() || self.account() == account
+    }
+
+    /// The account of a request: the one that it names, or else the one to which its token is bound.
+    ///
+    /// # Errors
+    /// `forbidden` if the token is bound to another account; `unauthenticated` if an anonymous request names one.
+    pub fn choose_account(&self, named: Option<AccountId>) -> Result<Option<AccountId>, ApiError> {
+        match (named, self.account()) {
+            (None, own) => Ok(own.cloned()),
+            (named, _) if self.sees(named.as_ref()) => Ok(named),
+            (Some(named), Some(own)) => {
+                let message = format!("the token is bound to account '{own}'; use another token for account '{named}'");
+                Err(ApiError::new(ErrorKind::Forbidden, message))
+            }
+            (Some(_), None) => Err(ApiError::new(ErrorKind::Unauthenticated, MISSING_TOKEN)),
+        }
     }
 }
 
@@ -77,46 +125,47 @@ impl Auth {
         self.0.is_some()
     }
 
-    /// A later check of the same request, for long-running responses: the token can expire or be removed.
-    pub fn still_permits(&self, headers: &HeaderMap, wanted: Permission) -> impl Fn() -> bool + Send + Sync + use<> {
+    /// A later check of a long-running read: the sender's token can expire, be removed, or be bound to another account.
+    pub fn still_permits(&self, headers: &HeaderMap, sender: Sender) -> impl Fn() -> bool + Send + Sync + use<> {
         let mut copy = HeaderMap::new();
         for value in headers.get_all(header::AUTHORIZATION) {
             copy.append(header::AUTHORIZATION, value.clone());
         }
         let auth = self.clone();
-        move || auth.check(&copy, wanted).is_ok()
+        move || auth.check(&copy, Permission::Read).is_ok_and(|now| now.account() == sender.account())
     }
 
     /// Like [`Self::check`], for a request that has just arrived: counts a rejection. `wanted` is `None` for open routes.
     pub fn admit(&self, headers: &HeaderMap, wanted: Option<Permission>) -> Result<Sender, ApiError> {
-        let Some(wanted) = wanted else { return Ok(Sender(None)) };
+        let Some(wanted) = wanted else {
+            return Ok(if self.is_on() { Sender::Anonymous } else { Sender::Unrestricted });
+        };
         let checked = self.check(headers, wanted);
-        checked.map(Sender).inspect_err(|error| AUTH_REFUSALS.counter_of(&[error.kind.as_str()]).increment(1))
+        checked.inspect_err(|error| AUTH_REFUSALS.counter_of(&[error.kind.as_str()]).increment(1))
     }
 
-    /// Checks the token of a request and returns its name, or `None` if the request needs no token.
+    /// Checks the token of a request.
     ///
     /// # Errors
     /// `unauthenticated` if the token is missing, unknown or expired; `forbidden` if it lacks the permission.
-    pub fn check(&self, headers: &HeaderMap, wanted: Permission) -> Result<Option<KeyScope>, ApiError> {
-        let Some(file) = &self.0 else { return Ok(None) };
+    pub fn check(&self, headers: &HeaderMap, wanted: Permission) -> Result<Sender, ApiError> {
+        let Some(file) = &self.0 else { return Ok(Sender::Unrestricted) };
         let mut values = headers.get_all(header::AUTHORIZATION).iter();
         let token = match (values.next(), values.next()) {
-            (None, _) if wanted == Permission::Read && file.anonymous_reads => return Ok(None),
+            (None, _) if wanted == Permission::Read && file.anonymous_reads => return Ok(Sender::Anonymous),
             (Some(header), None) => bearer(header.as_bytes()),
             // With two headers, a proxy could have checked another one than we do.
             _ => None,
         };
         let unauthenticated = |text: &str| ApiError::new(ErrorKind::Unauthenticated, text);
-        let token = token
-            .ok_or_else(|| unauthenticated("missing token; send the header 'Authorization: Bearer TOKEN' once"))?;
+        let token = token.ok_or_else(|| unauthenticated(MISSING_TOKEN))?;
         let tokens = file.tokens.current();
         let found = tokens.find(token).ok_or_else(|| unauthenticated("the token is invalid or has expired"))?;
         if !found.permits(wanted) {
-            let message = format!("the token '{}' lacks the scope '{wanted}'", found.name());
+            let message = format!("the token '{}' lacks the scope '{wanted}'", found.name);
             return Err(ApiError::new(ErrorKind::Forbidden, message));
         }
-        Ok(Some(found.name().clone()))
+        Ok(Sender::Token(Arc::clone(found)))
     }
 }
 

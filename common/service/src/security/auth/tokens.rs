@@ -4,25 +4,32 @@ use std::{
     collections::{HashMap, HashSet},
     fmt,
     str::FromStr,
+    sync::Arc,
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::{KeyScope, config::parse_toml};
+use bazaar_domain::{AccountId, KeyScope, config::parse_toml};
 use serde::{Deserialize, Serialize};
 use time::{Date, Duration, OffsetDateTime};
 use toml::value::Datetime;
+use utoipa::ToSchema;
 
 /// Bounds the file, which each process reads again every few seconds.
 const TOKENS_MAX: usize = 1_000;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Permission {
     /// Includes [`Self::Read`].
     Trade,
     Read,
-    /// Change stocks and members, and transfer the leadership. Includes [`Self::Read`].
+    /// Change stocks and members, transfer the leadership, and end others' holds or return their orders. Includes
+    /// [`Self::Read`].
     Admin,
+}
+
+impl Permission {
+    pub const ALL: [Self; 3] = [Self::Read, Self::Trade, Self::Admin];
 }
 
 impl fmt::Display for Permission {
@@ -39,8 +46,7 @@ impl FromStr for Permission {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let all = [Self::Trade, Self::Read, Self::Admin];
-        all.into_iter().find(|one| one.to_string() == text).ok_or_else(|| "expected trade, read or admin".into())
+        Self::ALL.into_iter().find(|one| one.to_string() == text).ok_or_else(|| "expected trade, read or admin".into())
     }
 }
 
@@ -49,9 +55,12 @@ pub fn hash(token: &str) -> String {
     blake3::hash(token.as_bytes()).to_hex().to_string()
 }
 
+/// An entry of the file.
 #[derive(Debug)]
-pub(super) struct Token {
-    name: KeyScope,
+pub struct Token {
+    pub(super) name: KeyScope,
+    /// The only account that the token sees and trades as.
+    pub(super) account: Option<AccountId>,
     hash: blake3::Hash,
     scopes: Vec<Permission>,
     /// The first day on which the token is invalid.
@@ -59,10 +68,6 @@ pub(super) struct Token {
 }
 
 impl Token {
-    pub(super) fn name(&self) -> &KeyScope {
-        &self.name
-    }
-
     pub(super) fn permits(&self, wanted: Permission) -> bool {
         let has = |one| self.scopes.contains(&one);
         has(wanted) || (wanted == Permission::Read && (has(Permission::Trade) || has(Permission::Admin)))
@@ -75,7 +80,7 @@ impl Token {
 
 /// At most 1,000 tokens, by their hashes.
 #[derive(Debug)]
-pub struct Tokens(HashMap<blake3::Hash, Token>);
+pub struct Tokens(HashMap<blake3::Hash, Arc<Token>>);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -90,6 +95,7 @@ struct Entry {
     name: String,
     hash: String,
     scopes: Vec<Permission>,
+    account: Option<AccountId>,
     expires: Option<Datetime>,
 }
 
@@ -102,11 +108,11 @@ impl Tokens {
         if let Some(duplicate) = tokens.iter().find(|token| !names.insert(token.name.as_str())) {
             bail!("token.name: two tokens have the name {}", duplicate.name);
         }
-        Ok(Self(tokens.into_iter().map(|token| (token.hash, token)).collect()))
+        Ok(Self(tokens.into_iter().map(|token| (token.hash, Arc::new(token))).collect()))
     }
 
     /// Finds a valid token by its text.
-    pub(super) fn find(&self, text: &[u8]) -> Option<&Token> {
+    pub(super) fn find(&self, text: &[u8]) -> Option<&Arc<Token>> {
         // The duration depends only on the hash, so it does not tell an attacker how close a guess is to a token.
         // `blake3::Hash` also compares in constant time.
         self.0.get(&blake3::hash(text)).filter(|token| token.is_valid())
@@ -116,11 +122,15 @@ impl Tokens {
 fn token(entry: Entry) -> Result<Token> {
     let name = KeyScope::new(&entry.name)?;
     ensure!(!entry.scopes.is_empty(), "token {name}: scopes: expected at least one of trade, read and admin");
+    ensure!(
+        entry.account.is_none() || !entry.scopes.contains(&Permission::Admin),
+        "token {name}: the scope admin acts for all accounts; remove the scope or the account"
+    );
     let hash = blake3::Hash::from_hex(&entry.hash)
         .with_context(|| format!("token {name}: hash: expected the output of 'bazaar tokens new'"))?;
     let expires =
         entry.expires.map(|date| date_of(&date).with_context(|| format!("token {name}: expires"))).transpose()?;
-    Ok(Token { name, hash, scopes: entry.scopes, expires })
+    Ok(Token { name, account: entry.account, hash, scopes: entry.scopes, expires })
 }
 
 fn today() -> Date {

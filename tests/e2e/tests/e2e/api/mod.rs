@@ -1,6 +1,7 @@
 //! What clients of the HTTP API see.
 
 mod bad_input;
+pub(crate) mod baskets;
 mod exactly_once;
 mod large;
 mod python;

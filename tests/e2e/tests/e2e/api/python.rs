@@ -60,10 +60,11 @@ assert "number" not in next(orders("1@another-cluster"))
 const TYPED_TRADER: &str = r#"
 import sys
 from stock_bazaar_client import Client
+from stock_bazaar_client.api.baskets import confirm_basket, create_basket
 from stock_bazaar_client.api.orders import order
 from stock_bazaar_client.api.stocks import stock
-from stock_bazaar_client.api.trades import trade
-from stock_bazaar_client.models import Error, ErrorKind, Side, TradeBody
+from stock_bazaar_client.api.trades import return_order, trade
+from stock_bazaar_client.models import BasketBody, Error, ErrorKind, Line, Side, TradeBody
 
 client = Client(base_url=sys.argv[1])
 bought = trade.sync(client=client, body=TradeBody(name="S1", type_=Side.BUY, quantity=3), idempotency_key="typed")
@@ -71,6 +72,9 @@ assert order.sync(bought.data.transaction_number, client=client).data.key == "ty
 assert stock.sync("S1", client=client).data.trade_volume == 3
 refused = trade.sync(client=client, body=TradeBody(name="Nobody", type_=Side.BUY, quantity=3))
 assert isinstance(refused, Error) and refused.error.kind is ErrorKind.STOCK_NOT_FOUND, refused
+held = create_basket.sync(client=client, body=BasketBody(lines=[Line(name="S1", type_=Side.BUY, quantity=2)], hold_seconds=600))
+[number] = confirm_basket.sync(held.data.id, client=client).data.orders
+assert return_order.sync(number, client=client).data.returns == number
 "#;
 
 /// Python, or `None` with a note if it is not installed.

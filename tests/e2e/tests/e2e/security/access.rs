@@ -44,6 +44,15 @@ const FRONTEND_PUBLIC: &[Rule] = &[
     (&["GET /orders", "GET /orders/{number}", "GET /orders/by-key/{key}", "GET /orders/stream"], ANYONE, Some(Read)),
     (&["GET /orders?order_no=1", "GET /order?order_number=1"], ANYONE, Some(Read)),
     (&["POST /orders", "POST /orders/batch", "POST /order", "POST /ui/control"], ANYONE, Some(Trade)),
+    (&["GET /baskets", "GET /baskets/{id}", "GET /token"], ANYONE, Some(Read)),
+    (&["GET /accounts/{id}", "GET /baskets?account=1"], ANYONE, Some(AnyAccount)),
+    (&["GET /orders?account=1", "GET /orders/stream?account=1"], ANYONE, Some(AnyAccount)),
+    (&["POST /baskets"], ANYONE, Some(Trade)),
+    (
+        &["POST /baskets/{id}/confirm", "POST /baskets/{id}/cancel", "POST /orders/{number}/returns"],
+        ANYONE,
+        Some(TradeOrAdmin),
+    ),
 ];
 const FRONTEND_INTERNAL: &[Rule] =
     &[(PROBES, CLUSTER, None), (&["POST /invalidation/{name}", "GET /rm?stock_name=S1"], &[Catalog, Operator], None)];
@@ -84,13 +93,14 @@ const JOINING_ADMIN: &[Rule] = &[
 const JOINING: u64 = 4;
 const PLAYGROUND_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// What a caller can send as its token, and the scopes that it gets.
-const TOKENS: [(Option<&str>, &[Scope]); 6] = [
+const TOKENS: [(Option<&str>, &[Scope]); 7] = [
     (None, &[]),
     (Some("unknown"), &[]),
     (Some("expired"), &[]),
-    (Some("guest"), &[Read]),
-    (Some("till"), &[Read, Trade]),
-    (Some("boss"), &[Read, Admin]),
+    (Some("guest"), &[Read, AnyAccount]),
+    (Some("till"), &[Read, AnyAccount, Trade, TradeOrAdmin]),
+    (Some("alice"), &[Read, Trade, TradeOrAdmin]),
+    (Some("boss"), &[Read, AnyAccount, Admin, TradeOrAdmin]),
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -110,8 +120,11 @@ enum Certificate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
     Read,
+    /// Reading with a token that is not bound to an account.
+    AnyAccount,
     Trade,
     Admin,
+    TradeOrAdmin,
 }
 
 /// How a request is sent.

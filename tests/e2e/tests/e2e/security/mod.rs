@@ -1,4 +1,5 @@
 //! TLS, certificates and tokens.
 
 mod access;
+mod accounts;
 pub(crate) mod tls;

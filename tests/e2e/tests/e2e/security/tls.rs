@@ -114,11 +114,13 @@ pub(crate) fn tokens_file(folder: &TempDir) -> Result<String> {
     };
     let owner = entry(("owner", r#"admin", "trade"#));
     let expired = entry(("expired", "trade")) + "expires = 2020-01-01\n";
+    let bound = entry(("alice", "trade")) + "account = \"alice\"\n";
     let file = folder.path().join("tokens.toml");
     std::fs::write(
         &file,
         [("till", "trade"), ("shop", "trade"), ("guest", "read"), ("boss", "admin")].map(entry).concat()
             + &owner
+            + &bound
             + &expired,
     )?;
     Ok(format!("[auth]\ntokens = \"{}\"\n", file.display()))
