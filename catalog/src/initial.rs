@@ -33,9 +33,12 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 pub(crate) async fn list_stocks(
     catalog: Arc<Catalog>,
     leader: Arc<Leader>,
-    stocks: Vec<Listing>,
+    mut stocks: Vec<Listing>,
     shutdown: CancellationToken,
 ) {
+    // This is not an error, because the file of an existing cluster can have such a name.
+    let skip = |reason: &_| tracing::warn!(%reason, "skipping a stock of the stocks file");
+    stocks.retain(|listing| listing.name.check_listable().inspect_err(skip).is_ok());
     let listing = async {
         loop {
             list_missing(&catalog, &leader, &stocks, &shutdown).await;
@@ -82,7 +85,7 @@ fn missing_chunks(stocks: &[Listing], records: usize, is_known: impl Fn(StockNam
 async fn submit(leader: &Leader, chunk: &[Listing], shutdown: &CancellationToken) {
     let mut listings = chunk.to_vec();
     while !listings.is_empty() {
-        match leader.submit_within(&listings, SUBMIT_DEADLINE, shutdown).await {
+        match leader.submit_within(&listings, None, SUBMIT_DEADLINE, shutdown).await {
             Ok(submitted) => listings = listings.into_iter().zip(submitted.decisions).filter_map(to_repeat).collect(),
             Err(error) => {
                 tracing::warn!(%error, "cannot list the initial stocks yet; retrying");

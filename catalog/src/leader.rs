@@ -7,6 +7,7 @@ use bazaar_domain::{
     api::{Data, Health, ServiceAddress},
     config::ClusterConfig,
     internal::{LeaseGrant, Submitted},
+    version,
 };
 use bazaar_service::{CallError, Caller, RequestId};
 use futures::future::join_all;
@@ -128,20 +129,21 @@ impl Leader {
     }
 
     /// Submits listing changes. Retries during elections and after lost responses, which is safe because of the
-    /// idempotency keys.
+    /// idempotency keys. With a `cluster`, the leader of any other one rejects the changes.
     ///
     /// # Errors
     /// The leader's error, or after the deadline `no_leader` or `outcome_unknown`.
     pub(crate) async fn submit_within(
         &self,
         listings: &[Listing],
+        cluster: Option<&str>,
         deadline: Duration,
         shutdown: &CancellationToken,
     ) -> Result<Submitted, ApiError> {
         let end = Instant::now() + deadline;
         let mut maybe_sent = false;
         loop {
-            match self.submit(listings, end.saturating_duration_since(Instant::now())).await {
+            match self.submit(listings, cluster, end.saturating_duration_since(Instant::now())).await {
                 Ok(submitted) => return Ok(submitted),
                 Err(CallError::Api(error)) if !is_temporary(&error) => {
                     // This refusal says nothing about an earlier attempt whose response was lost.
@@ -159,15 +161,27 @@ impl Leader {
         }
     }
 
-    async fn submit(&self, listings: &[Listing], timeout: Duration) -> Result<Submitted, CallError> {
+    async fn submit(
+        &self,
+        listings: &[Listing],
+        cluster: Option<&str>,
+        timeout: Duration,
+    ) -> Result<Submitted, CallError> {
         let url = self.known().and_then(|id| self.url(id, "operations"));
         let url = url.ok_or_else(|| CallError::Api(no_leader()))?;
         let operations: Vec<Operation> = listings.iter().cloned().map(Operation::from).collect();
-        let answer = self.caller.post(&url, &operations, timeout, RequestId::current().as_ref()).await;
+        let answer = self.caller.post_to(cluster, &url, &operations, timeout, RequestId::current().as_ref()).await;
         if let Err(CallError::Api(ApiError { leader: Some(leader), .. })) = &answer {
             self.set_known(Some(*leader));
         }
-        answer
+        let is_new = operations.iter().any(|operation| operation.min_version() > version::OLDEST);
+        match answer {
+            // A leader that still runs the previous program cannot decode the request.
+            Err(CallError::Api(error)) if is_new && error.kind == ErrorKind::InvalidRequest => {
+                Err(CallError::Api(ApiError::upgrading()))
+            }
+            answer => answer,
+        }
     }
 }
 

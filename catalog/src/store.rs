@@ -2,7 +2,7 @@
 //! changes again, because their log position is lost in the same write.
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     path::{Path, PathBuf},
 };
 
@@ -83,7 +83,7 @@ impl RocksStore {
         let position = self.db.get_cf(self.family(META), POSITION).map_err(|cause| self.failed("read", cause))?;
         let Some(position) = position else { return Ok(InventoryCopy::default()) };
         let position: Position = codec::decode(&position).map_err(|cause| self.corrupt(POSITION, cause))?;
-        let mut stocks = HashMap::new();
+        let mut stocks = BTreeMap::new();
         for entry in self.db.iterator_cf(self.family(STOCKS), IteratorMode::Start) {
             let (key, record) = entry.map_err(|cause| self.failed("read", cause))?;
             let stock = Stock::from_record(&record).map_err(|cause| self.corrupt(&key, cause))?;
@@ -192,7 +192,7 @@ mod tests {
         let (_store, copy) = RocksStore::open(folder.path()).unwrap();
         assert_eq!((copy.cluster_id.as_deref(), copy.applied), (Some("c1"), 9));
         let expected = [stock("A", 1), stock("B", 7)].map(|stock| (stock.name, stock));
-        assert_eq!(copy.stocks, HashMap::from(expected));
+        assert_eq!(copy.stocks, BTreeMap::from(expected));
     }
 
     #[test]
@@ -200,7 +200,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(folder.path()).unwrap();
         store.write(&change(5, StockUpdate::Changed(vec![stock("A", 1), stock("zz", 2)]))).unwrap();
-        let whole = HashMap::from([stock("B", 3), stock("zz", 8)].map(|stock| (stock.name, stock)));
+        let whole = BTreeMap::from([stock("B", 3), stock("zz", 8)].map(|stock| (stock.name, stock)));
         store.write(&change(6, StockUpdate::All(whole.clone()))).unwrap();
         drop(store);
         let (_store, copy) = RocksStore::open(folder.path()).unwrap();

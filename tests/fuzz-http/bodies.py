@@ -142,9 +142,9 @@ QUANTITIES = [
 ]
 NAMES = [
     b'""', b'"' + b"x" * 10_000 + b'"', b'"../x"', b'"..%2fx"', b'"\\u0000"', b'"%00"', b'"a\\r\\nb"', b'"\\u202ex"',
-    b"null", b"7", b'"x\xe2\x80\xaey"', b'"a b"', b'"\\ud800"', b"[]", b'"' + b"x" * 33 + b'"', b'"\xc3\xa9"',
+    b"null", b"7", b'"x\xe2\x80\xaey"', b'"a#b"', b'"\\ud800"', b"[]", b'"' + b"x" * 65 + b'"', b'"\xc3\xa9"',
 ]
-UNKNOWN_NAMES = [b'"NoSuchStock"', b'"' + b"x" * 32 + b'"', b'"."']
+UNKNOWN_NAMES = [b'"NoSuchStock"', b'"' + b"x" * 64 + b'"', b'"."', b'"a b/^$+=:@&"']
 TYPES = [b'"BUY"', b'""', b"null", b"1", b'"buy "']
 KEYS = ["", "x" * 256, "\xe9", "a\tb", ["a", "b"], ["same", "same"]]
 MEDIA_TYPES = [

@@ -18,6 +18,9 @@ IGNORED = [
     ("RejectedPositiveData", None, b"expected a whole number, got "),
     # The key can be in the header or in the body. A schema cannot say that both must be equal.
     ("RejectedPositiveData", "POST /admin/stocks", b"the idempotency keys in the header and in the body differ"),
+    # Rules that would make the schemas hard to use for generated clients.
+    ("RejectedPositiveData", None, b"stock name must not contain"),
+    ("RejectedPositiveData", "POST /admin/stocks", b"must contain a letter or a digit|the action 'set' needs"),
     # A trade needs its key in the header, a batch in the body. A schema cannot say this.
     ("RejectedPositiveData", "POST /orders", b"send an Idempotency-Key header with the trade"),
     # In its coverage phase, Schemathesis cannot put quotes into a header. It sends an invalid value and calls it valid.

@@ -4,7 +4,7 @@ mod connection;
 mod frontends;
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     future::Future,
     sync::{
         Arc,
@@ -226,7 +226,7 @@ impl Catalog {
         let store = self.store.lock().await;
         let Some(store) = store.as_ref() else { return };
         tracing::warn!(cluster_id, "the replicas now belong to another cluster; replacing the catalog's copy");
-        let empty = Change { cluster_id: cluster_id.to_owned(), through: 0, update: StockUpdate::All(HashMap::new()) };
+        let empty = Change { cluster_id: cluster_id.to_owned(), through: 0, update: StockUpdate::All(BTreeMap::new()) };
         if let Err(error) = store.write(&empty) {
             self.fail(error.into());
             return;

@@ -1,28 +1,30 @@
-//! `POST /admin/stocks`: lists, reprices, restocks or removes a stock. The change goes through the order log.
+//! `POST /admin/stocks`: lists, changes or removes a stock. The change goes through the order log.
 
 use std::time::Duration;
 
 use axum::{
     extract::State,
-    http::{HeaderMap, HeaderName, HeaderValue},
+    http::{HeaderMap, HeaderName, HeaderValue, header},
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ApiError, Cents, ErrorKind, IdempotencyKey, Listing, ListingChange, StockName,
+    ApiError, Cents, ErrorKind, IdempotencyKey, Listing, ListingChange, Sellers, StockName,
     api::{
         Data,
         admin::{ListingReceipt, ListingRequest},
+        position::{NO_VERSION, is_own},
     },
     internal::headers as names,
-    limits::TRADE_BODY_BYTES_MAX,
+    limits::{STOCK_QUANTITY_MAX, TRADE_BODY_BYTES_MAX},
+    operation::{QuantityChange, Update},
     order::{Decision, Outcome},
 };
 use bazaar_service::{
     ApiFailure, Json, JsonResponse,
-    openapi::{KeyHeader, SUBMIT_ERRORS},
-    server::extract::idempotency_key,
+    openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},
+    server::extract::{idempotency_key, named_cluster},
 };
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 use super::AppState;
 use crate::leader::new_key;
@@ -37,6 +39,8 @@ enum Action {
     Reprice,
     Restock,
     Remove,
+    Lower,
+    Set,
 }
 
 /// A [`ListingRequest`] with the fields of all actions, so that an error can say which ones its action needs.
@@ -48,37 +52,65 @@ pub(super) struct ListingBody {
     action: Action,
     price: Option<Cents>,
     quantity: Option<u64>,
-    max_quantity: Option<u64>,
+    #[serde(default, deserialize_with = "nullable")]
+    max_quantity: Option<Option<u64>>,
+    sellers: Option<Sellers>,
+    #[serde(default, deserialize_with = "nullable")]
+    max_per_account: Option<Option<u64>>,
+    version: Option<u64>,
+}
+
+/// Tells null, which becomes `Some(None)`, from a missing field.
+fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
+    Option::deserialize(deserializer).map(Some)
 }
 
 impl ListingBody {
     fn change(&self) -> Result<ListingChange, ApiFailure> {
-        match (self.action, self.price, self.quantity, self.max_quantity) {
-            (Action::List, Some(price), Some(quantity), max_quantity) if max_quantity != Some(0) => {
-                Ok(ListingChange::List { price, quantity, max_quantity })
+        let Self { action, price, quantity, max_quantity, sellers, max_per_account, version, .. } = *self;
+        let (max, max_each) = (max_quantity.flatten(), max_per_account.flatten());
+        if [max, max_each].into_iter().flatten().any(|max| !(1..=STOCK_QUANTITY_MAX).contains(&max)) {
+            let message = format!("max_quantity and max_per_account must be null or from 1 to {STOCK_QUANTITY_MAX}");
+            return Err(ApiFailure::invalid(message));
+        }
+        let has_rules = max.is_some() || max_each.is_some() || sellers.is_some();
+        let set = quantity.map(QuantityChange::Set);
+        let values = Update { price, quantity: set, max_quantity, sellers, max_per_account, version: None };
+        match (action, price, quantity, version) {
+            (Action::List, Some(price), Some(quantity), None) => {
+                self.name.check_listable()?;
+                Ok(ListingChange::list(price, quantity, max, sellers.unwrap_or_default(), max_each))
             }
-            (Action::Reprice, Some(price), None, None) => Ok(ListingChange::Reprice { price }),
-            (Action::Restock, None, Some(quantity), None) if quantity > 0 => Ok(ListingChange::Restock { quantity }),
-            (Action::Remove, None, None, None) => Ok(ListingChange::Remove),
-            (Action::List, ..) => Err(ApiFailure::invalid(
-                "the action 'list' needs price and quantity, and accepts a max_quantity of at least 1",
-            )),
-            (Action::Reprice, ..) => Err(ApiFailure::invalid("the action 'reprice' needs price and no other value")),
-            (Action::Restock, ..) => {
-                Err(ApiFailure::invalid("the action 'restock' needs a quantity of at least 1 and no other value"))
+            (Action::Reprice, Some(price), None, None) if !has_rules => Ok(ListingChange::Reprice { price }),
+            (Action::Restock, None, Some(quantity @ 1..), None) if !has_rules => {
+                Ok(ListingChange::Restock { quantity })
             }
-            (Action::Remove, ..) => Err(ApiFailure::invalid("the action 'remove' needs no other value")),
+            (Action::Remove, None, None, None) if !has_rules => Ok(ListingChange::Remove),
+            (Action::Lower, None, Some(by @ 1..), _) if !has_rules => Ok(ListingChange::Update(Update {
+                quantity: Some(QuantityChange::Lower(by)),
+                version,
+                ..Update::default()
+            })),
+            (Action::Set, ..) if values != Update::default() => Ok(ListingChange::Update(Update { version, ..values })),
+            _ => Err(ApiFailure::invalid(match action {
+                Action::List => "the action 'list' needs price and quantity, and accepts no version",
+                Action::Reprice => "the action 'reprice' needs price and no other value",
+                Action::Restock => "the action 'restock' needs a quantity of at least 1 and no other value",
+                Action::Remove => "the action 'remove' needs no other value",
+                Action::Lower => "the action 'lower' needs a quantity of at least 1 and no other value but version",
+                Action::Set => "the action 'set' needs price, quantity, max_quantity, sellers or max_per_account",
+            })),
         }
     }
 }
 
-/// List, reprice, restock or remove a stock
+/// List, change or remove a stock
 ///
 /// The change goes through the order log, like a trade. Its key can be in the header or in the body, and must differ
 /// from the keys of all trades.
 #[utoipa::path(
     post, path = "/admin/stocks", tag = "stocks",
-    params(KeyHeader),
+    params(KeyHeader, ClusterHeader),
     request_body(
         content = inline(ListingRequest),
         examples(
@@ -87,6 +119,8 @@ impl ListingBody {
             }))),
             ("reprice" = (value = json!({"action": "reprice", "name": "NewCo", "price": 10.49}))),
             ("restock" = (value = json!({"action": "restock", "name": "NewCo", "quantity": 100}))),
+            ("lower" = (value = json!({"action": "lower", "name": "NewCo", "quantity": 3}))),
+            ("set" = (value = json!({"action": "set", "name": "NewCo", "quantity": 80, "sellers": "owners", "version": 4}))),
             ("remove" = (value = json!({"action": "remove", "name": "NewCo"}))),
         ),
     ),
@@ -97,7 +131,8 @@ impl ListingBody {
     )),
     extensions(("x-errors" = json!([
         SUBMIT_ERRORS, ErrorKind::StockNotFound, ErrorKind::QuantityLimit, ErrorKind::AlreadyListed,
-        ErrorKind::TooManyStocks, ErrorKind::KeyReused,
+        ErrorKind::TooManyStocks, ErrorKind::KeyReused, ErrorKind::InsufficientQuantity, ErrorKind::StockChanged,
+        ErrorKind::StockHeld, ErrorKind::WrongCluster, ErrorKind::CatalogUnavailable,
     ]))),
 )]
 pub(super) async fn change_listing(
@@ -108,21 +143,17 @@ pub(super) async fn change_listing(
     // A body that cannot be read may contain a key.
     let Json(body) = body.map_err(|failure| failure.undecided(true))?;
     let has_key = body.key.is_some() || headers.contains_key(names::IDEMPOTENCY_KEY);
+    if headers.contains_key(header::IF_MATCH) {
+        let message = "a change of a stock cannot have If-Match; send version with the action 'set' or 'lower'";
+        return Err(ApiFailure::invalid(message).undecided(has_key));
+    }
+    let named = named_cluster(&headers).map_err(|failure| failure.undecided(has_key))?;
     let change = body.change().map_err(|failure| failure.undecided(has_key))?;
     let key = request_key(&headers, body.key).map_err(|failure| failure.undecided(has_key))?;
     let returned_key = HeaderValue::from_str(key.as_str().trim()).expect("a key is printable ASCII");
     let listing = Listing { key, name: body.name, change };
-    let submitted = app.leader.submit_within(&[listing], SUBMIT_DEADLINE, &app.shutdown).await;
-    let decision =
-        submitted.map_err(|error| error.undecided(has_key)).and_then(|submitted| {
-            submitted.decisions.first().cloned().ok_or_else(|| {
-                ApiError::new(ErrorKind::Internal, "the leader's answer contains no result").undecided(true)
-            })
-        });
-    let (is_replay, answer) = match decision {
-        Ok(decision) => listing_answer(body.name, decision),
-        Err(error) => (false, Err(error)),
-    };
+    let decided = execute(&app, listing, named.as_deref()).await;
+    let (is_replay, answer) = decided.unwrap_or_else(|error| (false, Err(error.undecided(has_key))));
     let mut response = match answer {
         Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
         Err(error) => ApiFailure(error).into_response(),
@@ -133,6 +164,47 @@ pub(super) async fn change_listing(
         response.headers_mut().insert(HeaderName::from_static(names::IDEMPOTENCY_REPLAYED), yes);
     }
     Ok(response)
+}
+
+/// Whether the key had been decided before, and the result.
+type Decided = (bool, Result<ListingReceipt, ApiError>);
+
+/// Submits a change. `named` is the cluster from which the client has the version that it requires (ADR 0016).
+async fn execute(app: &AppState, listing: Listing, named: Option<&str>) -> Result<Decided, ApiError> {
+    let ListingChange::Update(update @ Update { version: Some(_), .. }) = listing.change else {
+        return submit(app, listing, None).await;
+    };
+    // The catalog may not have noticed a restore yet, so the leader must confirm this cluster.
+    let Some(current) = app.catalog.read().cluster_id().map(ToOwned::to_owned) else {
+        return Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again"));
+    };
+    if is_own(named, Some(&current)) {
+        return submit(app, listing, Some(&current)).await;
+    }
+    let change = ListingChange::Update(Update { version: Some(NO_VERSION), ..update });
+    match submit(app, Listing { change, ..listing.clone() }, Some(&current)).await? {
+        // The key already has an outcome, so the original change cannot be applied now. But if it was decided before the
+        // backup, its retry must get the first result.
+        (_, Err(error)) if error.kind == ErrorKind::KeyReused => submit(app, listing, Some(&current)).await,
+        // The usual message could name the very version that the client has sent.
+        (is_replay, Err(error)) if error.kind == ErrorKind::StockChanged => {
+            let message = format!(
+                "the stock may have changed: the cluster was restored or replaced; look the stock up again, and name the \
+                 cluster in X-Cluster-Id or with --if-version VERSION@{current}"
+            );
+            Ok((is_replay, Err(ApiError { message, ..error })))
+        }
+        decided => Ok(decided),
+    }
+}
+
+async fn submit(app: &AppState, listing: Listing, cluster: Option<&str>) -> Result<Decided, ApiError> {
+    let name = listing.name;
+    let submitted = app.leader.submit_within(&[listing], cluster, SUBMIT_DEADLINE, &app.shutdown).await?;
+    match submitted.decisions.into_iter().next() {
+        Some(decision) => Ok(listing_answer(name, decision)),
+        None => Err(ApiError::new(ErrorKind::Internal, "the leader's response contains no result").undecided(true)),
+    }
 }
 
 /// Returns the key from the header or the body, or a new one. If both have a key, they must be equal.
@@ -147,7 +219,7 @@ fn request_key(headers: &HeaderMap, in_body: Option<IdempotencyKey>) -> Result<I
     }
 }
 
-fn listing_answer(name: StockName, decision: Decision) -> (bool, Result<ListingReceipt, ApiError>) {
+fn listing_answer(name: StockName, decision: Decision) -> Decided {
     let result = match decision.outcome() {
         Some(Outcome::Listed { stock_version }) => Ok(ListingReceipt { name, stock_version }),
         Some(Outcome::Rejected(rejection)) => Err(rejection.into()),

@@ -9,7 +9,12 @@ use axum::{
 };
 use bazaar_domain::{
     Cents, ErrorKind, Position, Rejection, Stock, StockName,
-    api::{Consistency, Data, LookupQuery, StockView, position::is_cluster_id, schemas::stock_example},
+    api::{
+        Consistency, Data, LookupQuery, StockView,
+        position::is_cluster_id,
+        schemas::stock_example,
+        stock_list::{StockList, StockPageQuery},
+    },
     internal::headers,
 };
 use bazaar_service::{
@@ -44,7 +49,7 @@ struct LegacyStock {
 
 /// Look up a stock
 #[utoipa::path(
-    get, path = "/stocks/{name}", operation_id = "stock", tag = "stocks",
+    get, path = "/stocks/{*name}", operation_id = "stock", tag = "stocks",
     params(LookupQuery, ("name" = inline(StockName), Path, description = "The name of the stock.")),
     responses((
         status = 200, description = "The stock.", body = Data<StockView>,
@@ -111,14 +116,14 @@ fn stock_not_found() -> ApiFailure {
     ApiFailure::new(ErrorKind::StockNotFound, Rejection::StockNotFound.to_string())
 }
 
-/// List all stocks
+/// List stocks
 ///
-/// Sorted by name, as of one log index.
+/// Sorted by name, as of one log index. With `after`, `limit` or `prefix` this returns a page, otherwise all stocks.
 #[utoipa::path(
     get, path = "/stocks", operation_id = "stocks", tag = "stocks",
-    params(LookupQuery),
+    params(LookupQuery, StockPageQuery),
     responses((
-        status = 200, description = "The stocks.", body = Data<Vec<StockView>>,
+        status = 200, description = "The stocks.", body = StockList,
         headers(("X-Log-Index"), ("X-Consistency"), ("X-Cluster-Id")),
         example = json!({"data": [stock_example()]}),
     )),
@@ -127,18 +132,20 @@ fn stock_not_found() -> ApiFailure {
 pub(super) async fn list(
     State(app): State<AppState>,
     Query(query): Query<LookupQuery>,
+    Query(page): Query<StockPageQuery>,
 ) -> Result<Response, ApiFailure> {
-    offload(move || {
-        let (mut reading, cluster) = {
+    let page = page.page()?;
+    let is_page = page.is_some();
+    let respond = move || {
+        let (reading, cluster) = {
             let ledger = app.catalog.read();
-            (ledger.list(app.catalog.clock.now()), cluster_of(&ledger))
+            (ledger.list(page.as_ref(), app.catalog.clock.now()), cluster_of(&ledger))
         };
         let extra = read_headers(&reading, query.consistency)?;
-        reading.value.sort_unstable_by_key(|stock| stock.name);
-        let data: Vec<StockView> = reading.value.iter().map(StockView::from).collect();
-        Ok(add_cluster_header((extra, JsonResponse(Data { data })).into_response(), cluster.as_deref()))
-    })
-    .await
+        Ok(add_cluster_header((extra, JsonResponse(reading.value)).into_response(), cluster.as_deref()))
+    };
+    // A page is quick, and must not wait for a thread behind lists of all stocks.
+    if is_page { respond() } else { offload(respond).await }
 }
 
 /// Readiness probe

@@ -97,6 +97,5 @@ impl Ledger {
 }
 
 fn is_in_range(stock: &Stock) -> bool {
-    let max = stock.max_quantity.unwrap_or(STOCK_QUANTITY_MAX).min(STOCK_QUANTITY_MAX);
-    stock.quantity <= max && stock.trade_volume <= STOCK_QUANTITY_MAX && stock.version <= STOCK_VERSION_MAX
+    stock.check_maximum().is_ok() && stock.trade_volume <= STOCK_QUANTITY_MAX && stock.version <= STOCK_VERSION_MAX
 }

@@ -1,6 +1,6 @@
 //! The input and output types of the ledger.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use bazaar_domain::{
     MonotonicTime, Stock, StockChange, StockName,
@@ -14,7 +14,7 @@ pub struct InventoryCopy {
     pub cluster_id: Option<String>,
     /// The log index up to which changes are in the copy.
     pub applied: u64,
-    pub stocks: HashMap<StockName, Stock>,
+    pub stocks: BTreeMap<StockName, Stock>,
 }
 
 /// The result of [`super::Ledger::check_batch`].
@@ -42,12 +42,12 @@ impl From<InventorySnapshot> for Change {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum StockUpdate {
     /// New and changed stocks, sorted by name. All others stay.
     Changed(Vec<Stock>),
     /// A new inventory.
-    All(HashMap<StockName, Stock>),
+    All(BTreeMap<StockName, Stock>),
 }
 
 impl StockUpdate {
@@ -70,7 +70,7 @@ pub struct SendInvalidation {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Advance {
     /// No change is pending. Returns a replaced inventory, so that the caller can free it after releasing the lock.
-    Exposed(Option<HashMap<StockName, Stock>>),
+    Exposed(Option<BTreeMap<StockName, Stock>>),
     /// The change waits for acknowledgements. Call `advance` again at this time at the latest.
     Waits(MonotonicTime),
 }

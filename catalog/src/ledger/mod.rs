@@ -13,13 +13,11 @@ mod subscriptions;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    time::Duration,
-};
+use std::{collections::BTreeMap, ops::Bound, time::Duration};
 
 use bazaar_domain::{
     MonotonicTime, Stock, StockName,
+    api::stock_list::{StockList, StockPage},
     config::LeaseConfig,
     internal::{
         FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, PublishReply, SubscribeReply,
@@ -54,7 +52,7 @@ pub struct Ledger {
     applied: u64,
     exposed: u64,
     /// The stocks as of `exposed`.
-    stocks: HashMap<StockName, Stock>,
+    stocks: BTreeMap<StockName, Stock>,
     pending: Option<Pending>,
     /// The number of changes since the start.
     batches: u64,
@@ -113,14 +111,9 @@ impl Ledger {
         self.exposed
     }
 
-    /// The exposed stocks, without removed ones.
-    fn listed(&self) -> impl Iterator<Item = &Stock> {
-        self.stocks.values().filter(|stock| stock.is_listed())
-    }
-
     /// The number of exposed stocks, without removed ones.
     pub fn stock_count(&self) -> usize {
-        self.listed().count()
+        self.stocks.values().filter(|stock| stock.is_listed()).count()
     }
 
     /// The number of frontends with a lease.
@@ -348,9 +341,12 @@ impl Ledger {
         Reading { value: self.stock(name).copied(), index: self.exposed, cacheable: false, serving: self.serving(now) }
     }
 
-    /// Reads all exposed stocks, unsorted. The caller sorts them after it released the lock.
-    pub fn list(&self, now: MonotonicTime) -> Reading<Vec<Stock>> {
-        let stocks = self.listed().copied().collect();
+    /// Reads a page of the exposed stocks, or all of them.
+    pub fn list(&self, page: Option<&StockPage>, now: MonotonicTime) -> Reading<StockList> {
+        let stocks = match page {
+            Some(page) => page.select(self.stocks.range((page.start(), Bound::Unbounded)).map(|(_, stock)| stock)),
+            None => StockList::all(self.stocks.values()),
+        };
         Reading { value: stocks, index: self.exposed, cacheable: false, serving: self.serving(now) }
     }
 

@@ -2,9 +2,9 @@
 
 use std::hash::{Hash, Hasher};
 
-use bazaar_domain::{MonotonicTime, Stock};
+use bazaar_domain::MonotonicTime;
 
-use super::{Ledger, StockUpdate};
+use super::Ledger;
 
 impl Ledger {
     /// Removes what has no effect after `now`.
@@ -31,25 +31,14 @@ impl Ledger {
 impl Hash for Ledger {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.incarnation, self.applied, self.exposed, self.batches, self.silent_until).hash(state);
-        hash_stocks(self.stocks.values(), state);
+        self.stocks.hash(state);
         self.grants.hash(state);
         self.frontends.hash(state);
         self.pending.is_some().hash(state);
         if let Some(pending) = &self.pending {
             (pending.number, pending.started).hash(state);
             pending.waiting.hash(state);
-            match &pending.update {
-                StockUpdate::Changed(stocks) => hash_stocks(stocks.iter(), state),
-                StockUpdate::All(stocks) => hash_stocks(stocks.values(), state),
-            }
-            matches!(pending.update, StockUpdate::All(_)).hash(state);
+            pending.update.hash(state);
         }
     }
-}
-
-/// Sorts the stocks first, because a hash map has no stable order.
-fn hash_stocks<'a>(stocks: impl Iterator<Item = &'a Stock>, state: &mut impl Hasher) {
-    let mut stocks: Vec<&Stock> = stocks.collect();
-    stocks.sort_unstable_by_key(|stock| stock.name);
-    stocks.hash(state);
 }

@@ -66,6 +66,10 @@ async fn invalid_requests_get_an_error() {
         ("/stocks/..%2Fx", 400),
         ("/stocks/%ff", 400),
         ("/stocks/GameStart?consistency=maybe", 400),
+        ("/stocks?limit=0", 400),
+        ("/stocks?limit=1001", 400),
+        ("/stocks?after=%23", 400),
+        ("/stocks?after=&prefix=%23", 200),
         ("/query", 400),
         ("/nothing", 404),
     ];
@@ -210,6 +214,15 @@ async fn listing_changes_go_through_the_order_log() {
         (r#"{"name":"New","action":"restock","quantity":0}"#, 400),
         (r#"{"name":"New","action":"restock","quantity":1,"price":1}"#, 400),
         (r#"{"name":"New","action":"reprice"}"#, 400),
+        (r#"{"name":"..","action":"list","price":1,"quantity":1}"#, 400),
+        (r#"{"name":"New","action":"reprice","price":1,"version":4}"#, 400),
+        (r#"{"name":"New","action":"restock","quantity":1,"sellers":"nobody"}"#, 400),
+        (r#"{"name":"New","action":"lower","quantity":0}"#, 400),
+        (r#"{"name":"New","action":"lower","quantity":4}"#, 409),
+        (r#"{"name":"New","action":"lower","quantity":1,"version":3}"#, 412),
+        (r#"{"name":"New","action":"set","version":4}"#, 400),
+        (r#"{"name":"New","action":"set","max_per_account":0}"#, 400),
+        (r#"{"name":"New","action":"set","max_quantity":2}"#, 409),
     ];
     for (request, status) in cases {
         let answer = catalog.post_json("/admin/stocks", request).await;

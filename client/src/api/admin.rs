@@ -12,6 +12,7 @@ use bazaar_domain::{
     },
     config::{ClusterConfig, ReadConsistency, ReplicaConfig},
     internal::headers,
+    operation::{QuantityChange, Update},
     status::raft_view::{EntryView, RaftView},
 };
 use bazaar_service::{Caller, dns};
@@ -21,7 +22,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::timeout;
 
 use crate::{
-    api::frontend::{get_json, post_json, successful},
+    api::frontend::{get_json, post_json, send, successful},
     output::exit::{CliError, Exit, Failure},
 };
 
@@ -165,18 +166,18 @@ pub fn must_be_permitted<'a, T: 'a>(
     }
 }
 
-/// `GET /stocks` of the catalog, without the frontend and its cache.
+/// `GET /stocks` of the catalog, without the frontend and its cache. Also returns the cluster of the versions.
 pub async fn catalog_stocks(
     caller: &Caller,
     catalog: &Address,
     consistency: ReadConsistency,
-) -> Result<Vec<StockView>, Failure> {
+) -> Result<(Vec<StockView>, Option<String>), Failure> {
     let url = match consistency {
         ReadConsistency::Strong => caller.url(catalog, "/stocks"),
         ReadConsistency::StaleOk => caller.url(catalog, "/stocks?consistency=stale"),
     };
-    let body: Data<Vec<StockView>> = get_json(caller, &url, CONTENT_TIMEOUT).await?;
-    Ok(body.data)
+    let response = send(caller.http().get(url).timeout(CONTENT_TIMEOUT)).await?;
+    Ok((response.json::<Data<_>>()?.data, response.header(headers::CLUSTER_ID).map(str::to_owned)))
 }
 
 /// The response to a change of a stock.
@@ -187,20 +188,37 @@ pub struct ChangeReceipt {
     pub replayed: bool,
 }
 
-/// `POST /admin/stocks` of the catalog.
-pub async fn change_stock(caller: &Caller, catalog: &Address, listing: &Listing) -> Result<ChangeReceipt, Failure> {
+/// `POST /admin/stocks` of the catalog. `cluster` is the one from which a required version is.
+pub async fn change_stock(
+    caller: &Caller,
+    catalog: &Address,
+    listing: &Listing,
+    cluster: Option<&str>,
+) -> Result<ChangeReceipt, Failure> {
     let (key, name) = (Some(listing.key.clone()), listing.name);
     let body = match listing.change {
         ListingChange::List { price, quantity, max_quantity } => {
-            ListingRequest::List { key, name, price, quantity, max_quantity }
+            ListingRequest::List { key, name, price, quantity, max_quantity, sellers: None, max_per_account: None }
+        }
+        ListingChange::ListWithRules { price, quantity, max_quantity, sellers, max_per_account } => {
+            ListingRequest::List { key, name, price, quantity, max_quantity, sellers: Some(sellers), max_per_account }
         }
         ListingChange::Reprice { price } => ListingRequest::Reprice { key, name, price },
         ListingChange::Restock { quantity } => ListingRequest::Restock { key, name, quantity },
-        ListingChange::ListWithRules { .. } | ListingChange::Update(_) => unreachable!("no command makes these"),
         ListingChange::Remove => ListingRequest::Remove { key, name },
+        ListingChange::Update(Update { quantity: Some(QuantityChange::Lower(quantity)), version, .. }) => {
+            ListingRequest::Lower { key, name, quantity, version }
+        }
+        ListingChange::Update(Update { price, quantity, max_quantity, sellers, max_per_account, version }) => {
+            let quantity = if let Some(QuantityChange::Set(quantity)) = quantity { Some(quantity) } else { None };
+            ListingRequest::Set { key, name, price, quantity, max_quantity, sellers, max_per_account, version }
+        }
     };
     let request = caller.http().post(caller.url(catalog, "/admin/stocks")).timeout(CHANGE_TIMEOUT);
-    let request = request.header(headers::IDEMPOTENCY_KEY, listing.key.as_str()).json(&body);
+    let mut request = request.header(headers::IDEMPOTENCY_KEY, listing.key.as_str()).json(&body);
+    if let Some(cluster) = cluster {
+        request = request.header(headers::CLUSTER_ID, cluster);
+    }
     let response = successful(dns::send(request).await?).await?;
     let replayed = response.headers().contains_key(headers::IDEMPOTENCY_REPLAYED);
     let Data { data: ListingReceipt { stock_version, .. } } = response.json().await?;

@@ -11,7 +11,10 @@ use std::{
 use anyhow::{Result, bail};
 use bazaar_domain::{
     ApiError, ErrorKind, IdempotencyKey, StockName,
-    api::{Data, ErrorBody, KeyOutcome, LeaderView, OrderPage, OrderView, StockView, TradeBody},
+    api::{
+        Data, ErrorBody, KeyOutcome, LeaderView, OrderPage, OrderView, StockView, TradeBody,
+        stock_list::{StockList, StockPage},
+    },
     internal::headers,
 };
 use bazaar_service::{Caller, dns};
@@ -190,6 +193,11 @@ impl Frontend {
         &self.access
     }
 
+    /// `GET /stocks?after=&limit=&prefix=`.
+    pub async fn stock_page(&self, page: &StockPage) -> Result<StockList, Failure> {
+        self.get(&page.path()).await
+    }
+
     /// `GET /stocks`.
     pub async fn stocks(&self) -> Result<Vec<StockView>, Failure> {
         self.get::<Data<Vec<StockView>>>("/stocks").await.map(|body| body.data)
@@ -338,24 +346,24 @@ pub async fn post_json<Q: Serialize, T: DeserializeOwned>(
 }
 
 /// A successful response with its whole body.
-struct BufferedResponse {
+pub(super) struct BufferedResponse {
     headers: header::HeaderMap,
     body: Vec<u8>,
 }
 
 impl BufferedResponse {
-    fn header(&self, name: &str) -> Option<&str> {
+    pub(super) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 
-    fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
+    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_slice(&self.body).map_err(|error| Failure::Broken(format!("invalid response: {error}")))
     }
 }
 
 /// The request's timeout applies to the head of the response and to each part of its body, so that a long list can cross
 /// a narrow link.
-async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> {
+pub(super) async fn send(request: RequestBuilder) -> Result<BufferedResponse, Failure> {
     let (client, request) = request.build_split();
     let mut request = request?;
     let limit = request.timeout_mut().take().unwrap_or(READ_TIMEOUT);

@@ -18,6 +18,7 @@ use bazaar_domain::{
     ReplicaId,
     api::{Health, Role},
     config::ClusterConfig,
+    values::escape::shell_word,
 };
 use clap::Args;
 use futures::future::{join_all, select_ok, try_join_all};
@@ -380,17 +381,8 @@ fn command_line(context: &Context, data: &Path, words: &str) -> String {
     let config = context.config_path();
     for (flag, path, default) in [("--data", data, DATA_DEFAULT), ("--config", &config, CONFIG_DEFAULT)] {
         if std::path::absolute(path).ok() != std::path::absolute(default).ok() {
-            typed += &format!(" {flag} {}", quoted(&path.to_string_lossy()));
+            typed += &format!(" {flag} {}", shell_word(&path.to_string_lossy()));
         }
     }
     typed
-}
-
-/// Quotes a word for the shell if necessary.
-pub fn quoted(word: &str) -> String {
-    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:=@%+,".contains(letter);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
 }

@@ -230,6 +230,11 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
         return Json(json!({"data": {"name": name, "stock_version": state.stocks.remove(&name).unwrap().version + 1}}))
             .into_response();
     }
+    if body["action"] == "set" {
+        // Every stock is traded between a read and this request.
+        let updated = Json(json!({"data": {"name": name, "stock_version": 3}})).into_response();
+        return if body["version"].is_null() { updated } else { error(ErrorKind::StockChanged) };
+    }
     assert_eq!(body["action"], "list");
     if !is_replay && state.stocks.contains_key(&name) {
         return error(ErrorKind::AlreadyListed);

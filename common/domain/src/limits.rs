@@ -22,6 +22,8 @@ pub const PAGE_ORDERS_MAX: usize = 1_000;
 /// Orders that all reads of one internal request may return together.
 pub const READS_ORDERS_MAX: usize = 1_024;
 pub const PAGE_ORDERS_DEFAULT: usize = 100;
+pub const PAGE_STOCKS_MAX: usize = 1_000;
+pub const PAGE_STOCKS_DEFAULT: usize = 100;
 pub const TRADE_BODY_BYTES_MAX: usize = 16 * 1024;
 /// Fits a `POST /orders/batch` in which every trade has the longest key, name and account.
 pub const BATCH_BODY_BYTES_MAX: usize = 4 * 1024 * 1024;

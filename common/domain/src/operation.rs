@@ -9,7 +9,8 @@ use crate::{
     error::ApiError,
     limits::{BASKET_LINES_MAX, HOLD_SECONDS_MAX},
     values::{
-        AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, RequestedPrice, Side, StockName, Timestamp,
+        AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, RequestedPrice, Side, StockName,
+        Timestamp, escape::shell_word,
     },
     version::{self, ClusterVersion},
 };
@@ -442,20 +443,27 @@ impl Listing {
 
     /// The command that makes this change.
     pub fn command_line(&self) -> String {
-        let name = self.name;
-        match self.change {
+        let (verb, values, flags) = match self.change {
             ListingChange::List { price, quantity, max_quantity } => {
-                let max = flag("max-quantity", max_quantity);
-                format!("bazaar stocks add {name} --price {price} --quantity {quantity}{max}")
+                ("add", None, format!(" --price {price} --quantity {quantity}") + &flag("max-quantity", max_quantity))
             }
-            ListingChange::Reprice { price } => format!("bazaar stocks reprice {name} {price}"),
-            ListingChange::Restock { quantity } => format!("bazaar stocks restock {name} {quantity}"),
-            ListingChange::Remove => format!("bazaar stocks remove {name}"),
             ListingChange::ListWithRules { price, quantity, max_quantity, sellers, max_per_account } => {
                 let limits = flag("max-quantity", max_quantity) + &flag("max-per-account", max_per_account);
-                format!("bazaar stocks add {name} --price {price} --quantity {quantity} --sellers {sellers}{limits}")
+                ("add", None, format!(" --price {price} --quantity {quantity} --sellers {sellers}{limits}"))
             }
-            ListingChange::Update(update) => format!("bazaar stocks {} {name}{}", update.verb(), update.arguments()),
+            ListingChange::Reprice { price } => ("reprice", Some(format!(" {price}")), String::new()),
+            ListingChange::Restock { quantity } => ("restock", Some(format!(" {quantity}")), String::new()),
+            ListingChange::Remove => ("remove", None, String::new()),
+            ListingChange::Update(update @ Update { quantity: Some(QuantityChange::Lower(by)), .. }) => {
+                ("lower", Some(format!(" {by}")), flag("if-version", update.version))
+            }
+            ListingChange::Update(update) => ("set", None, update.arguments()),
+        };
+        let words = shell_word(self.name.as_str()) + &values.unwrap_or_default();
+        if self.name.as_str().starts_with('-') {
+            format!("bazaar stocks {verb}{flags} -- {words}")
+        } else {
+            format!("bazaar stocks {verb} {words}{flags}")
         }
     }
 }

@@ -83,6 +83,11 @@ pub struct PositionsOf {
     pub limit: usize,
 }
 
+/// The stocks, including removed ones, that the entries after this log index have changed, as of the page's log index.
+/// There is no page if the leader no longer has these changes in memory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StocksChangedAfter(pub u64);
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page<T> {
     pub items: Vec<T>,
@@ -149,6 +154,7 @@ queries! {
     Basket(BasketById) -> Option<Basket>,
     Holds(OpenHolds) -> Page<Basket>,
     Positions(PositionsOf) -> Page<(StockName, AccountPosition)>,
+    Changed(StocksChangedAfter) -> Option<Page<Stock>>,
 }
 
 /// What a basket counts as, before its size is known. A response then has at most 64 baskets, or 10 MB.
@@ -162,6 +168,8 @@ impl Query {
             Self::Orders(OrdersAfter { limit, .. }) | Self::Stocks(StocksFrom { limit, .. }) => (*limit).max(1),
             Self::Find(FindOrders { name: Some(_), account: Some(_), .. }) => READS_ORDERS_MAX,
             Self::Find(FindOrders { limit, .. }) | Self::Positions(PositionsOf { limit, .. }) => (*limit).max(1),
+            // There can be more, so it gets a request to itself.
+            Self::Changed(_) => READS_ORDERS_MAX,
             Self::Basket(_) => BASKET_ITEMS,
             Self::Holds(query) => query.limit.max(2 * BASKET_ITEMS),
         }
@@ -170,7 +178,7 @@ impl Query {
     /// The cluster version from which every leader can decode this query.
     pub fn min_version(&self) -> ClusterVersion {
         match self {
-            Self::Find(_) | Self::Basket(_) | Self::Holds(_) | Self::Positions(_) => 5,
+            Self::Find(_) | Self::Basket(_) | Self::Holds(_) | Self::Positions(_) | Self::Changed(_) => 5,
             Self::Stocks(StocksFrom { from: Bound::Included(name) | Bound::Excluded(name), .. }) => name.min_version(),
             Self::Order(_) | Self::Outcome(_) | Self::Orders(_) | Self::Newest(_) | Self::Stocks(_) => 4,
         }

@@ -58,7 +58,8 @@ pub(crate) async fn flat_stock(
             let body = serde_json::to_vec(&flat).expect("a stock can be serialized");
             Ok(stock_response(&found, headers, body))
         }
-        Err(error) if error.kind == ErrorKind::StockNotFound => {
+        // During an upgrade, the name may not be valid yet.
+        Err(error) if matches!(error.kind, ErrorKind::StockNotFound | ErrorKind::Upgrading) => {
             let mut response = flat_not_found();
             mark_if_stale(&mut response, consistency == Consistency::Stale);
             Ok(response)

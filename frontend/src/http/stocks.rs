@@ -10,7 +10,11 @@ use axum::{
 };
 use bazaar_domain::{
     ApiError, ErrorKind, StockName,
-    api::{Data, LookupQuery, StockView, schemas::stock_example},
+    api::{
+        Data, LookupQuery, StockView,
+        schemas::stock_example,
+        stock_list::{StockList, StockPageQuery},
+    },
     internal::headers,
 };
 use bazaar_service::{ApiFailure, Query, server::extract::add_cluster_header};
@@ -22,6 +26,9 @@ use crate::lookup::{LookupResult, catalog_client::Consistency};
 // A name that is given as a string would be parsed and copied for each response.
 const CLUSTER_ID: HeaderName = HeaderName::from_static(headers::CLUSTER_ID);
 const CACHE: HeaderName = HeaderName::from_static(headers::CACHE);
+
+/// A stock in JSON, with the longest name and numbers.
+const STOCK_BYTES_MAX: usize = 320;
 
 const LOOKUP_ERRORS: [ErrorKind; 3] = [ErrorKind::NoLeader, ErrorKind::CatalogUnavailable, ErrorKind::Overloaded];
 
@@ -44,7 +51,7 @@ impl ConsistencyQuery {
 ///
 /// The response includes every trade that was acknowledged before the request.
 #[utoipa::path(
-    get, path = "/stocks/{name}", operation_id = "stock", tag = "stocks",
+    get, path = "/stocks/{*name}", operation_id = "stock", tag = "stocks",
     params(
         LookupQuery, ("name" = inline(StockName), Path, description = "The name of the stock."),
         ("If-None-Match" = Option<String>, Header, nullable = false, description = "The `ETag`s that the client has."),
@@ -60,7 +67,7 @@ impl ConsistencyQuery {
             headers(("ETag"), ("X-Cache"), ("X-Consistency"), ("X-Cluster-Id")),
         ),
     ),
-    extensions(("x-errors" = json!([LOOKUP_ERRORS, ErrorKind::StockNotFound]))),
+    extensions(("x-errors" = json!([LOOKUP_ERRORS, ErrorKind::Upgrading, ErrorKind::StockNotFound]))),
 )]
 pub(super) async fn one(
     State(app): State<Arc<App>>,
@@ -139,22 +146,23 @@ pub(super) struct ListQuery {
     consistency: Option<String>,
 }
 
-/// List all stocks
+/// List stocks
 ///
-/// Sorted by name, as of one log index.
+/// Sorted by name, as of one log index. With `after`, `limit` or `prefix` this returns a page, otherwise all stocks.
 #[utoipa::path(
     get, path = "/stocks", operation_id = "stocks", tag = "stocks",
-    params(LookupQuery),
+    params(LookupQuery, StockPageQuery),
     responses((
-        status = 200, description = "The stocks.", body = Data<Vec<StockView>>,
+        status = 200, description = "The stocks.", body = StockList,
         headers(("X-Consistency"), ("X-Log-Index"), ("X-Cluster-Id")),
         example = json!({"data": [stock_example()]}),
     )),
-    extensions(("x-errors" = json!([LOOKUP_ERRORS]))),
+    extensions(("x-errors" = json!([LOOKUP_ERRORS, ErrorKind::Upgrading]))),
 )]
 pub(super) async fn list(
     State(app): State<Arc<App>>,
     Query(query): Query<ListQuery>,
+    page: Result<Query<StockPageQuery>, ApiFailure>,
     request: Request,
 ) -> Result<Response, ApiFailure> {
     let consistency = ConsistencyQuery { consistency: query.consistency }.read()?;
@@ -162,9 +170,15 @@ pub(super) async fn list(
         return legacy::flat_stock(&app, &name, consistency, request.headers()).await;
     }
     let _timer = Timer::start(&app.timings.list);
-    let memory = app.lists.reserve(app.list_bytes.load(Ordering::Relaxed)).await?;
-    let stocks = app.lookups.list(&app.gateway, consistency).await?;
-    app.list_bytes.store(stocks.body.len(), Ordering::Relaxed);
+    let page = page?.0.page()?;
+    let memory = match &page {
+        Some(page) => app.pages.reserve(page.limit * STOCK_BYTES_MAX).await?,
+        None => app.lists.reserve(app.list_bytes.load(Ordering::Relaxed)).await?,
+    };
+    let stocks = app.lookups.list(&app.gateway, page.as_ref(), consistency).await?;
+    if page.is_none() {
+        app.list_bytes.store(stocks.body.len(), Ordering::Relaxed);
+    }
     let mut response = json_bytes(StatusCode::OK, memory.until_sent(stocks.body));
     if let Some(log_index) = stocks.log_index {
         response.headers_mut().insert(headers::LOG_INDEX, log_index);

@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use bazaar_domain::{
     ApiError, ErrorKind, Operation, Trade,
-    api::{TradeReceipt, position::is_own, trade_result},
+    api::{
+        TradeReceipt,
+        position::{NO_VERSION, is_own},
+        trade_result,
+    },
     operation::Return,
     order::Decision,
     query::{NewestOrder, OutcomeByKey},
@@ -13,8 +17,6 @@ use futures::future::try_join_all;
 
 use crate::leader_client::Gateway;
 
-/// Versions start at 1, so the leader rejects a trade that requires this one.
-const NO_VERSION: u64 = 0;
 /// Keys of one batch that are looked up at the same time.
 const KEY_READS_MAX: usize = 64;
 

@@ -96,6 +96,11 @@ impl Gateway {
         self.submit(&self.inboxes.operations, operations).await
     }
 
+    /// Whether the current or the last leader has reported a cluster version below this one.
+    pub(crate) fn is_before(&self, version: ClusterVersion) -> bool {
+        self.status.lock().cluster_version.is_some_and(|current| current < version)
+    }
+
     /// The leader could only reject the whole call, with the requests of other clients in it.
     async fn require_version(&self, needed: ClusterVersion) -> Result<(), ApiError> {
         if needed > version::OLDEST && self.cluster().is_none() {

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 use axum::http::{HeaderMap, HeaderValue};
 use bazaar_domain::{
     Address, ApiError, ErrorKind, Rejection, Stock,
-    api::{ErrorBody, StockView},
+    api::{ErrorBody, StockView, stock_list::StockPage},
     config::ReadConsistency,
     internal::{Fetch, Reading, headers},
     limits::INTERNAL_BODY_BYTES_MAX,
@@ -66,7 +66,7 @@ type ClusterReading = (Reading<Option<Stock>>, Option<Arc<str>>);
 
 /// The catalog's response to `GET /stocks`.
 #[derive(Debug)]
-pub(crate) struct StockList {
+pub(crate) struct ListResponse {
     pub(crate) body: Bytes,
     /// The log index at which the list was current.
     pub(crate) log_index: Option<HeaderValue>,
@@ -132,17 +132,24 @@ impl Catalog {
         Ok(FetchedStock { response, cacheable: reading.cacheable && !stale, stale })
     }
 
-    pub(crate) async fn stocks(&self, consistency: Consistency, id: &RequestId) -> Result<StockList, ApiError> {
-        let stale = self.get("/stocks?consistency=stale", id);
+    pub(crate) async fn stocks(
+        &self,
+        page: Option<&StockPage>,
+        consistency: Consistency,
+        id: &RequestId,
+    ) -> Result<ListResponse, ApiError> {
+        let path = page.map_or_else(|| "/stocks".to_owned(), StockPage::path);
+        let stale_path = format!("{path}{}consistency=stale", if page.is_some() { '&' } else { '?' });
+        let stale = self.get(&stale_path, id);
         let (head, body) = match consistency {
             Consistency::Stale => stale.await?,
-            Consistency::Current => match self.get("/stocks", id).await {
+            Consistency::Current => match self.get(&path, id).await {
                 Err(error) if error.stale_available && self.accepts_stale(consistency) => stale.await.or(Err(error))?,
                 result => result?,
             },
         };
         let cluster = named_cluster(&head).unwrap_or(None);
-        Ok(StockList { body, cluster, log_index: head.get(headers::LOG_INDEX).cloned(), stale: is_stale(&head) })
+        Ok(ListResponse { body, cluster, log_index: head.get(headers::LOG_INDEX).cloned(), stale: is_stale(&head) })
     }
 
     /// Fails with the reason if the catalog cannot serve lookups with [`Consistency::Current`].
@@ -169,6 +176,10 @@ impl Catalog {
             return Ok((std::mem::take(response.headers_mut()), body.into()));
         }
         Err(match serde_json::from_slice::<ErrorBody>(&body) {
+            // The frontend has validated the request, so the catalog runs an older program that lacks a parameter.
+            Ok(ErrorBody { error }) if error.kind == ErrorKind::InvalidRequest => {
+                ApiError { outcome: None, ..ApiError::upgrading() }
+            }
             Ok(ErrorBody { error }) => error,
             Err(_) => unavailable(&format_args!("unexpected response with status {}", response.status())),
         })

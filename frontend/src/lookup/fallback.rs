@@ -1,14 +1,18 @@
 //! Lookups while the catalog is down, cut off or slow. The order leader has all stocks, too, and confirms its responses with a
 //! quorum, like order reads.
 
-use std::{future::Future, ops::Bound, pin::pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, future::Future, ops::Bound, pin::pin, sync::Arc, time::Duration};
 
 use bazaar_domain::{
     ApiError, ErrorKind, Stock, StockName,
-    api::{Data, StockView},
-    query::{Page, StocksFrom},
+    api::{
+        StockView,
+        stock_list::{StockList, StockPage},
+    },
+    limits::PAGE_STOCKS_MAX,
+    query::{Page, StocksChangedAfter, StocksFrom, TypedQuery},
 };
-use bazaar_service::{RequestId, server::extract::json_line};
+use bazaar_service::{RequestId, offload, server::extract::json_line};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -16,7 +20,7 @@ use crate::{
     lookup::{
         CacheStatus, LookupResult, Lookups,
         cache::StockResponse,
-        catalog_client::{Consistency, StockList, not_found},
+        catalog_client::{Consistency, ListResponse, not_found},
         routing::{Need, PATIENCE, Source},
     },
 };
@@ -25,20 +29,22 @@ use crate::{
 const LIST_PATIENCE: Duration = Duration::from_secs(5);
 /// For each read from the leader. Long enough for an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How many stocks to read from the leader at a time.
-const PAGE: usize = 1_000;
 
 impl Lookups {
     /// Reads a stock that is not in the cache.
     ///
     /// # Errors
-    /// `stock_not_found`, or the catalog's error if the leader cannot respond either.
+    /// `stock_not_found`, `upgrading`, or the catalog's error if the leader cannot respond either.
     pub(crate) async fn fetch(
         &self,
         gateway: &Gateway,
         name: StockName,
         consistency: Consistency,
     ) -> Result<LookupResult, ApiError> {
+        if gateway.is_before(name.min_version()) {
+            // A catalog that cannot decode the name would close the connection, which carries the lease and all lookups.
+            return Err(ApiError { outcome: None, ..ApiError::upgrading() });
+        }
         let need = if self.catalog.accepts_stale(consistency) {
             Need::Any
         } else if self.leased_until().is_some() {
@@ -63,11 +69,16 @@ impl Lookups {
         catalog_or_leader(first, sleep(PATIENCE), catalog, leader).await
     }
 
-    /// Reads all stocks.
+    /// Reads a page of stocks, or all of them.
     ///
     /// # Errors
     /// The catalog's error if the leader cannot respond either.
-    pub(crate) async fn list(&self, gateway: &Gateway, consistency: Consistency) -> Result<StockList, ApiError> {
+    pub(crate) async fn list(
+        &self,
+        gateway: &Gateway,
+        page: Option<&StockPage>,
+        consistency: Consistency,
+    ) -> Result<ListResponse, ApiError> {
         let (id, started) = (RequestId::current_or_fresh(), self.clock.now());
         let need = if self.catalog.accepts_stale(consistency) { Need::Any } else { Need::Current };
         let first = self.catalog.routing().first_for_list(need, started);
@@ -80,14 +91,19 @@ impl Lookups {
         };
         let leader = async {
             let has_stalled = is_overdue();
-            let list = stocks(gateway).await?;
+            let (list, log_index, cluster) = match page {
+                Some(page) => one_page(gateway, page).await?,
+                None => all_stocks(gateway).await?,
+            };
+            let is_short = list.data.len() <= PAGE_STOCKS_MAX;
             // Only a list of one page is as good from the leader as from the catalog.
-            if has_stalled && list.log_index.is_some() {
+            if has_stalled && is_short {
                 self.catalog.routing().list_stalled(self.clock.now());
             }
-            Ok(list)
+            let body = if is_short { json_line(&list) } else { offload(move || json_line(&list)).await };
+            Ok(ListResponse { body: body.into(), log_index: log_index.map(Into::into), cluster, stale: false })
         };
-        catalog_or_leader(first, patience, self.catalog.stocks(consistency, &id), leader).await
+        catalog_or_leader(first, patience, self.catalog.stocks(page, consistency, &id), leader).await
     }
 }
 
@@ -127,7 +143,7 @@ fn is_response<T>(result: &Result<T, ApiError>) -> bool {
     result.as_ref().err().is_none_or(|error| error.kind == ErrorKind::StockNotFound)
 }
 
-async fn read_page(gateway: &Gateway, query: StocksFrom) -> Result<(Option<Arc<str>>, Page<Stock>), ApiError> {
+async fn read_page<Q: TypedQuery>(gateway: &Gateway, query: Q) -> Result<(Option<Arc<str>>, Q::Output), ApiError> {
     timeout(LEADER_TIMEOUT, gateway.query_with_cluster(query)).await.unwrap_or_else(|_| Err(no_answer()))
 }
 
@@ -142,27 +158,46 @@ async fn stock(gateway: &Gateway, name: StockName) -> Result<LookupResult, ApiEr
     Ok(LookupResult { response, cache_status: CacheStatus::Bypass, stale: false })
 }
 
-/// All stocks. Each one is current, but with more than one page, not all at the same log index.
-async fn stocks(gateway: &Gateway) -> Result<StockList, ApiError> {
-    let (cluster, first) = read_page(gateway, StocksFrom { from: Bound::Unbounded, limit: PAGE }).await?;
-    let (mut stocks, mut more) = (first.items, first.more);
-    if stocks.is_empty() {
+/// Stocks with their log index, if they all have the same, and their cluster.
+type LeaderList = (StockList, Option<u64>, Option<Arc<str>>);
+
+async fn one_page(gateway: &Gateway, page: &StockPage) -> Result<LeaderList, ApiError> {
+    let (stocks, log_index, cluster) = read(gateway, page.start(), page.limit + 1).await?;
+    Ok((page.select(stocks.iter()), Some(log_index), cluster))
+}
+
+/// Reads all stocks in pages. A basket between two pages would show only in the second. So after each page, the stocks
+/// that were read so far are brought up to date with the changes since.
+async fn all_stocks(gateway: &Gateway) -> Result<LeaderList, ApiError> {
+    let by_name = |page: Page<Stock>| page.items.into_iter().map(|stock| (stock.name, stock));
+    let (cluster, mut page) = read_page(gateway, StocksFrom { from: Bound::Unbounded, limit: PAGE_STOCKS_MAX }).await?;
+    if page.items.is_empty() {
         // In a new cluster, the catalog is about to list the initial stocks.
         return Err(no_answer());
     }
-    let log_index = if more { None } else { Some(first.log_index.into()) };
-    while more && let Some(last) = stocks.last() {
-        let next = StocksFrom { from: Bound::Excluded(last.name), limit: PAGE };
-        let (page_cluster, page) = read_page(gateway, next).await?;
-        if page_cluster != cluster {
+    let (mut stocks, mut log_index) = (BTreeMap::new(), Some(page.log_index));
+    loop {
+        let (page_index, next_after) = (page.log_index, page.items.last().filter(|_| page.more).map(|last| last.name));
+        stocks.extend(by_name(page));
+        while let Some(index) = log_index.filter(|index| *index < page_index) {
+            match read_page(gateway, StocksChangedAfter(index)).await {
+                Ok((of, Some(changed))) if of == cluster => {
+                    log_index = Some(changed.log_index);
+                    stocks.extend(by_name(changed));
+                }
+                // The leader has just started, the cluster was restored, or stocks change faster than they can be read.
+                Ok(_) => return Err(no_answer()),
+                // A cluster without this query has no baskets either, and each stock on its own is current.
+                Err(error) if error.kind == ErrorKind::Upgrading => log_index = None,
+                Err(error) => return Err(error),
+            }
+        }
+        if gateway.cluster() != cluster {
             return Err(no_answer());
         }
-        more = page.more;
-        stocks.extend(page.items);
+        let Some(after) = next_after else { return Ok((StockList::all(stocks.values()), log_index, cluster)) };
+        (_, page) = read_page(gateway, StocksFrom { from: Bound::Excluded(after), limit: PAGE_STOCKS_MAX }).await?;
     }
-    let data: Vec<StockView> = stocks.iter().map(StockView::from).collect();
-    let body = json_line(&Data { data }).into();
-    Ok(StockList { body, log_index, cluster, stale: false })
 }
 
 /// Reads stocks by name from the leader, with the log index at which they were current and their cluster.

@@ -490,6 +490,7 @@ impl World {
             Query::Basket(query) => query.encode_output(&None),
             Query::Holds(query) => query.encode_output(&Page::new([], query.limit, self.log_index)),
             Query::Positions(query) => query.encode_output(&Page::new([], query.limit, self.log_index)),
+            Query::Changed(query) => query.encode_output(&None),
             Query::Order(query) => query.encode_output(&orders.find(|order| order.number == query.0)),
             Query::Newest(query) => query.encode_output(&orders.next_back()),
             Query::Outcome(query) => {

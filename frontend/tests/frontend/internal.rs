@@ -11,7 +11,7 @@ async fn an_operator_can_drop_a_stock() {
     let drop = |name: &str| send(bazaar.client.post(format!("http://{}/invalidation/{name}", bazaar.internal)));
     assert_eq!(drop("GameStart").await.json(), json!({"data": {"name": "GameStart", "dropped": true}}));
     assert_eq!(drop("GameStart").await.json(), json!({"data": {"name": "GameStart", "dropped": false}}));
-    assert_eq!(drop("no%20name").await.status, 400);
+    assert_eq!(drop("no%23name").await.status, 400);
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ async fn a_flat_stock() {
     let found = bazaar.get("/stocks?stock_name=GameStart").await;
     let expected = r#"{"stock_name":"GameStart","price":15.99,"trade_volume":0,"quantity":100}"#;
     assert_eq!(plain(&found), (200, expected));
-    for name in ["Nobody", "", "no%20name"] {
+    for name in ["Nobody", "", "no%23name"] {
         let missing = bazaar.get(&format!("/stocks?stock_name={name}")).await;
         assert_eq!(plain(&missing), (404, r#"{"error":{"code":404,"message":"Stock not found"}}"#));
     }

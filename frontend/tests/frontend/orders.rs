@@ -67,7 +67,7 @@ async fn the_orders_of_one_stock_can_be_read_page_by_page() {
         after = page["next_after"].clone();
     }
     assert_eq!(numbers, [1, 2, 3, 5]);
-    for query in ["name=no%20name", "nmae=BoarCo", "stock_name=BoarCo"] {
+    for query in ["name=no%23name", "nmae=BoarCo", "stock_name=BoarCo"] {
         let answer = bazaar.get(&format!("/orders?{query}")).await;
         assert_eq!((answer.status, answer.kind().as_str()), (400, "invalid_request"), "{query}");
     }

@@ -242,3 +242,13 @@ async fn an_answer_older_than_an_invalidation_is_returned_but_not_cached() {
     assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "miss");
     assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "hit");
 }
+
+#[tokio::test]
+async fn during_an_upgrade_the_catalog_gets_no_name_that_it_may_not_know() {
+    let bazaar = start("", 60_000).await;
+    bazaar.shared.world().cluster_version = 4;
+    bazaar.until_ready().await;
+    assert_eq!(bazaar.get("/stocks/BRK/A").await.kind(), "upgrading");
+    assert_eq!(bazaar.get("/stocks?stock_name=BRK/A").await.status, 404);
+    assert_eq!(bazaar.shared.fetches(), 0);
+}

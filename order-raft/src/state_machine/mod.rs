@@ -55,6 +55,8 @@ const IN_USE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const UNWRITTEN_OUTCOMES_MAX: usize = 512;
 /// Orders, stocks and other rows. One basket can make thousands.
 const UNWRITTEN_ROWS_MAX: usize = 8_192;
+/// A query for changed stocks ends with the entry that reaches this number of changes.
+const QUERY_CHANGES_MAX: usize = 16_384;
 
 /// A replica's state at one log entry, in the form in which replicas compare it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -298,6 +300,14 @@ impl State {
                 // Apply goes on during this read. The page must not show more than its log index says.
                 orders.retain(|order| order.log_index <= log_index);
                 Ok((query.encode_output(&Page::new(orders, query.limit, log_index)), log_index))
+            }
+            Query::Changed(query) => {
+                let page =
+                    self.recent_after(query.0, QUERY_CHANGES_MAX).map(|RecentRange { through, changes, .. }| {
+                        let items = changes.into_iter().map(|change| change.stock).collect();
+                        Page { items, more: through < log_index, log_index: through }
+                    });
+                Ok((query.encode_output(&page), page.map_or(0, |page| page.log_index)))
             }
             Query::Stocks(query) => {
                 let inner = self.inner();

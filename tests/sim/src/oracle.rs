@@ -189,7 +189,7 @@ impl Oracle {
     fn read(&mut self, read: &Query, before: Before, answer: &QueryResult) -> Verdict {
         let corrupt = |error: bazaar_domain::ApiError| Violation(error.message);
         match read {
-            Query::Find(_) | Query::Basket(_) | Query::Holds(_) | Query::Positions(_) => {
+            Query::Find(_) | Query::Basket(_) | Query::Holds(_) | Query::Positions(_) | Query::Changed(_) => {
                 unreachable!("no test sends these")
             }
             Query::Stocks(query) => {

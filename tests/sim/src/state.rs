@@ -129,7 +129,7 @@ impl Applied {
                 let orders = (query.after + 1..).map_while(|number| self.order(number));
                 (query.encode_output(&Page::new(orders, query.limit, index)), index)
             }
-            Query::Find(_) | Query::Basket(_) | Query::Holds(_) | Query::Positions(_) => {
+            Query::Find(_) | Query::Basket(_) | Query::Holds(_) | Query::Positions(_) | Query::Changed(_) => {
                 unreachable!("no simulated client sends {read:?}")
             }
             Query::Stocks(query) => {

@@ -37,7 +37,7 @@ fn stock(text: &str, quantity: u64, version: u64) -> Stock {
 /// A ledger with A and B at log index 10.
 fn ledger() -> Ledger {
     let stocks = [stock("A", 100, 1), stock("B", 100, 1)].map(|stock| (stock.name, stock));
-    let copy = InventoryCopy { cluster_id: Some("c1".into()), applied: 10, stocks: HashMap::from(stocks) };
+    let copy = InventoryCopy { cluster_id: Some("c1".into()), applied: 10, stocks: BTreeMap::from(stocks) };
     Ledger::new(INCARNATION, LeaseConfig::default(), copy, MonotonicTime::ZERO)
 }
 
@@ -311,7 +311,7 @@ fn frontends_over_the_limit_get_no_lease() {
 fn a_snapshot_invalidates_and_replaces_all_stocks() {
     let mut ledger = leased_ledger(2_000);
     ledger.subscribe(&request(1, 1), at(2_000));
-    let whole = HashMap::from([(name("A"), stock("A", 7, 9))]);
+    let whole = BTreeMap::from([(name("A"), stock("A", 7, 9))]);
     let change = Change { cluster_id: "c1".into(), through: 20, update: StockUpdate::All(whole) };
     let sends = ledger.begin(change, at(2_000));
     assert_eq!(sends[0].batch.stocks, InvalidatedStocks::All);

@@ -196,6 +196,6 @@ impl<'a> OwnStocks<'a> {
 
     async fn change(&self, name: StockName, change: ListingChange) -> Attempted<ChangeReceipt> {
         let listing = Listing { key: fresh_key(), name, change };
-        retrying(RETRY_BUDGET, || change_stock(self.context.frontend.caller(), &self.catalog, &listing)).await
+        retrying(RETRY_BUDGET, || change_stock(self.context.frontend.caller(), &self.catalog, &listing, None)).await
     }
 }

@@ -77,6 +77,11 @@ pub enum ListingRequest {
         quantity: u64,
         #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
         max_quantity: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        sellers: Option<Sellers>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        max_per_account: Option<u64>,
     },
     Reprice {
         key: Option<IdempotencyKey>,
@@ -93,6 +98,36 @@ pub enum ListingRequest {
     Remove {
         key: Option<IdempotencyKey>,
         name: StockName,
+    },
+    /// Subtracts from the quantity. Held units stay reserved.
+    Lower {
+        key: Option<IdempotencyKey>,
+        name: StockName,
+        #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        quantity: u64,
+        /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+        #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
+        version: Option<u64>,
+    },
+    /// Changes the given fields together. Null removes a maximum.
+    Set {
+        key: Option<IdempotencyKey>,
+        name: StockName,
+        #[schema(value_type = Option<RequestedPrice>)]
+        price: Option<Cents>,
+        /// What can be bought now, without held units.
+        #[schema(maximum = 1_000_000_000_000_000_u64)]
+        quantity: Option<u64>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<u64>, minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        max_quantity: Option<Option<u64>>,
+        sellers: Option<Sellers>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<u64>, minimum = 1, maximum = 1_000_000_000_000_000_u64)]
+        max_per_account: Option<Option<u64>>,
+        /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+        #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
+        version: Option<u64>,
     },
 }
 

@@ -7,6 +7,7 @@ pub mod heartbeats;
 pub mod leases;
 pub mod position;
 pub mod schemas;
+pub mod stock_list;
 
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};

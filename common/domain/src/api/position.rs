@@ -4,6 +4,9 @@ use std::{fmt, str::FromStr, sync::Arc};
 
 use crate::{api::RESTORED_CLUSTER, values::InvalidValue};
 
+/// Replaces a required version of another cluster. Versions start at 1, so the leader rejects the operation.
+pub const NO_VERSION: u64 = 0;
+
 /// An order number or a stock's version that a client holds. After a restore, the same number can mean another order or
 /// another price. Written `7@CLUSTER`, or `7` if the cluster is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,7 +12,7 @@ impl PartialSchema for StockName {
     fn schema() -> RefOr<Schema> {
         ObjectBuilder::new()
             .schema_type(Type::String)
-            .description(Some("The name of a stock."))
+            .description(Some("The name of a stock. It must not contain `../`."))
             .pattern(Some("^[A-Za-z0-9._^/$+=:@&-]+( +[A-Za-z0-9._^/$+=:@&-]+)*$"))
             .min_length(Some(1))
             .max_length(Some(STOCK_NAME_BYTES_MAX))

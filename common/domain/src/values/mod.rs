@@ -1,5 +1,6 @@
 //! Small value types that validate themselves.
 
+pub mod escape;
 pub mod monotonic_time;
 mod names;
 mod total;

@@ -30,6 +30,10 @@ impl StockName {
         if !(1..=STOCK_NAME_BYTES_MAX).contains(&text.len()) || is_padded || !text.bytes().all(allowed) {
             return Err(InvalidValue("stock name must be 1 to 64 letters, digits, inner spaces or ._-^/$+=:@&".into()));
         }
+        // Proxies such as nginx decode a path and reject it if it climbs above the root.
+        if text.as_bytes().windows(3).any(|part| part == b"../") {
+            return Err(InvalidValue("stock name must not contain '../'".into()));
+        }
         let mut bytes = [0; STOCK_NAME_BYTES_MAX];
         bytes[..text.len()].copy_from_slice(text.as_bytes());
         Ok(Self { len: u8::try_from(text.len()).expect("checked: at most 64"), bytes })
@@ -45,6 +49,15 @@ impl StockName {
 
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.len)]
+    }
+
+    /// Fails if no new stock may get this name. HTTP clients remove `.` and `..` from paths, so they could not look such a
+    /// stock up. [`Self::new`] accepts these names, because existing data can contain them.
+    pub fn check_listable(&self) -> Result<(), InvalidValue> {
+        if self.as_bytes().iter().any(u8::is_ascii_alphanumeric) {
+            return Ok(());
+        }
+        Err(InvalidValue(format!("the name of a new stock must contain a letter or a digit, got '{self}'")))
     }
 
     /// The cluster version from which every process can decode this name.

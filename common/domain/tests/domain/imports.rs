@@ -1,13 +1,23 @@
 //! CSV files of spreadsheets and shops.
 
-use bazaar_domain::config::stocks_file::{import_stocks, parse_stocks};
+use bazaar_domain::{
+    config::{
+        ConfigError,
+        stocks_file::{self, Import, Purpose, parse_stocks},
+    },
+    operation::Update,
+};
 use proptest::prelude::*;
+
+fn import_stocks(file: &[u8], renamed: &[(String, String)]) -> Result<Import, ConfigError> {
+    stocks_file::import_stocks(file, renamed, Purpose::Add)
+}
 
 /// The notes about a file, which must have the one stock below.
 fn notes(file: impl AsRef<[u8]>) -> String {
     let shown = String::from_utf8_lossy(file.as_ref());
     let import = import_stocks(file.as_ref(), &[]).unwrap_or_else(|error| panic!("{shown:?}: {error}"));
-    assert_eq!(import.stocks, parse_stocks("name,price,quantity\n007,1234.5,2000").unwrap(), "{shown:?}");
+    assert_eq!(import.stocks, import_stocks(b"name,price,quantity\n007,1234.5,2000", &[]).unwrap().stocks, "{shown:?}");
     import.notes.join("; ")
 }
 
@@ -89,4 +99,24 @@ fn rows_of_an_export_that_are_no_articles_are_skipped_and_named() {
     assert_eq!(import.stocks.len(), 1);
     assert_eq!(import.notes[1], "skipped lines with neither a price nor a quantity: 2, 4");
     import_stocks(b"name,price,quantity\nA,1,1\nB,,", &[]).unwrap_err();
+}
+
+#[test]
+fn rules_are_read_from_both_formats_and_hints_can_be_pasted() {
+    let toml = "[[stock]]\nname = '-$A'\nprice = 1\nquantity = 9\nsellers = 'owners'\nmax_per_account = 2";
+    let stocks = parse_stocks(toml).unwrap();
+    assert_eq!(parse_stocks("name,price,quantity,Sellers,Max per account\n-$A,1,9,Owners,2.0").unwrap(), stocks);
+    let command = "bazaar stocks add --price 1.00 --quantity 9 --sellers owners --max-per-account 2 -- '-$A'";
+    assert_eq!(stocks[0].command_line(), command);
+    parse_stocks(&toml.replace("owners", "owner")).unwrap_err();
+    parse_stocks(&toml.replace('2', "0")).unwrap_err();
+    import_stocks(b"name,price,quantity,Max Qty\nA,1,9,5", &[("max_per_account".into(), "max qty".into())]).unwrap();
+}
+
+#[test]
+fn an_update_has_only_the_values_in_the_file() {
+    let read = |file: &str| stocks_file::import_stocks(file.as_bytes(), &[], Purpose::Update);
+    let row = read("name,max_quantity,max_per_account\nA,none,").unwrap().stocks[0];
+    assert_eq!((row.values, row.to_list()), (Update { max_quantity: Some(None), ..Update::default() }, None));
+    assert!(read("name,prise\nA,1").unwrap_err().to_string().contains("lacks a price, a quantity or a rule"));
 }

@@ -245,13 +245,13 @@ fn stocks_are_the_same_in_toml_and_in_csv() {
 #[test]
 fn every_fault_in_a_file_with_stocks_is_named_with_its_line() {
     let error = |text: &str| parse_stocks(text).unwrap_err().to_string();
-    let toml = "[[stock]]\nname = \"A B\"\nprice = 1.005\nquantity = -1\n[[stock]]\nname = \"A\"\ncolour = true\nquantity = 5\n";
+    let toml = "[[stock]]\nname = \"A#B\"\nprice = 1.005\nquantity = -1\n[[stock]]\nname = \"A\"\ncolour = true\nquantity = 5\n";
     let expected = [
-        "line 2: stock name must be 1 to 32 letters, digits, '.', '_' or '-', got \"A B\"",
+        "line 2: stock name must be 1 to 64 letters, digits, inner spaces or ._-^/$+=:@&, got \"A#B\"",
         "line 3: price must be from 0 to 1000000000, with at most two decimals, got \"1.005\"",
         "line 4: expected a whole number from 0 to 1000000000000000, got \"-1\"",
         "line 5: price is missing",
-        "line 7: unknown field \"colour\", expected one of name, price, quantity, max_quantity",
+        "line 7: unknown field \"colour\", expected one of name, price, quantity, max_quantity, sellers, max_per_account",
     ];
     assert_eq!(error(toml), expected.join("; "));
     let csv = "name,price,quantity,max_quantity\nA,1,1,\nB,1,1\nA,2,1,0\nC,free,7,5\nD,1,7,5\nA,2,1,\n";

@@ -13,7 +13,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::{ReplicaId, StockName};
+use bazaar_domain::{ReplicaId, StockName, values::escape::shell_word};
 use clap::Args;
 use futures::future::join_all;
 use serde::Serialize;
@@ -24,7 +24,7 @@ use crate::{
     api::admin::{Replica, must_be_permitted, wait_healthy},
     context::{CONFIG_DEFAULT, Context},
     load::record::Record,
-    local_cluster::{LocalArgs, LocalCluster, Name, Verb, fault_guard::FaultGuard, quoted},
+    local_cluster::{LocalArgs, LocalCluster, Name, Verb, fault_guard::FaultGuard},
     output::{
         Report,
         exit::{CliError, Exit},
@@ -157,25 +157,40 @@ impl Tour<'_> {
     /// The command line that a user would type for this cluster.
     fn command_line(&self, arguments: &[&str]) -> String {
         let config = self.context.config_path();
-        let mut words: Vec<String> = ["bazaar"].iter().chain(arguments).map(|word| quoted(word)).collect();
+        let (arguments, last) = Self::split(arguments);
+        let mut words: Vec<String> = ["bazaar"].iter().chain(&arguments).map(|word| shell_word(word)).collect();
         if config != Path::new(CONFIG_DEFAULT) {
-            words.extend(["--config".to_owned(), quoted(&config.to_string_lossy())]);
+            words.extend(["--config".to_owned(), shell_word(&config.to_string_lossy())]);
         }
         if !self.context.is_default_url {
-            words.extend(["--url".to_owned(), quoted(self.context.frontend.url())]);
+            words.extend(["--url".to_owned(), shell_word(self.context.frontend.url())]);
         }
+        words.extend(last.into_iter().map(shell_word));
         words.join(" ")
+    }
+
+    /// Splits off the words that must follow all flags, because the name of the stock looks like a flag.
+    fn split<'w>(arguments: &[&'w str]) -> (Vec<&'w str>, Vec<&'w str>) {
+        match *arguments {
+            [verb @ ("lookup" | "buy"), name, ref rest @ ..] if name.starts_with('-') => {
+                let (values, flags) = rest.split_at(rest.iter().take_while(|word| !word.starts_with('-')).count());
+                ([&[verb], flags].concat(), [&["--", name], values].concat())
+            }
+            _ => (arguments.to_vec(), Vec::new()),
+        }
     }
 
     /// Runs a `bazaar` command and prints its output. Returns the exit code.
     async fn bazaar(&self, arguments: &[&str]) -> Result<i32> {
         self.console.command(&self.command_line(arguments));
+        let (arguments, last) = Self::split(arguments);
         let program = std::env::current_exe().context("cannot find the path of this program")?;
         let colour = if self.context.printer.colour { "always" } else { "never" };
         let output = Command::new(program)
             .args(arguments)
             .args(["--url", self.context.frontend.url(), "--output", "table", "--color", colour, "--config"])
             .arg(self.context.config_path())
+            .args(last)
             .envs(self.context.frontend.access().variables())
             // Ctrl-C must only reach the tour itself, which then restores the cluster.
             .process_group(0)

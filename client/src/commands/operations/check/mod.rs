@@ -192,7 +192,7 @@ async fn read_stocks(frontend: &Frontend, catalog: &Address, reachable: &[Replic
             .await;
     StockCopies {
         replicas,
-        catalog: catalog.map_err(|failure| failure.to_string()),
+        catalog: catalog.map(|(stocks, _)| stocks).map_err(|failure| failure.to_string()),
         frontend: frontend.map_err(|failure| failure.to_string()),
     }
 }

@@ -192,7 +192,7 @@ impl Report for SetupReport {
 }
 
 fn quoted(path: &Path) -> String {
-    crate::local_cluster::quoted(&path.to_string_lossy())
+    bazaar_domain::values::escape::shell_word(&path.to_string_lossy())
 }
 
 #[cfg(test)]

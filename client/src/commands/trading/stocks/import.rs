@@ -1,22 +1,26 @@
 //! `bazaar stocks import`.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     fs,
     io::{self, Read},
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
 use anyhow::{Context as _, Result, bail};
 use bazaar_domain::{
-    Address, Cents, ErrorKind, Listing, ListingChange, StockName,
+    Address, Cents, ErrorKind, Listing, ListingChange, Stock, StockName,
+    api::StockView,
     config::{
         ReadConsistency,
-        stocks_file::{FIELDS, Import, import_stocks},
+        stocks_file::{FIELDS, Import, Purpose, Row, import_stocks},
     },
+    inventory::decide_listing,
+    operation::{QuantityChange, Update},
 };
 use bazaar_service::Caller;
+use clap::Args;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
@@ -30,7 +34,7 @@ use crate::{
     context::Context,
     output::{
         Report, counted,
-        exit::{CliError, Exit, Failure},
+        exit::{CliError, Exit},
         terminal::print_note,
     },
 };
@@ -39,13 +43,32 @@ pub(super) const EXAMPLES: &str = "\
 Examples:
   bazaar stocks import stocks.csv
   bazaar stocks import export.csv --column name=SKU --column quantity=Stock
+  bazaar stocks import prices.csv --update --dry-run
   bazaar stocks import config/stocks.toml
   bazaar stocks import - --output json
 
-A CSV file needs a header with the columns name, price and quantity; max_quantity is optional. Other columns are ignored,
-and named; '--column max_quantity=' also ignores one that looks like a maximum.
+A CSV file needs a header with the columns name, price and quantity; max_quantity, sellers and max_per_account are
+optional. Other columns are ignored, and named; '--column max_quantity=' ignores an optional one.
 Numbers can be formatted like 1,234.50 or 1.234,50, but are never rounded. The whole file is checked before
-anything changes. After an interruption, run the command again: it continues.";
+anything changes. After an interruption, run the command again: it continues.
+
+With --update, existing stocks need only a name. Missing columns and empty cells change nothing; 'none' removes a
+maximum. If a stock is traded during the import, its quantity is not overwritten: it is named, and the exit code is 5.";
+
+#[derive(Debug, Args)]
+pub(super) struct ImportArgs {
+    /// TOML file like config/stocks.toml, or CSV with a header; '-' for standard input.
+    file: PathBuf,
+    /// Read a field from a CSV column with another name. Can be repeated.
+    #[arg(long, value_name = "FIELD=COLUMN", value_parser = parse_column)]
+    column: Vec<(String, String)>,
+    /// Also give existing stocks the values in the file.
+    #[arg(long)]
+    update: bool,
+    /// Show what would change, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
 
 /// The leader combines changes that arrive together.
 const CHANGES_AT_ONCE: usize = 64;
@@ -56,15 +79,22 @@ const NAMES_SHOWN_MAX: usize = 10;
 
 #[derive(Debug, Default, Serialize)]
 struct ImportReport {
+    dry_run: bool,
     added: Vec<StockName>,
-    /// The stocks that existed before.
+    /// The old and the new values of each stock.
+    updated: BTreeMap<StockName, Vec<String>>,
+    /// The reason for each stock.
+    rejected: BTreeMap<StockName, String>,
+    /// The other stocks that existed before.
     unchanged: Vec<StockName>,
     /// Those of them that have another price in the file.
     other_prices: Vec<OtherPrice>,
     /// Those that have another quantity in the file.
     other_quantities: Vec<StockName>,
-    /// Those that have a maximum in the file. It cannot be compared, because lookups do not show it.
+    /// Those that have another `max_quantity` in the file.
     unapplied_max_quantities: Vec<StockName>,
+    /// Those that have other `sellers` or another `max_per_account` in the file.
+    other_rules: Vec<StockName>,
     /// What was ignored or interpreted in the file.
     notes: Vec<String>,
 }
@@ -78,23 +108,26 @@ struct OtherPrice {
 
 impl Report for ImportReport {
     fn to_text(&self, _colour: bool) -> String {
-        let mut lines = Vec::new();
+        let updates = self.updated.iter().map(|(name, values)| format!("{name}: {}", values.join(", ")));
+        let mut lines: Vec<String> = updates.collect();
         for (what, stocks) in [
-            ("added", &self.added),
+            (if self.dry_run { "would add" } else { "added" }, &self.added),
+            (if self.dry_run { "would update" } else { "updated" }, &self.updated.keys().copied().collect()),
             ("already listed and not changed:", &self.unchanged),
             ("another quantity in the file, not applied:", &self.other_quantities),
             ("max_quantity in the file, not applied:", &self.unapplied_max_quantities),
+            ("other rules in the file, not applied:", &self.other_rules),
         ] {
             if !stocks.is_empty() {
                 lines.push(format!("{what} {}", named(stocks)));
             }
         }
-        lines.extend(self.other_prices.iter().map(|OtherPrice { name, price, price_in_file }| {
-            format!(
-                "{name} costs {price}, but {price_in_file} in the file; to change it, run: bazaar stocks reprice {name} \
-                 {price_in_file}"
-            )
-        }));
+        for &OtherPrice { name, price, price_in_file } in &self.other_prices {
+            let reprice = Listing { key: fresh_key(), name, change: ListingChange::Reprice { price: price_in_file } };
+            let command = reprice.command_line();
+            lines.push(format!("{name} costs {price}, but {price_in_file} in the file; to change it, run: {command}"));
+        }
+        lines.extend(self.rejected.iter().map(|(name, reason)| format!("cannot import {name}: {reason}")));
         lines.join("\n")
     }
 }
@@ -108,77 +141,146 @@ fn named(stocks: &[StockName]) -> String {
 }
 
 /// Parses a value of `--column`.
-pub(super) fn parse_column(text: &str) -> Result<(String, String), String> {
+fn parse_column(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((field, column)) if FIELDS.contains(&field) => Ok((field.into(), column.into())),
         _ => Err(format!("expected FIELD=COLUMN, where FIELD is one of {}", FIELDS.join(", "))),
     }
 }
 
-pub(super) async fn run(context: &Context, file: &Path, columns: &[(String, String)]) -> Result<()> {
-    let shown = file.display();
+pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
+    let (file, shown) = (&args.file, args.file.display());
     let bytes = if file == Path::new("-") { io::stdin().lock().bytes().collect() } else { fs::read(file) };
     let bytes = bytes.with_context(|| format!("cannot read {shown}"))?;
-    let Import { stocks, notes } = import_stocks(&bytes, columns).map_err(|faults| {
-        CliError::new(Exit::Usage, format!("cannot import {shown}, so nothing was changed: {faults}"))
-    })?;
+    let purpose = if args.update { Purpose::Update } else { Purpose::Add };
+    let invalid =
+        |faults| CliError::new(Exit::Usage, format!("cannot import {shown}, so nothing was changed: {faults}"));
+    let Import { mut stocks, notes } =
+        import_stocks(&bytes, &args.column, purpose).map_err(|error| invalid(error.to_string()))?;
     // Before the first change, so that the user also sees them if the import ends early.
     notes.iter().for_each(|note| print_note(note));
+    stocks.sort_unstable_by_key(|row| row.name);
+
     let (caller, catalog) = (context.frontend.caller(), context.cluster()?.catalog.service);
-    let work = import(caller, &catalog, stocks);
-    let report = context.printer.wait_for("all stocks to be added", work).await?;
-    context.printer.print(&ImportReport { notes, ..report });
-    Ok(())
+    let existing =
+        context.printer.wait_for("the stocks", catalog_stocks(caller, &catalog, ReadConsistency::Strong)).await;
+    let (existing, cluster) = existing.map_err(|failure| catalog_error(&caller.url(&catalog, ""), &failure))?;
+    let existing: HashMap<_, _> = existing.into_iter().map(|stock| (stock.name, stock)).collect();
+    let mut report = ImportReport { dry_run: args.dry_run, notes, ..ImportReport::default() };
+    let mut changes = Vec::new();
+    for row in &stocks {
+        match report.plan(row, existing.get(&row.name), purpose) {
+            Ok(change) => changes.extend(change),
+            Err(reason) => drop(report.rejected.insert(row.name, reason.to_string())),
+        }
+    }
+    if !args.dry_run {
+        if let Some((name, reason)) = report.rejected.first_key_value() {
+            bail!(invalid(format!("{name}: {reason}; --dry-run names all such stocks")));
+        }
+        let work = report.apply(caller, &catalog, cluster.as_deref(), changes);
+        context.printer.wait_for("all stocks to be imported", work).await?;
+    }
+    context.printer.print(&report);
+    let rejected = counted(report.rejected.len() as u64, "stock");
+    match (report.rejected.is_empty(), args.dry_run) {
+        (true, _) => Ok(()),
+        (false, true) => bail!(invalid(format!("correct {rejected} first"))),
+        (false, false) => {
+            let next = "compare with 'bazaar stocks', then use 'bazaar stocks set'";
+            bail!(CliError::new(Exit::Refused, format!("{rejected} changed meanwhile and kept all values; {next}")))
+        }
+    }
 }
 
-async fn import(caller: &Caller, catalog: &Address, stocks: Vec<Listing>) -> Result<ImportReport> {
-    let url = caller.url(catalog, "");
-    let existing = catalog_stocks(caller, catalog, ReadConsistency::Strong)
-        .await
-        .map_err(|failure| catalog_error(&url, &failure))?;
-    let existing: HashMap<_, _> = existing.into_iter().map(|stock| (stock.name, stock)).collect();
-    let mut report = ImportReport::default();
-    let mut new = Vec::new();
-    for listing in stocks {
-        let Some(stock) = existing.get(&listing.name) else {
-            // The key in the file belongs to the first start.
-            new.push(Listing { key: fresh_key(), ..listing });
-            continue;
+impl ImportReport {
+    /// Returns the change that a row needs, if any, and records it. Fails if the change would be rejected.
+    fn plan(&mut self, row: &Row, existing: Option<&StockView>, purpose: Purpose) -> Result<Option<Listing>> {
+        let (key, name) = (fresh_key(), row.name);
+        let Some(stock) = existing else {
+            name.check_listable()?;
+            let change = row.to_list().context("a new stock needs a price and a quantity")?;
+            self.added.push(name);
+            return Ok(Some(Listing { key, name, change }));
         };
-        report.unchanged.push(listing.name);
-        let ListingChange::List { price, quantity, max_quantity } = listing.change else { continue };
-        if price != stock.price {
-            report.other_prices.push(OtherPrice { name: stock.name, price: stock.price, price_in_file: price });
+        let StockView { price, quantity, version, held, sellers, max_quantity, max_per_account, .. } = *stock;
+        let new_quantity = row.values.quantity.filter(|new| *new != QuantityChange::Set(quantity));
+        let update = Update {
+            price: row.values.price.filter(|new| *new != price),
+            quantity: new_quantity,
+            max_quantity: row.values.max_quantity.filter(|new| *new != max_quantity),
+            sellers: row.values.sellers.filter(|new| *new != sellers),
+            max_per_account: row.values.max_per_account.filter(|new| *new != max_per_account),
+            // A quantity would undo the trades since the read. Prices and rules must also reach a stock that is busy.
+            version: new_quantity.map(|_| version),
+        };
+        if purpose == Purpose::Add || update == Update::default() {
+            self.unchanged.push(name);
+            self.other_prices.extend(update.price.map(|price_in_file| OtherPrice { name, price, price_in_file }));
+            self.other_quantities.extend(update.quantity.map(|_| name));
+            self.unapplied_max_quantities.extend(update.max_quantity.map(|_| name));
+            self.other_rules.extend((update.sellers.is_some() || update.max_per_account.is_some()).then_some(name));
+            return Ok(None);
         }
-        if quantity != stock.quantity {
-            report.other_quantities.push(stock.name);
-        }
-        if max_quantity.is_some() {
-            report.unapplied_max_quantities.push(stock.name);
-        }
+        let listing = Listing { key, name, change: ListingChange::Update(update) };
+        let old = Stock { version, held, sellers, max_quantity, max_per_account, ..Stock::new(name, price, quantity) };
+        self.updated.insert(name, differences(&old, &decide_listing(Some(&old), 1, &listing)?));
+        Ok(Some(listing))
     }
-    let count = new.len();
-    let add = async |listing: Listing| {
-        let added = retrying(RETRY_BUDGET, || change_stock(caller, catalog, &listing)).await;
-        (listing.name, added.result)
+
+    /// Sends the planned changes, and corrects the report for stocks that have changed since the plan.
+    async fn apply(
+        &mut self,
+        caller: &Caller,
+        catalog: &Address,
+        cluster: Option<&str>,
+        changes: Vec<Listing>,
+    ) -> Result<()> {
+        use ErrorKind::{AlreadyListed, QuantityLimit, StockChanged, StockNotFound};
+
+        let count = changes.len();
+        let send = async |listing: Listing| {
+            let sent = retrying(RETRY_BUDGET, || change_stock(caller, catalog, &listing, cluster)).await;
+            (listing.name, sent.result)
+        };
+        let mut results = stream::iter(changes).map(send).buffer_unordered(CHANGES_AT_ONCE).enumerate();
+        while let Some((done, (name, result))) = results.next().await {
+            let Err(failure) = result else { continue };
+            match failure.kind() {
+                // Somebody else has just added it.
+                Some(AlreadyListed) => self.unchanged.push(name),
+                Some(StockChanged | StockNotFound | QuantityLimit) => {
+                    self.updated.remove(&name);
+                    self.rejected.insert(name, failure.to_string());
+                }
+                _ => {
+                    let why = catalog_error(&caller.url(catalog, ""), &failure);
+                    let message =
+                        format!("{name} failed after {done} of {count} stocks: {why}; run this again to continue");
+                    bail!(CliError::caused_by(&failure, message));
+                }
+            }
+        }
+        self.unchanged.sort_unstable();
+        self.added.retain(|name| self.unchanged.binary_search(name).is_err());
+        Ok(())
+    }
+}
+
+/// One text such as `price 9.99 -> 10.49` for each value that differs.
+fn differences(old: &Stock, new: &Stock) -> Vec<String> {
+    let maximum = |max: Option<u64>| max.map_or_else(|| "none".into(), |max| max.to_string());
+    // A count of the shelves includes held units, so the user must see that they come on top.
+    let held = if old.held > 0 { format!(" (and {} held)", old.held) } else { String::new() };
+    let values = |stock: &Stock| {
+        [
+            ("price", stock.price.to_string()),
+            ("quantity", format!("{}{held}", stock.quantity)),
+            ("max_quantity", maximum(stock.max_quantity)),
+            ("sellers", stock.sellers.to_string()),
+            ("max_per_account", maximum(stock.max_per_account)),
+        ]
     };
-    let mut added = stream::iter(new).map(add).buffer_unordered(CHANGES_AT_ONCE);
-    while let Some((name, result)) = added.next().await {
-        match result {
-            Ok(_) => report.added.push(name),
-            // Somebody else has just added it.
-            Err(Failure::Api(error)) if error.kind == ErrorKind::AlreadyListed => {
-                report.unchanged.push(name);
-            }
-            Err(failure) => {
-                let (done, why) = (report.added.len(), catalog_error(&url, &failure));
-                let message =
-                    format!("added {done} of {count} stocks, then {name} failed: {why}; run this again to continue");
-                bail!(CliError::caused_by(&failure, message));
-            }
-        }
-    }
-    report.added.sort_unstable();
-    report.unchanged.sort_unstable();
-    Ok(report)
+    let changed = values(old).into_iter().zip(values(new)).filter(|(old, new)| old != new);
+    changed.map(|((field, old), (_, new))| format!("{field} {old} -> {new}")).collect()
 }

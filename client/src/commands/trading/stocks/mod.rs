@@ -2,19 +2,21 @@
 
 mod import;
 
-use std::path::PathBuf;
-
 use anyhow::Result;
 use bazaar_domain::{
-    Cents, IdempotencyKey, Listing, ListingChange, StockName, api::StockView, limits::STOCK_QUANTITY_MAX,
+    Cents, IdempotencyKey, Listing, ListingChange, Position, Sellers, StockName,
+    api::{StockView, stock_list::StockPage},
+    config::stocks_file::{FIELDS, parse_maximum},
+    limits::{PAGE_STOCKS_MAX, STOCK_QUANTITY_MAX},
+    operation::{QuantityChange, Update},
 };
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
     api::{
         admin::change_stock,
-        frontend::{explained, sentence},
+        frontend::{Frontend, explained, sentence},
     },
     commands::trading::change::Change,
     context::Context,
@@ -32,11 +34,13 @@ Examples:
   bazaar stocks add NewCo --price 9.99 --quantity 500
   bazaar stocks reprice NewCo 10.49
   bazaar stocks restock NewCo 100
+  bazaar stocks lower NewCo 3
+  bazaar stocks set NewCo --sellers owners --max-per-account 2
   bazaar stocks remove NewCo
   bazaar stocks import stocks.csv
 
 Changes go to the catalog, at its address in the configuration. With TLS they need the operator's certificate, and if
-tokens are required, one with the scope admin.";
+tokens are required, one with the scope admin. A name that begins with '-' goes last, after '--'.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -48,13 +52,18 @@ pub struct StocksArgs {
 #[derive(Debug, Subcommand)]
 enum StocksCommand {
     /// List all stocks. This is the default.
-    #[command(after_help = "Examples:\n  bazaar stocks list")]
-    List,
+    #[command(after_help = "Examples:\n  bazaar stocks list\n  bazaar stocks list --prefix Game")]
+    List {
+        /// Only stocks whose names begin with this text. Case matters.
+        #[arg(long)]
+        prefix: Option<String>,
+    },
     /// Add a stock.
     #[command(after_help = "Examples:\n  bazaar stocks add NewCo --price 9.99 --quantity 500\n  \
-                            bazaar stocks add NewCo --price 9.99 --quantity 500 --max-quantity 1000")]
+                            bazaar stocks add Concert --price 49 --quantity 500 --sellers owners --max-per-account 2")]
     Add {
-        /// Name of the stock: 1 to 32 letters, digits, '.', '_' or '-'.
+        /// Name of the stock: 1 to 64 letters, digits, inner spaces or any of . _ - ^ / $ + = : @ &
+        #[arg(value_parser = |text: &str| StockName::new(text).and_then(|name| name.check_listable().map(|()| name)))]
         name: StockName,
         /// Price per unit, with at most two decimals.
         #[arg(long, allow_negative_numbers = true)]
@@ -62,9 +71,8 @@ enum StocksCommand {
         /// Quantity that clients can buy.
         #[arg(long, value_parser = clap::value_parser!(u64).range(..=STOCK_QUANTITY_MAX))]
         quantity: u64,
-        /// Sells that would raise the quantity above this are rejected [default: no maximum].
-        #[arg(long, value_name = "QUANTITY", value_parser = clap::value_parser!(u64).range(1..=STOCK_QUANTITY_MAX))]
-        max_quantity: Option<u64>,
+        #[command(flatten)]
+        rules: RuleArgs,
         #[command(flatten)]
         key: KeyArgs,
     },
@@ -91,7 +99,36 @@ enum StocksCommand {
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Remove a stock. Its orders stay, and it can be added again.
+    /// Subtract from the quantity of a stock. Held units stay reserved.
+    #[command(after_help = "Examples:\n  bazaar stocks lower NewCo 3")]
+    Lower {
+        /// Name of the stock.
+        name: StockName,
+        /// Quantity to subtract.
+        #[arg(value_parser = clap::value_parser!(u64).range(1..=STOCK_QUANTITY_MAX), allow_negative_numbers = true)]
+        quantity: u64,
+        #[command(flatten)]
+        update: UpdateArgs,
+    },
+    /// Set the price, the quantity or the rules of a stock, in one step.
+    #[command(after_help = "Examples:\n  bazaar stocks set NewCo --quantity 80 --if-version 12\n  \
+                            bazaar stocks set NewCo --sellers nobody --max-per-account none")]
+    #[command(group = ArgGroup::new("values").args(&FIELDS[1..]).required(true).multiple(true))]
+    Set {
+        /// Name of the stock.
+        name: StockName,
+        /// Price per unit, with at most two decimals.
+        #[arg(long, allow_negative_numbers = true)]
+        price: Option<Cents>,
+        /// Quantity that clients can buy now, without held units.
+        #[arg(long, value_parser = clap::value_parser!(u64).range(..=STOCK_QUANTITY_MAX), allow_negative_numbers = true)]
+        quantity: Option<u64>,
+        #[command(flatten)]
+        rules: RuleArgs,
+        #[command(flatten)]
+        update: UpdateArgs,
+    },
+    /// Remove a stock that has no open holds. Its orders stay, and it can be added again.
     #[command(after_help = "Examples:\n  bazaar stocks remove NewCo")]
     Remove {
         /// Name of the stock.
@@ -99,15 +136,34 @@ enum StocksCommand {
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Add all stocks of a file that do not exist yet. The others stay as they are.
+    /// Add all stocks of a file that do not exist yet, and with --update change the others.
     #[command(after_help = import::EXAMPLES)]
-    Import {
-        /// TOML file like config/stocks.toml, or CSV with a header; '-' for standard input.
-        file: PathBuf,
-        /// Read a field from a CSV column with another name. Can be repeated.
-        #[arg(long, value_name = "FIELD=COLUMN", value_parser = import::parse_column)]
-        column: Vec<(String, String)>,
-    },
+    Import(import::ImportArgs),
+}
+
+/// Without this alias, clap would take `Option<Option<u64>>` for a flag whose value can be left out.
+type Maximum = Option<u64>;
+
+#[derive(Debug, Args)]
+struct RuleArgs {
+    /// Limit of the quantity and the held units together, or 'none'. Sells beyond it are rejected.
+    #[arg(long, value_name = "QUANTITY", value_parser = parse_maximum)]
+    max_quantity: Option<Maximum>,
+    /// Who may sell: 'anyone' (the default of a new stock), 'owners' or 'nobody'.
+    #[arg(long)]
+    sellers: Option<Sellers>,
+    /// The most that one account may own and hold together, or 'none'.
+    #[arg(long, value_name = "QUANTITY", value_parser = parse_maximum)]
+    max_per_account: Option<Maximum>,
+}
+
+#[derive(Debug, Args)]
+struct UpdateArgs {
+    /// Change nothing unless the stock still has this version. A restored cluster needs VERSION@CLUSTER.
+    #[arg(long, value_name = "VERSION")]
+    if_version: Option<Position>,
+    #[command(flatten)]
+    key: KeyArgs,
 }
 
 #[derive(Debug, Args)]
@@ -129,10 +185,16 @@ impl Report for StocksReport {
 }
 
 pub(super) fn stocks_table<'a>(stocks: impl IntoIterator<Item = &'a StockView>, colour: bool) -> String {
-    let mut rows = table(&["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION"], colour);
-    for StockView { name, price, quantity, trade_volume, version, .. } in stocks {
-        let numbers = [*quantity, *trade_volume, *version].map(|number| number.to_string());
-        rows.add_row([name.to_string(), price.to_string()].into_iter().chain(numbers));
+    let mut rows = table(&["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION", "HELD", "RULES"], colour);
+    for stock in stocks {
+        let numbers = [stock.quantity, stock.trade_volume, stock.version, stock.held].map(|number| number.to_string());
+        let rules = [
+            (stock.sellers != Sellers::Anyone).then(|| format!("sellers={}", stock.sellers)),
+            stock.max_per_account.map(|max| format!("max_per_account={max}")),
+            stock.max_quantity.map(|max| format!("max_quantity={max}")),
+        ];
+        let rules = rules.into_iter().flatten().collect::<Vec<_>>().join(" ");
+        rows.add_row([stock.name.to_string(), stock.price.to_string()].into_iter().chain(numbers).chain([rules]));
     }
     table_text(&rows)
 }
@@ -154,11 +216,27 @@ impl Report for ChangeReport {
 }
 
 pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
+    let mut cluster = None;
+    let mut conditional = |name, values, UpdateArgs { if_version, key }| {
+        let version = if_version.as_ref().map(|version| version.number);
+        cluster = if_version.and_then(|version| version.cluster);
+        (name, ListingChange::Update(Update { version, ..values }), key)
+    };
     let (name, change, KeyArgs { key }) = match args.command {
-        None | Some(StocksCommand::List) => return list(context).await,
-        Some(StocksCommand::Import { file, column }) => return import::run(context, &file, &column).await,
-        Some(StocksCommand::Add { name, price, quantity, max_quantity, key }) => {
-            (name, ListingChange::List { price, quantity, max_quantity }, key)
+        None => return list(context, None).await,
+        Some(StocksCommand::List { prefix }) => return list(context, prefix).await,
+        Some(StocksCommand::Import(args)) => return import::run(context, &args).await,
+        Some(StocksCommand::Add { name, price, quantity, rules, key }) => {
+            let (max, max_each) = (rules.max_quantity.flatten(), rules.max_per_account.flatten());
+            (name, ListingChange::list(price, quantity, max, rules.sellers.unwrap_or_default(), max_each), key)
+        }
+        Some(StocksCommand::Lower { name, quantity, update }) => {
+            conditional(name, Update { quantity: Some(QuantityChange::Lower(quantity)), ..Update::default() }, update)
+        }
+        Some(StocksCommand::Set { name, price, quantity, rules, update }) => {
+            let RuleArgs { max_quantity, sellers, max_per_account } = rules;
+            let quantity = quantity.map(QuantityChange::Set);
+            conditional(name, Update { price, quantity, max_quantity, sellers, max_per_account, version: None }, update)
         }
         Some(StocksCommand::Reprice { name, price, key }) => (name, ListingChange::Reprice { price }, key),
         Some(StocksCommand::Restock { name, quantity, key }) => (name, ListingChange::Restock { quantity }, key),
@@ -168,26 +246,42 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
     let listing = Listing { key: keyed.key.clone(), name, change };
     let (caller, catalog) = (context.frontend.caller(), context.cluster()?.catalog.service);
     let url = caller.url(&catalog, "");
-    let request = change_stock(caller, &catalog, &listing);
+    let request = change_stock(caller, &catalog, &listing, cluster.as_deref());
     let explain = |url: &str, failure: &Failure| catalog_error(url, failure).to_string();
     let changed = keyed.send(context.printer, &mut Signals::handle()?, &url, request, explain).await?;
     let done = match listing.change {
-        ListingChange::List { price, quantity, .. } => format!("added {name}: {quantity} at {price}"),
+        ListingChange::List { price, quantity, .. } | ListingChange::ListWithRules { price, quantity, .. } => {
+            format!("added {name}: {quantity} at {price}")
+        }
         ListingChange::Reprice { price } => format!("repriced {name} to {price}"),
         ListingChange::Restock { quantity } => format!("restocked {name} with {quantity}"),
-        ListingChange::ListWithRules { .. } | ListingChange::Update(_) => unreachable!("no command makes these"),
         ListingChange::Remove => format!("removed {name}"),
+        ListingChange::Update(Update { quantity: Some(QuantityChange::Lower(by)), .. }) => {
+            format!("lowered {name} by {by}")
+        }
+        ListingChange::Update(_) => format!("updated {name} to version {}", changed.stock_version),
     };
     let (stock_version, replayed) = (changed.stock_version, changed.replayed);
     context.printer.print(&ChangeReport { done, name, stock_version, key: listing.key, replayed });
     keyed.check_printed()
 }
 
-async fn list(context: &Context) -> Result<()> {
-    let stocks = context.wait_for(context.frontend.stocks()).await;
+async fn list(context: &Context, prefix: Option<String>) -> Result<()> {
+    let stocks = context.wait_for(read_stocks(&context.frontend, prefix)).await;
     let stocks = stocks.map_err(|failure| explained(&context.frontend, &failure))?;
     context.printer.print(&StocksReport { stocks });
     Ok(())
+}
+
+async fn read_stocks(frontend: &Frontend, prefix: Option<String>) -> Result<Vec<StockView>, Failure> {
+    let Some(prefix) = prefix else { return frontend.stocks().await };
+    let page = StockPage { after: None, limit: PAGE_STOCKS_MAX, prefix };
+    let first = frontend.stock_page(&page).await?;
+    if first.next_after.flatten().is_none() {
+        return Ok(first.data);
+    }
+    // Several pages have different log indexes, so together they could show half a basket.
+    Ok(frontend.stocks().await?.into_iter().filter(|stock| stock.name.as_str().starts_with(&page.prefix)).collect())
 }
 
 /// The error of a request to the catalog.

@@ -2,7 +2,7 @@
 
 use csv::{ReaderBuilder, StringRecord};
 
-use super::{Entry, FIELDS, Faults, Field, is_comment, quoted};
+use super::{Entry, FIELDS, Faults, Field, Purpose, is_comment, quoted};
 use crate::config::ConfigError;
 
 const DELIMITERS: [u8; 4] = *b"|\t;,";
@@ -13,6 +13,7 @@ const COLUMNS_SHOWN_MAX: usize = 8;
 pub(super) fn entries(
     text: &str,
     renamed: &[(String, String)],
+    purpose: Purpose,
     faults: &mut Faults,
 ) -> Result<(Vec<Entry>, Vec<String>), ConfigError> {
     if let Some(field) = FIELDS.iter().find(|field| renamed.iter().filter(|(of, _)| of == *field).count() > 1) {
@@ -59,7 +60,10 @@ pub(super) fn entries(
             continue;
         }
         match &header {
-            None => header = Some(Header::parse(&row, names).map_err(|why| ConfigError(format!("line {at}: {why}")))?),
+            None => {
+                header =
+                    Some(Header::parse(&row, names, purpose).map_err(|why| ConfigError(format!("line {at}: {why}")))?)
+            }
             // Even a surplus empty value is a fault: a decimal comma without quotes may have shifted the others.
             Some(Header { width, .. }) if row.len() != *width => {
                 faults.add(at, format!("expected {width} values like in the header, got {}", row.len()));
@@ -109,21 +113,27 @@ struct Header {
 
 impl Header {
     /// `names` are the names of the columns for [`FIELDS`].
-    fn parse(row: &StringRecord, names: [&str; FIELDS.len()]) -> Result<Self, String> {
+    fn parse(row: &StringRecord, names: [&str; FIELDS.len()], purpose: Purpose) -> Result<Self, String> {
         let cells: Vec<String> = row.iter().map(simplified).collect();
         // To ignore a misspelt maximum would list the stocks without their limits.
         let resembles_maximum =
             |cell: &String| matches!(cell.as_str(), "max" | "maximum") || (cell.contains("max") && cell.contains('q'));
+        let has_stray_maximum =
+            cells.iter().any(|cell| resembles_maximum(cell) && !names.map(simplified).contains(cell));
         let (mut fields, mut missing) = (Vec::new(), Vec::new());
         for (field, name) in FIELDS.into_iter().zip(names) {
             let columns: Vec<usize> = (0..cells.len()).filter(|column| cells[*column] == simplified(name)).collect();
+            let is_optional = !purpose.required_fields().contains(&field);
             match columns[..] {
-                _ if field == "max_quantity" && name.is_empty() => {}
+                _ if is_optional && name.is_empty() => {}
                 [column] => fields.push((field, column)),
-                [] if name == "max_quantity" && !cells.iter().any(resembles_maximum) => {}
+                [] if is_optional && name == field && !(field == "max_quantity" && has_stray_maximum) => {}
                 [] => missing.push(name),
                 _ => return Err(format!("the header has {} columns for {field}; keep one", columns.len())),
             }
+        }
+        if missing.is_empty() && fields.len() == 1 {
+            missing.push("a price, a quantity or a rule");
         }
         let others = row.iter().enumerate().filter(|(column, _)| fields.iter().all(|(_, used)| used != column));
         let name = |(column, cell): (usize, &str)| {

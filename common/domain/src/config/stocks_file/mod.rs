@@ -12,12 +12,12 @@ use toml::de::{DeTable, DeValue};
 use crate::{
     config::{ConfigError, toml_error},
     limits::STOCK_QUANTITY_MAX,
-    operation::{Listing, ListingChange},
+    operation::{Listing, ListingChange, QuantityChange, Update},
     values::{Cents, IdempotencyKey, InvalidValue, StockName},
 };
 
-/// What a file says about a stock. Only the last one is optional.
-pub const FIELDS: [&str; 4] = ["name", "price", "quantity", "max_quantity"];
+/// What a file says about a stock.
+pub const FIELDS: [&str; 6] = ["name", "price", "quantity", "max_quantity", "sellers", "max_per_account"];
 /// Most faults in one error.
 const FAULTS_SHOWN_MAX: usize = 6;
 /// Most characters of a value in a message.
@@ -30,25 +30,64 @@ const QUOTED_CHARS_MAX: usize = 40;
 /// One line with the first faults, each with its line in the file. What an import would only note is a fault here,
 /// because nobody may be watching.
 pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
-    let import = import_stocks(text.as_bytes(), &[])?;
+    let import = import_stocks(text.as_bytes(), &[], Purpose::Add)?;
     if !import.notes.is_empty() {
         let (fields, notes) = (FIELDS.join(", "), import.notes.join("; "));
         return Err(ConfigError(format!("expected only plain numbers and the columns {fields} ({notes})")));
     }
-    Ok(import.stocks)
+    let listing = |row: &Row| Listing {
+        key: IdempotencyKey::new(&format!("initial-listing:{}", row.name)).expect("a short ASCII key"),
+        name: row.name,
+        change: row.to_list().expect("price and quantity were required"),
+    };
+    Ok(import.stocks.iter().map(listing).collect())
+}
+
+/// What a file is read for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    Add,
+    /// Adds stocks, and changes existing ones.
+    Update,
+}
+
+impl Purpose {
+    fn required_fields(self) -> &'static [&'static str] {
+        match self {
+            Self::Add => &["name", "price", "quantity"],
+            Self::Update => &["name"],
+        }
+    }
+}
+
+/// One stock, with only the values that the file has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Row {
+    pub name: StockName,
+    pub values: Update,
+}
+
+impl Row {
+    /// The change that lists the stock; `None` if the price or the quantity is missing.
+    pub fn to_list(&self) -> Option<ListingChange> {
+        let Update { price, quantity, max_quantity, sellers, max_per_account, .. } = self.values;
+        let QuantityChange::Set(quantity) = quantity? else { return None };
+        let sellers = sellers.unwrap_or_default();
+        Some(ListingChange::list(price?, quantity, max_quantity.flatten(), sellers, max_per_account.flatten()))
+    }
 }
 
 #[derive(Debug)]
 pub struct Import {
     /// At least one, each with its own name.
-    pub stocks: Vec<Listing>,
+    pub stocks: Vec<Row>,
     /// What was ignored or interpreted. The caller must show these to the user.
     pub notes: Vec<String>,
 }
 
 /// Like [`parse_stocks`], for a file that another program has exported: it may have other columns and another encoding.
 /// `renamed` pairs some of the [`FIELDS`] with the names of their columns.
-pub fn import_stocks(file: &[u8], renamed: &[(String, String)]) -> Result<Import, ConfigError> {
+pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose) -> Result<Import, ConfigError> {
     let text = decode(file);
     if text.contains('\0') {
         return Err(ConfigError("this is not a text file; save it as CSV in UTF-8".into()));
@@ -64,7 +103,7 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)]) -> Result<Import
         }
         (Vec::new(), toml_entries(text, &mut faults)?)
     } else {
-        let (mut entries, ignored) = csv::entries(text, renamed, &mut faults)?;
+        let (mut entries, ignored) = csv::entries(text, renamed, purpose, &mut faults)?;
         let mut notes = numbers::normalize(&mut entries, &mut faults);
         if !ignored.is_empty() {
             notes.push(format!("ignored columns: {}", ignored.join(", ")));
@@ -79,11 +118,11 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)]) -> Result<Import
     };
     let (mut stocks, mut lines) = (Vec::with_capacity(entries.len()), HashMap::new());
     for entry in &entries {
-        let Some(listing) = entry.listing(&mut faults) else { continue };
-        if let Some(earlier) = lines.insert(listing.name, entry.line) {
-            faults.add(entry.line, format!("stock {} is already in line {earlier}", listing.name));
+        let Some(row) = entry.row(purpose, &mut faults) else { continue };
+        if let Some(earlier) = lines.insert(row.name, entry.line) {
+            faults.add(entry.line, format!("stock {} is already in line {earlier}", row.name));
         }
-        stocks.push(listing);
+        stocks.push(row);
     }
     faults.into_result()?;
     if stocks.is_empty() {
@@ -159,42 +198,43 @@ struct Field {
 }
 
 impl Entry {
-    fn listing(&self, faults: &mut Faults) -> Option<Listing> {
+    fn row(&self, purpose: Purpose, faults: &mut Faults) -> Option<Row> {
         for Field { line, name, .. } in self.fields.iter().filter(|field| !FIELDS.contains(&field.name.as_str())) {
             faults.add(*line, format!("unknown field {name:?}, expected one of {}", FIELDS.join(", ")));
         }
-        let name: Option<StockName> = self.required("name", faults).and_then(|field| field.read(faults, str::parse));
-        let price: Option<Cents> = self.required("price", faults).and_then(|field| field.read(faults, price));
-        let quantity = self.required("quantity", faults).and_then(|field| field.read(faults, |text| amount(text, 0)));
-        let max_quantity = match self.field("max_quantity") {
-            Some(field) => Some(field.read(faults, |text| amount(text, 1))?),
-            None => None,
+        let earlier_faults = faults.0.len();
+        for name in purpose.required_fields().iter().filter(|name| self.field(name).is_none()) {
+            faults.add(self.line, format!("{name} is missing"));
+        }
+        let name = self.read("name", faults, StockName::new);
+        let quantity = self.read("quantity", faults, |text| amount(text, 0));
+        let values = Update {
+            price: self.read("price", faults, price),
+            quantity: quantity.map(QuantityChange::Set),
+            max_quantity: self.read("max_quantity", faults, parse_maximum),
+            sellers: self.read("sellers", faults, |text| text.to_lowercase().parse()),
+            max_per_account: self.read("max_per_account", faults, parse_maximum),
+            version: None,
         };
-        let (name, price, quantity) = (name?, price?, quantity?);
-        if let Some(max) = max_quantity.filter(|max| quantity > *max) {
+        if faults.0.len() > earlier_faults {
+            return None;
+        }
+        if let Some((quantity, max)) = quantity.zip(values.max_quantity.flatten())
+            && quantity > max
+        {
             faults.add(self.line, format!("the quantity of {quantity} exceeds max_quantity, which is {max}"));
         }
-        let key = IdempotencyKey::new(&format!("initial-listing:{name}")).expect("a short ASCII key");
-        Some(Listing { key, name, change: ListingChange::List { price, quantity, max_quantity } })
+        Some(Row { name: name?, values })
     }
 
     fn field(&self, name: &str) -> Option<&Field> {
         self.fields.iter().find(|field| field.name == name)
     }
 
-    fn required(&self, name: &str, faults: &mut Faults) -> Option<&Field> {
-        let field = self.field(name);
-        if field.is_none() {
-            faults.add(self.line, format!("{name} is missing"));
-        }
-        field
-    }
-}
-
-impl Field {
-    fn read<T>(&self, faults: &mut Faults, parse: impl Fn(&str) -> Result<T, InvalidValue>) -> Option<T> {
-        let parsed = parse(&self.value);
-        parsed.map_err(|invalid| faults.add(self.line, format!("{invalid}, got {}", quoted(&self.value)))).ok()
+    /// `None` if the field is missing or invalid.
+    fn read<T>(&self, name: &str, faults: &mut Faults, parse: fn(&str) -> Result<T, InvalidValue>) -> Option<T> {
+        let Field { line, value, .. } = self.field(name)?;
+        parse(value).map_err(|invalid| faults.add(*line, format!("{invalid}, got {}", quoted(value)))).ok()
     }
 }
 
@@ -205,6 +245,11 @@ fn price(text: &str) -> Result<Cents, InvalidValue> {
         return Err(InvalidValue("price must have at most two decimals and no exponent".into()));
     }
     text.parse()
+}
+
+/// Parses a maximum, which is at least 1, or `none`.
+pub fn parse_maximum(text: &str) -> Result<Option<u64>, InvalidValue> {
+    if text.eq_ignore_ascii_case("none") { Ok(None) } else { amount(text, 1).map(Some) }
 }
 
 fn amount(text: &str, min: u64) -> Result<u64, InvalidValue> {

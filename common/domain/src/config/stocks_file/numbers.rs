@@ -12,8 +12,15 @@ const SEPARATORS: [char; 7] = [',', '.', '\'', '’', ' ', '\u{a0}', '\u{202f}']
 /// as it is, and fails the validation later.
 pub(super) fn normalize(entries: &mut [Entry], faults: &mut Faults) -> Vec<String> {
     let (mut marks, mut currencies, mut ambiguous) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
-    for field in entries.iter_mut().flat_map(|entry| &mut entry.fields).filter(|field| field.name != "name") {
+    for field in entries.iter_mut().flat_map(|entry| &mut entry.fields) {
         let mut text = field.value.as_str();
+        if field.name == "name" {
+            // A spreadsheet turns a barcode into 4.00638E+12, which is a valid name.
+            if text.contains("E+") && text.parse::<f64>().is_ok() {
+                faults.add(field.line, format!("stock name {} is a rounded number; export it as text", quoted(text)));
+            }
+            continue;
+        }
         if field.name == "price" {
             for sign in text.matches(CURRENCY_SIGNS) {
                 if currencies.insert(sign.to_owned()) && currencies.len() > 1 {

@@ -5,4 +5,5 @@ pub(crate) mod baskets;
 mod exactly_once;
 mod large;
 mod python;
+mod stocks;
 pub(crate) mod stream;

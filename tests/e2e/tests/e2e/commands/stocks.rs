@@ -96,3 +96,37 @@ async fn a_trade_with_the_key_of_an_initial_listing_does_not_prevent_it() -> Res
     cluster.restart(Name::Catalog).await?;
     cluster.stock("S1").await.map(drop)
 }
+
+#[tokio::test]
+async fn updates_change_only_the_given_values_and_a_dry_run_changes_nothing() -> Result<()> {
+    let cluster = Local::start()?;
+    let shows = |expected: &str| {
+        let table = succeeds(&cluster, "stocks list --prefix T")?;
+        ensure!(table.lines().skip(1).flat_map(str::split_whitespace).eq(expected.split(' ')), "{table}");
+        Ok(())
+    };
+    succeeds(&cluster, "stocks add T --price 5 --quantity 9 --sellers owners --max-per-account 2 --max-quantity 9")?;
+    succeeds(&cluster, "stocks lower T 2 --if-version 1")?;
+    for line in ["lower T 8", "set T --quantity 1 --if-version 1", "set T --quantity 1 --if-version 2@other"] {
+        is_rejected(&cluster, &format!("stocks {line}"))?;
+    }
+    succeeds(&cluster, "stocks set T --max-quantity none --quantity 20 --if-version 2 --key count")?;
+    // After a restore, a retry names another cluster than the current one.
+    let retry = succeeds(&cluster, "stocks set T --max-quantity none --quantity 20 --if-version 2@other --key count")?;
+    ensure!(retry.contains("this key was used before"), "{retry}");
+
+    let file = cluster.prepared.folder().join("new.csv");
+    for wrong in ["T,,,19", "Unknown,1,,", "..,1,1,"] {
+        fs::write(&file, format!("name,price,quantity,max_quantity\nTee,1,1,\n{wrong}"))?;
+        ensure!(bazaar(&cluster, "stocks import new.csv --update")?.status.code() == Some(2), "{wrong}");
+    }
+    fs::write(&file, "name,price,quantity,sellers\nT,,4,nobody\nTee,1,1,\n")?;
+    let plan = succeeds(&cluster, "stocks import new.csv --update --dry-run")?;
+    ensure!(plan.starts_with("T: quantity 20 -> 4, sellers owners -> nobody\nwould add 1 stock (Tee)\n"), "{plan}");
+    shows("T 5.00 20 0 3 0 sellers=owners max_per_account=2")?;
+    for _ in 0..2 {
+        succeeds(&cluster, "stocks import new.csv --update")?;
+        shows("T 5.00 4 0 4 0 sellers=nobody max_per_account=2 Tee 1.00 1 0 1 0")?;
+    }
+    succeeds(&cluster, "check").map(drop)
+}

@@ -64,6 +64,8 @@ async fn behind_nginx_no_answer_is_stale_and_events_arrive_at_once() -> Result<(
     };
     let quantity = async || Ok::<_, anyhow::Error>(get("/stocks/S1").await?.1["data"]["quantity"].clone());
     ensure!(quantity().await? == LISTED_QUANTITY);
+    cluster.run_bazaar("add", &["stocks", "add", "/A//B+C/..", "--price", "1", "--quantity", "1"]).await?;
+    ensure!(get("/stocks/%2FA%2F%2FB%2BC%2F..").await?.0 == 200, "nginx has changed the name");
     ensure!(get("/orders/by-key/first").await?.0 == 404);
     let mut stream = Followed::of(client.get(format!("{url}/orders/stream"))).await?;
     let trade = client.post(format!("{url}/orders")).header("Idempotency-Key", "first");
