@@ -24,11 +24,7 @@ const SWEEP_EVERY: Duration = Duration::from_millis(100);
 const INDEX_EVERY: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
-    let timed = async {
-        // A replica that starts with a wrong clock must hear the others before it ends any hold.
-        read_clocks(&node).await;
-        tokio::join!(compare_clocks(&node), sweep_holds(&node))
-    };
+    let timed = async { tokio::join!(compare_clocks(&node), sweep_holds(&node)) };
     tokio::join!(shutdown.run_until_cancelled(timed), extend_index(&node, &shutdown));
 }
 
@@ -36,6 +32,7 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
 async fn compare_clocks(node: &Node) {
     let mut was_wrong = false;
     loop {
+        read_clocks(node).await;
         let own = Timestamp::of(SystemTime::now());
         let correction = node.clock.correction(own);
         if let (Some(time), false) = (correction, was_wrong) {
@@ -45,7 +42,6 @@ async fn compare_clocks(node: &Node) {
         }
         was_wrong = correction.is_some();
         sleep(CLOCKS_EVERY).await;
-        read_clocks(node).await;
     }
 }
 
@@ -68,9 +64,18 @@ async fn read_clocks(node: &Node) {
 /// The leader only says what time it is. Apply decides which holds end, so a sweep that loses a race against a
 /// confirmation, or comes from a deposed leader, does no harm. One sweep is in flight at a time, so trades pass in between.
 async fn sweep_holds(node: &Node) {
+    let mut compared_in_term = None;
     loop {
         let now = node.clock.now();
-        if node.state.has_expired_holds(now) && node.admit().is_ok() {
+        if node.state.has_expired_holds(now)
+            && let Ok(status) = node.admit()
+        {
+            // After a restart of all replicas, one can lead before it has heard the others. If its clock is wrong, its
+            // first sweep would end every hold.
+            if compared_in_term.replace(status.term) != Some(status.term) {
+                read_clocks(node).await;
+                continue;
+            }
             let sweep = Command { version: node.state.cluster_version(), time: Some(now), operations: Vec::new() };
             // Holds that have expired since `now` wait for the next round. Otherwise each could get its own entry.
             if node.raft.client_write(LogCommand::encode(&sweep)).await.is_ok() && node.state.has_expired_holds(now) {

@@ -50,6 +50,16 @@ fn stored_layouts_never_change() {
     check(&order(1), 1, &[1, 1, 1, b'k', 1, b'S', 0, 3, 191, 12, 2, 7]);
     check(&full, 3, &[1, 1, 1, b'k', 1, b'S', 2, 1, 5, 1, 1, b'r', 3, 191, 12, 2, 7]);
     check(&full, 4, &[4, 1, 1, b'k', 1, b'S', 0, 3, 191, 12, 2, 7, 1, 5, 1, 1, b'r']);
+    check(&full, 5, &full.to_record(4));
+    let owned = Order { account: "a".parse().ok(), basket: Some(8), returns: Some(9), ..order(1) };
+    check(&owned, 5, &[4, 1, 1, b'k', 1, b'S', 0, 3, 191, 12, 2, 7, 0, 2, 0, 1, 1, b'a', 1, 8, 1, 9]);
+    let held = Stock {
+        held: 6,
+        sellers: bazaar_domain::Sellers::Owners,
+        max_per_account: Some(2),
+        ..Stock::new(full.name, full.price, 5)
+    };
+    check(&held, 5, &[4, 1, b'S', 191, 12, 5, 0, 1, 0, 2, 0, 6, 1, 1, 2]);
     let Order { key, name, side, quantity, price, time, reference, .. } = full;
     let stock = Stock {
         name,
@@ -80,6 +90,24 @@ fn stored_layouts_never_change() {
     let bytes = [4, 1, 5, 2, 0, 1, b'k', 1, b'S', 0, 3, 0, 1, 9, 1, 1, b'r', 1, 1, b'k', 1, b'S', 3];
     assert_eq!(encode_command(&command), bytes);
     assert_eq!(decode_command(&bytes).unwrap(), command);
+}
+
+#[test]
+fn the_operations_of_version_5_keep_their_layouts() {
+    let operations: [(&[u8], &str); 6] = [
+        (&[0, 1, b'k', 1, b'S', 0, 3, 0, 0, 2, 0, 1, 1, b'a'], "buy 3 S"),
+        (&[0, 1, b'k', 2, b'S', b'^', 0, 3, 0, 0, 0], "buy 3 S^"),
+        (&[2, 1, b'k', 1, 1, b'S', 0, 3, 0, 1, 1, b'a', 0, 1, 60], "hold: buy 3 S"),
+        (&[3, 1, b'k', 7, 0, 0, 1], "confirm basket 7"),
+        (&[3, 1, b'k', 7, 1, 2, 1, b'a', 1], "cancel basket 7"),
+        (&[4, 1, b'k', 7, 1, 2, 1], "return 2 of order 7"),
+    ];
+    for (operation, text) in operations {
+        let bytes = [&[5, 0, 1], operation].concat();
+        let command = decode_command(&bytes).unwrap();
+        assert_eq!((command.operations[0].to_string().as_str(), command.operations[0].min_version()), (text, 5));
+        assert_eq!(encode_command(&command), bytes);
+    }
 }
 
 #[test]

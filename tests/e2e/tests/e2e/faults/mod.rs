@@ -1,6 +1,7 @@
 //! The guarantees hold while processes crash, hang or are cut off.
 
 mod caches;
+mod clocks;
 mod crashes;
 mod failover;
 mod histories;

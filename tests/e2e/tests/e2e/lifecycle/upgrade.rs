@@ -68,6 +68,9 @@ async fn upgrade(order: [Name; 5]) -> Result<()> {
     })
     .await?;
     cluster.wait_ready(Name::Catalog).await?;
+    let with_account = json!({"name": "S1", "type": "buy", "quantity": 1, "account": "ann"});
+    let accepted = || async { trade(&cluster, with_account.clone()).await.ok().filter(|(status, _)| *status == 200) };
+    wait_until("requests of the newest version work", accepted).await?;
     clients.signal("TERM")?;
     let report = wait_success(clients).await?;
     ensure!(report.contains("mismatches: 0"), "{report}");
@@ -84,8 +87,23 @@ async fn replicas_last() -> Result<()> {
     upgrade([Name::Frontend(1), Name::Catalog, Name::Replica(3), Name::Replica(2), Name::Replica(1)]).await
 }
 
+/// Whether two responses are equal, except for the fields that cluster version 5 has added.
+fn extends(new: &Value, old: &Value) -> bool {
+    const ADDED: [&str; 5] = ["held", "sellers", "max_quantity", "available", "price"];
+    match (new, old) {
+        (Value::Object(fields), Value::Object(old)) => {
+            old.iter().all(|(name, old)| fields.get(name).is_some_and(|new| extends(new, old)))
+                && fields.keys().all(|name| old.contains_key(name) || ADDED.contains(&name.as_str()))
+        }
+        (Value::Array(new), Value::Array(old)) => {
+            new.len() == old.len() && new.iter().zip(old).all(|(new, old)| extends(new, old))
+        }
+        _ => new == old,
+    }
+}
+
 /// Sends the requests of `requests.json` again: every kind of operation with its key, then reads of stocks, orders,
-/// outcomes and the digest. Each must get the response that the old programs gave.
+/// outcomes and the digest. Each must get the response that the old programs gave, apart from added fields.
 async fn repeat_old_requests(cluster: &Cluster) -> Result<()> {
     let requests: Vec<Value> = serde_json::from_slice(&std::fs::read(cluster.folder().join("requests.json"))?)?;
     for old in requests {
@@ -98,7 +116,7 @@ async fn repeat_old_requests(cluster: &Cluster) -> Result<()> {
             request = request.header("Idempotency-Key", key);
         }
         let response: Value = request.send().await?.json().await?;
-        ensure!(response == old["response"], "{old}\nnow gets {response}");
+        ensure!(extends(&response, &old["response"]), "{old}\nnow gets {response}");
     }
     Ok(())
 }
@@ -135,6 +153,8 @@ async fn data_and_backups_of_version_3_keep_their_orders_keys_and_outcomes() -> 
         local.succeeds(&["kill", "3"])?;
         local.succeeds(&["restart", "3"])?;
         bazaar(&["order", "1216"])?;
+        let orders = bazaar(&["orders", "--stock", "C"])?;
+        ensure!(orders.contains("1216") && orders.lines().count() > 2, "the index lacks old orders: {orders}");
         bazaar(&["check"])?;
     }
     Ok(())

@@ -1,0 +1,304 @@
+//! Baskets, holds, returns, accounts and the index, on a real database. `tests/fuzz` compares random logs with a model.
+
+use bazaar_domain::{
+    KeyScope, Operation, Sellers,
+    basket::{BasketState, RejectedLines},
+    limits::{HOLDS_MAX, PRICE_CENTS_MAX, TRADE_QUANTITY_MAX},
+    operation::{Actor, NewBasket, QuantityChange, Return, Settle, Settlement, Update},
+    query::{BasketById, FindOrders},
+};
+
+use super::*;
+use Side::{Buy, Sell};
+
+const YEAR_MS: u64 = 365 * 86_400_000;
+
+/// 100 of A and 50 of B, at most 200 of each. Requests are those of the account `ann`, each with a new key.
+struct Shop {
+    state: Arc<State>,
+    folder: tempfile::TempDir,
+    now_ms: u64,
+    token: &'static str,
+    actor: Actor,
+}
+
+impl Shop {
+    fn new() -> Self {
+        let (folder, state) = open();
+        apply(&state, 1, &listed());
+        Self { state, folder, now_ms: 50 * YEAR_MS, token: "till", actor: Actor::Token }
+    }
+
+    fn restarted(self) -> Self {
+        drop(self.state);
+        Self { state: State::open(self.folder.path()).unwrap(), ..self }
+    }
+
+    fn key(&self) -> IdempotencyKey {
+        key(&self.state.applied_index().to_string()).scoped(KeyScope::new(self.token).ok().as_ref())
+    }
+
+    fn apply(&self, operations: Vec<Operation>) -> Vec<Decision> {
+        let command = Command { time: Some(Timestamp::from_millis(self.now_ms)), ..Command::new(operations) };
+        apply(&self.state, self.state.applied_index() + 1, &command)
+    }
+
+    fn run(&self, operation: Operation) -> Result<Outcome, Rejection> {
+        match self.apply(vec![operation])[0].outcome().unwrap() {
+            Outcome::Rejected(rejection) => Err(rejection),
+            outcome => Ok(outcome),
+        }
+    }
+
+    fn basket(&self, lines: &[(&str, Side, u64)], hold_seconds: Option<u32>) -> Result<Outcome, Rejection> {
+        let lines = lines.iter().map(|&(stock, side, quantity)| trade("k", stock, side, quantity).line()).collect();
+        self.run(Operation::Basket(NewBasket {
+            key: self.key(),
+            lines,
+            account: "ann".parse().ok(),
+            reference: None,
+            hold_seconds,
+        }))
+    }
+
+    /// Holds units of A for ten seconds.
+    fn hold(&self, quantity: u64) -> u64 {
+        match self.basket(&[("A", Buy, quantity)], Some(10)) {
+            Ok(Outcome::Basket { id }) => id,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn trade(&self, side: Side, quantity: u64) -> Result<Outcome, Rejection> {
+        self.run(Trade { key: self.key(), account: "ann".parse().ok(), ..trade("k", "A", side, quantity) }.into())
+    }
+
+    fn settle(&self, id: u64, action: Settle) -> Result<Outcome, Rejection> {
+        self.run(Operation::Settle(Settlement { key: self.key(), id, action, actor: self.actor.clone(), lines: 1 }))
+    }
+
+    /// The quantity 0 returns the rest.
+    fn give_back(&self, number: u64, quantity: u64) -> Result<Outcome, Rejection> {
+        self.run(Operation::Return(Return {
+            key: self.key(),
+            number,
+            quantity: Quantity::new(quantity).ok(),
+            actor: self.actor.clone(),
+        }))
+    }
+
+    fn change(&self, change: ListingChange) -> Result<Outcome, Rejection> {
+        self.run(Listing { key: self.key(), name: name("A"), change }.into())
+    }
+
+    fn update(&self, update: Update) -> Result<Outcome, Rejection> {
+        self.change(ListingChange::Update(update))
+    }
+
+    fn read(&self, id: u64) -> Basket {
+        query(&self.state, BasketById(id)).0.unwrap()
+    }
+
+    fn order(&self, number: u64) -> Order {
+        query(&self.state, OrderByNumber(number)).0.unwrap()
+    }
+
+    /// Of A: available, held, and owned by `ann`.
+    fn units(&self) -> (u64, u64, i64) {
+        let stock = self.state.inventory().unwrap().1[0].stock;
+        let page = query(&self.state, PositionsOf { account: "ann".parse().unwrap(), after: None, limit: 1 }).0;
+        let position = page.items.first().map(|(_, position)| *position).unwrap_or_default();
+        assert_eq!(position.held, stock.held);
+        (stock.quantity, stock.held, position.quantity)
+    }
+}
+
+#[test]
+fn a_rejected_basket_names_every_failing_line_and_changes_nothing() {
+    let shop = Shop::new();
+    let before = shop.state.inventory().unwrap().1;
+    let lines = [("A", Buy, 60), ("A", Buy, 60), ("C", Buy, 1), ("A", Buy, 40), ("B", Sell, 151)];
+    let failed = vec![
+        (1, Rejection::InsufficientQuantity { available: 40 }),
+        (2, Rejection::StockNotFound),
+        (4, Rejection::QuantityLimit { max: 200 }),
+    ];
+    assert_eq!(shop.basket(&lines, None), Ok(Outcome::BasketRejected(RejectedLines(failed))));
+    assert_eq!((shop.state.inventory().unwrap().1, shop.units()), (before, (100, 0, 0)));
+
+    assert_eq!(shop.basket(&[("A", Buy, 60), ("B", Sell, 1), ("A", Buy, 40)], None), Ok(Outcome::Basket { id: 1 }));
+    assert_eq!([1, 2, 3].map(|number| shop.order(number).stock_version), [2, 2, 3]);
+    assert_eq!((shop.units(), shop.read(1).total().to_string().as_str()), ((0, 0, 100), "1583.01"));
+}
+
+#[test]
+fn the_total_of_the_largest_basket_is_exact() {
+    let shop = Shop::new();
+    shop.update(Update { price: Cents::new(PRICE_CENTS_MAX - 1).ok(), max_quantity: Some(None), ..Update::default() })
+        .unwrap();
+    shop.basket(&vec![("A", Sell, TRADE_QUANTITY_MAX - 1); BASKET_LINES_MAX], None).unwrap();
+    let (total, json) = (shop.read(1).total(), "-2047999997931520000020.48");
+    assert_eq!(serde_json::to_string(&total).unwrap(), json);
+    assert_eq!(total, serde_json::from_str(json).unwrap());
+}
+
+#[test]
+fn no_change_of_the_stock_stops_the_confirmation_of_a_live_hold() {
+    let mut shop = Shop::new();
+    let id = shop.hold(30);
+    assert_eq!(shop.trade(Sell, 101), Err(Rejection::QuantityLimit { max: 200 }));
+    assert_eq!(shop.change(ListingChange::Remove), Err(Rejection::StockHeld { held: 30 }));
+    let empty = Update { quantity: Some(QuantityChange::Set(0)), price: Cents::new(9).ok(), ..Update::default() };
+    assert_eq!(
+        shop.update(Update { max_quantity: Some(Some(29)), ..empty }),
+        Err(Rejection::QuantityLimit { max: 29 })
+    );
+    shop.update(Update { max_per_account: Some(Some(1)), ..empty }).unwrap();
+    shop.now_ms += 9_999;
+    shop.apply(Vec::new());
+    for _ in 0..2 {
+        shop.settle(id, Settle::Confirm).unwrap();
+        assert_eq!((shop.read(id).first_order, shop.order(1).price.get(), shop.units()), (Some(1), 1_599, (0, 0, 30)));
+        shop.now_ms += 1;
+    }
+    assert_eq!(shop.settle(id, Settle::Cancel), Err(Rejection::BasketConfirmed));
+}
+
+#[test]
+fn a_late_confirmation_is_final_without_a_sweep_and_after_a_restart() {
+    let shop = Shop::new();
+    let id = shop.hold(30);
+    let mut shop = shop.restarted();
+    shop.now_ms += 10_000;
+    for _ in 0..2 {
+        assert_eq!((shop.settle(id, Settle::Confirm), shop.units()), (Err(Rejection::HoldExpired), (100, 0, 0)));
+        // The next leader has a slower clock.
+        shop.now_ms -= 5_000;
+    }
+    assert_eq!(shop.hold(1), id + 1);
+}
+
+#[test]
+fn a_jump_by_a_year_neither_blocks_units_nor_breaks_later_holds() {
+    for wrong_ms in [49 * YEAR_MS, 51 * YEAR_MS] {
+        let mut shop = Shop::new();
+        let right_ms = std::mem::replace(&mut shop.now_ms, wrong_ms);
+        let during = shop.hold(1);
+        shop.now_ms = right_ms;
+        let later = shop.hold(2);
+        shop.apply(Vec::new());
+        assert_eq!([during, later].map(|id| shop.read(id).state), [BasketState::Expired, BasketState::Held]);
+        shop.now_ms += 10_000;
+        shop.apply(Vec::new());
+        assert_eq!(shop.units(), (100, 0, 0));
+    }
+}
+
+#[test]
+fn sweeps_and_the_number_of_holds_are_bounded() {
+    let mut shop = Shop::new();
+    let plenty = Update { quantity: Some(QuantityChange::Set(1_000)), max_quantity: Some(None), ..Update::default() };
+    shop.update(plenty).unwrap();
+    (0..600).for_each(|_| _ = shop.hold(1));
+    let (made, expires) = (Timestamp::from_millis(0), Timestamp::from_millis(u64::MAX));
+    for id in 600..HOLDS_MAX as u64 {
+        shop.state.inner.write().state.holds.insert(holds::Hold { id: id + 1_000, made, expires, account: None });
+    }
+    assert_eq!(shop.basket(&[("A", Buy, 1)], Some(1)), Err(Rejection::TooManyHolds));
+    shop.now_ms += 10_000;
+    for left in [88, 0] {
+        shop.apply(Vec::new());
+        assert_eq!(shop.units().1, left);
+    }
+    shop.hold(1);
+}
+
+#[test]
+fn returns_have_the_original_price_and_never_exceed_the_order() {
+    let shop = Shop::new();
+    shop.trade(Buy, 5).unwrap();
+    shop.update(Update { price: Cents::new(9).ok(), sellers: Some(Sellers::Nobody), ..Update::default() }).unwrap();
+    assert_eq!(shop.trade(Sell, 1), Err(Rejection::SellingDisabled));
+    shop.give_back(1, 2).unwrap();
+    let shop = shop.restarted();
+    assert_eq!(shop.give_back(1, 4), Err(Rejection::ReturnLimit { available: 3 }));
+    assert_eq!(shop.give_back(2, 1), Err(Rejection::NotABuy));
+    shop.give_back(1, 0).unwrap();
+    assert_eq!(shop.give_back(1, 0), Err(Rejection::ReturnLimit { available: 0 }));
+    assert_eq!((shop.order(3).price.get(), shop.order(3).returns, shop.units()), (1_599, Some(1), (100, 0, 0)));
+}
+
+#[test]
+fn two_tickets_cannot_become_four() {
+    let shop = Shop::new();
+    shop.update(Update { sellers: Some(Sellers::Owners), max_per_account: Some(Some(2)), ..Update::default() })
+        .unwrap();
+    assert_eq!(shop.run(trade("anonymous", "A", Sell, 1).into()), Err(Rejection::AccountRequired));
+    let id = shop.hold(2);
+    assert_eq!(shop.trade(Buy, 1), Err(Rejection::AccountLimit { available: 0 }));
+    assert_eq!(shop.trade(Sell, 1), Err(Rejection::InsufficientPosition { available: 0 }));
+    shop.settle(id, Settle::Confirm).unwrap();
+    shop.trade(Sell, 2).unwrap();
+    assert_eq!(shop.give_back(1, 0), Err(Rejection::InsufficientPosition { available: 0 }));
+}
+
+#[test]
+fn a_basket_belongs_to_its_token_even_if_an_admin_confirms_it() {
+    let mut shop = Shop::new();
+    let id = shop.hold(2);
+    shop.token = "other";
+    assert_eq!(shop.settle(id, Settle::Cancel), Err(Rejection::OtherToken));
+    shop.actor = Actor::Bound("bob".parse().unwrap());
+    assert_eq!(shop.settle(id, Settle::Cancel), Err(Rejection::BasketNotFound));
+    shop.actor = Actor::Admin;
+    shop.settle(id, Settle::Confirm).unwrap();
+    shop.actor = Actor::Token;
+    assert_eq!(shop.give_back(1, 1), Err(Rejection::OtherToken));
+    shop.token = "till";
+    shop.give_back(1, 1).unwrap();
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    /// One name and one account begin with the other, and rows of the index end at random orders.
+    #[test]
+    fn pages_from_the_index_equal_a_scan(
+        trades in prop::collection::vec((0..2_usize, 0..3_usize, prop::bool::weighted(0.2)), 0..60),
+        queries in prop::collection::vec((0..3_usize, 0..3_usize, 0..20_u64, 0..70_u64, any::<bool>(), 1..9_usize), 20),
+    ) {
+        let (shop, names) = (Shop::new(), ["A", "AB", ""]);
+        shop.run(listing("AB", 100).into()).unwrap();
+        for (stock, account, is_indexed) in trades {
+            let (key, account) = (shop.key(), names[account].parse().ok());
+            shop.run(Trade { key, account, ..trade("k", names[stock], Buy, 1) }.into()).unwrap();
+            if is_indexed {
+                shop.state.flush_db().unwrap();
+                shop.state.extend_index().unwrap();
+            }
+        }
+        let all = shop.state.flush_db().unwrap().orders_after(0, 100).unwrap();
+        for (stock, account, after, before, newest_first, limit) in queries {
+            let (name, account) = (names[stock].parse().ok(), names[account].parse().ok());
+            let mut expected = all.clone();
+            expected.retain(|order| after < order.number && order.number < before);
+            expected.retain(|order| name.is_none_or(|name| name == order.name));
+            expected.retain(|order| account.is_none() || account == order.account);
+            if newest_first {
+                expected.reverse();
+            }
+            let (mut find, mut found) = (FindOrders { name, account, after, before, newest_first, limit }, Vec::new());
+            for _ in 0..=all.len() {
+                let page = query(&shop.state, find.clone()).0.unwrap();
+                prop_assert!(page.orders.len() <= limit);
+                found.extend(page.orders);
+                match page.next {
+                    Some(next) if newest_first => find.before = next,
+                    Some(next) => find.after = next,
+                    None => break,
+                }
+            }
+            prop_assert_eq!(found, expected);
+        }
+    }
+}
