@@ -105,9 +105,9 @@ impl Document {
     }
 
     fn fits(&self, template: &str, item: &Value, path: &str) -> bool {
-        let Some((before, parameter)) = template.split_once('{') else { return template == path };
-        let Some(text) = path.strip_prefix(before).filter(|text| !text.is_empty()) else { return false };
-        !text.contains('/') || self.takes_slashes(item, parameter.trim_end_matches('}'))
+        let [before, parameter, after] = template.split(['{', '}']).collect::<Vec<_>>()[..] else { return false };
+        let Some(text) = path.strip_prefix(before).and_then(|rest| rest.strip_suffix(after)) else { return false };
+        !text.is_empty() && (!text.contains('/') || self.takes_slashes(item, parameter))
     }
 
     fn takes_slashes(&self, item: &Value, parameter: &str) -> bool {

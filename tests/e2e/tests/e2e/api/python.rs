@@ -184,12 +184,12 @@ async fn a_generated_client_is_small_and_trades() -> Result<()> {
     let done = run(generate)?;
     ensure!(done.status.success(), "{}{}", done.out, done.err);
     let models = fs::read_dir(generated.join("stock_bazaar_client/models"))?.count();
-    ensure!(models <= MODELS_MAX, "the generated client has {models} files for models");
     let mut trade = Command::new(&python_in);
     let done = run({
         trade.args(["-c", TYPED_TRADER, &cluster.url()]).env("PYTHONPATH", &generated);
         trade
     })?;
     ensure!(done.status.success(), "{}{}", done.out, done.err);
+    ensure!(models <= MODELS_MAX, "the generated client has {models} files for models");
     Ok(())
 }
