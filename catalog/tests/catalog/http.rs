@@ -39,7 +39,9 @@ async fn the_first_start_lists_the_stocks_and_lookups_show_published_trades() {
 
     let response = catalog.get("/stocks/GameStart").await;
     assert_eq!((header(&response, "etag"), header(&response, "x-log-index")), ("\"2@c1\"", "2"));
-    let stock = json!({"name": "GameStart", "price": 15.99, "quantity": 70, "trade_volume": 30, "version": 2});
+    let stock = json!({
+        "name": "GameStart", "price": 15.99, "quantity": 70, "trade_volume": 30, "version": 2, "held": 0, "sellers": "anyone",
+    });
     assert_eq!(body(response).await, json!({ "data": stock }));
 
     let all = body(catalog.get("/stocks").await).await;

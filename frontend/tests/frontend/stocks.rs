@@ -8,8 +8,8 @@ use tokio::sync::Notify;
 
 use crate::fakes::{Bazaar, bazaar, bazaar_with, send, start};
 
-const GAME_START: &str =
-    "{\"data\":{\"name\":\"GameStart\",\"price\":15.99,\"quantity\":100,\"trade_volume\":0,\"version\":1}}\n";
+const GAME_START: &str = "{\"data\":{\"name\":\"GameStart\",\"price\":15.99,\"quantity\":100,\"trade_volume\":0,\
+     \"version\":1,\"held\":0,\"sellers\":\"anyone\"}}\n";
 
 #[tokio::test]
 async fn the_second_lookup_is_a_hit_with_the_same_answer() {

@@ -172,9 +172,9 @@ proptest! {
     }
 
     #[test]
-    fn valid_names_are_those_that_match_the_pattern(text in ".{0,40}") {
-        let allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        let wanted = (1..=32).contains(&text.len()) && text.chars().all(allowed);
+    fn valid_names_are_those_that_match_the_pattern(text in ".{0,4}|[a ./]{0,6}|[a^]{62,66}") {
+        let allowed = |c: char| c.is_ascii_alphanumeric() || "._-^/$+=:@& ".contains(c);
+        let wanted = (1..=64).contains(&text.len()) && text.chars().all(allowed) && text.trim() == text && !text.contains("../");
         let name = StockName::new(&text);
         prop_assert_eq!(name.is_ok(), wanted);
         if let Ok(name) = name {
