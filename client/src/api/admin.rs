@@ -7,7 +7,7 @@ use bazaar_domain::{
     Address, Listing, ListingChange, ReplicaId,
     api::{
         BootstrapStep, BootstrapView, Data, DigestView, Health, MemberChange, Members, Role, ServiceAddress, StockView,
-        admin::{Inventory, ListingReceipt, ListingRequest, Transfer},
+        admin::{Finding, Inventory, ListingReceipt, ListingRequest, Transfer},
         leases::FrontendStatus,
     },
     config::{ClusterConfig, ReadConsistency, ReplicaConfig},
@@ -30,8 +30,8 @@ use crate::{
 const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// For inventories, digests and the Raft state, which can take a replica some time.
 const CONTENT_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a backup: the replica reads its whole state before it answers.
-const BACKUP_TIMEOUT: Duration = Duration::from_secs(600);
+/// For a backup or an audit: the replica reads its whole state before it answers.
+const WHOLE_STATE_TIMEOUT: Duration = Duration::from_secs(600);
 /// For a change of the leader, the members or a stock: longer than the server's own timeout.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long to wait until all replicas are running and up to date.
@@ -99,7 +99,7 @@ impl Replica {
     /// `GET /admin/backup`. The body of the response is the backup.
     pub async fn backup(&self) -> Result<Response, Failure> {
         let request = self.caller.http().get(self.caller.url(&self.admin, "/admin/backup"));
-        let response = timeout(BACKUP_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
+        let response = timeout(WHOLE_STATE_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
         successful(response).await
     }
 
@@ -131,6 +131,11 @@ impl Replica {
     /// `GET /admin/inventory`.
     pub async fn inventory(&self) -> Result<Inventory, Failure> {
         self.data(&self.admin, "/admin/inventory", CONTENT_TIMEOUT).await
+    }
+
+    /// `GET /admin/audit`.
+    pub async fn audit(&self) -> Result<Vec<Finding>, Failure> {
+        self.data(&self.admin, "/admin/audit", WHOLE_STATE_TIMEOUT).await
     }
 
     /// `GET /admin/log?after=&limit=`.

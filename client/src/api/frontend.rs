@@ -10,22 +10,30 @@ use std::{
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    ApiError, ErrorKind, IdempotencyKey, StockName,
+    AccountId, ApiError, ErrorKind, IdempotencyKey, Quantity, StockName,
     api::{
         Data, ErrorBody, KeyOutcome, LeaderView, OrderPage, OrderView, StockView, TradeBody,
+        baskets::{AccountPage, AccountView, BasketBody, BasketPage, BasketView, ReturnBody},
         stock_list::{StockList, StockPage},
     },
     internal::headers,
+    limits::PAGE_ORDERS_MAX,
+    operation::Settle,
+    values::escape::url_encoded,
 };
 use bazaar_service::{Caller, dns};
 use futures::{StreamExt, stream::FuturesUnordered};
 use reqwest::{RequestBuilder, Response, Url, header};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::{
     api::{access::Access, retry::is_retryable},
-    output::exit::{CliError, Exit, Failure},
+    output::{
+        counted,
+        exit::{CliError, Exit, Failure},
+    },
 };
 
 /// The timeout of a read. It is longer than the frontend's own, so that the client gets the frontend's error.
@@ -76,15 +84,18 @@ pub struct Lookup {
     pub stale: bool,
 }
 
-/// The response to an accepted trade.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Accepted {
-    pub order: OrderView,
-    /// Whether an earlier request with the same key made this trade.
+/// The response to an accepted trade, basket or return.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Receipt<T> {
+    #[serde(flatten)]
+    pub data: T,
+    /// Whether an earlier request with the same key made this change.
     pub replayed: bool,
-    /// The cluster of the order. `None` if the response does not name it.
+    /// The cluster of the order numbers. `None` if the response does not name it.
     pub cluster_id: Option<String>,
 }
+
+type Submitted<T> = Result<Receipt<T>, Failure>;
 
 /// The frontends that a client can use.
 #[derive(Debug)]
@@ -135,7 +146,7 @@ impl Frontend {
         Ok(Self { access, choice: Arc::new(choice), cluster: None })
     }
 
-    /// A client whose order reads fail if another cluster than this one answers.
+    /// A client whose order reads and returns fail if another cluster than this one answers.
     #[must_use]
     pub fn of_cluster(&self, cluster: Option<Arc<str>>) -> Self {
         Self { cluster, ..self.clone() }
@@ -180,7 +191,10 @@ impl Frontend {
         }
     }
 
-    async fn send(&self, request: RequestBuilder) -> Result<BufferedResponse, Failure> {
+    async fn send(&self, mut request: RequestBuilder) -> Result<BufferedResponse, Failure> {
+        if let Some(cluster) = &self.cluster {
+            request = request.header(headers::CLUSTER_ID, &**cluster);
+        }
         send(request).await.inspect_err(|failure| self.note_failure(failure))
     }
 
@@ -205,12 +219,12 @@ impl Frontend {
 
     /// `GET /stocks/{name}`.
     pub async fn lookup(&self, name: StockName) -> Result<Lookup, Failure> {
-        self.lookup_at(format!("{}/stocks/{name}", self.choose().await)).await
+        self.lookup_at(format!("{}/stocks/{}", self.choose().await, url_encoded(name.as_str()))).await
     }
 
     /// `GET /stocks/{name}?consistency=stale`.
     pub async fn lookup_stale(&self, name: StockName) -> Result<Lookup, Failure> {
-        self.lookup_at(format!("{}/stocks/{name}?consistency=stale", self.choose().await)).await
+        self.lookup_at(format!("{}/stocks/{}?consistency=stale", self.choose().await, url_encoded(name.as_str()))).await
     }
 
     async fn lookup_at(&self, url: String) -> Result<Lookup, Failure> {
@@ -226,18 +240,75 @@ impl Frontend {
     }
 
     /// `POST /orders`.
-    pub async fn trade(&self, key: &IdempotencyKey, trade: &TradeBody) -> Result<Accepted, Failure> {
-        let request = self
-            .caller()
-            .http()
-            .post(format!("{}/orders", self.choose().await))
-            .timeout(TRADE_TIMEOUT)
-            .header(headers::IDEMPOTENCY_KEY, key.as_str())
-            .json(trade);
-        let response = self.send(request).await?;
+    pub async fn trade(&self, key: &IdempotencyKey, trade: &TradeBody) -> Submitted<OrderView> {
+        self.submit("/orders", key, trade).await
+    }
+
+    /// `POST /orders/{number}/returns`. Without a quantity, returns all that is left of the order.
+    pub async fn return_order(
+        &self,
+        key: &IdempotencyKey,
+        number: u64,
+        quantity: Option<Quantity>,
+    ) -> Submitted<OrderView> {
+        self.submit(&format!("/orders/{number}/returns"), key, &ReturnBody { quantity }).await
+    }
+
+    /// `POST /baskets`.
+    pub async fn new_basket(&self, key: &IdempotencyKey, basket: &BasketBody) -> Submitted<BasketView> {
+        self.submit("/baskets", key, basket).await
+    }
+
+    /// `POST /baskets/{id}/confirm` or `POST /baskets/{id}/cancel`.
+    pub async fn settle(&self, key: &IdempotencyKey, id: u64, action: Settle) -> Submitted<BasketView> {
+        let action = if action == Settle::Confirm { "confirm" } else { "cancel" };
+        self.submit(&format!("/baskets/{id}/{action}"), key, &json!({})).await
+    }
+
+    async fn submit<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        key: &IdempotencyKey,
+        body: &impl Serialize,
+    ) -> Submitted<T> {
+        let request = self.caller().http().post(format!("{}{path}", self.choose().await)).timeout(TRADE_TIMEOUT);
+        let response = self.send(request.header(headers::IDEMPOTENCY_KEY, key.as_str()).json(body)).await?;
         let replayed = response.header(headers::IDEMPOTENCY_REPLAYED) == Some("true");
-        let order = response.json::<Data<OrderView>>()?.data;
-        Ok(Accepted { order, replayed, cluster_id: response.header(headers::CLUSTER_ID).map(str::to_owned) })
+        let data = response.json::<Data<T>>()?.data;
+        Ok(Receipt { data, replayed, cluster_id: response.header(headers::CLUSTER_ID).map(str::to_owned) })
+    }
+
+    /// `GET /baskets/{id}`.
+    pub async fn basket(&self, id: u64) -> Result<BasketView, Failure> {
+        self.get::<Data<BasketView>>(&format!("/baskets/{id}")).await.map(|body| body.data)
+    }
+
+    /// `GET /baskets`: the open holds. The page can be short although more follow.
+    pub async fn holds(&self, account: Option<&AccountId>, after: u64, limit: usize) -> Result<BasketPage, Failure> {
+        self.get(&format!("/baskets?after={after}&limit={limit}{}", parameter("&account", account))).await
+    }
+
+    /// All pages of `GET /accounts/{id}`.
+    pub async fn account(&self, id: &AccountId) -> Result<AccountView, Failure> {
+        let path = format!("/accounts/{}?limit={PAGE_ORDERS_MAX}", url_encoded(id.as_str()));
+        let AccountPage { mut data, mut next_after } = self.get(&path).await?;
+        while next_after.is_some() {
+            let page: AccountPage = self.get(&format!("{path}{}", parameter("&after", next_after))).await?;
+            data.positions.extend(page.data.positions);
+            next_after = page.next_after;
+        }
+        Ok(data)
+    }
+
+    /// Whether this client sees the orders of all accounts. An anonymous reader and a bound token do not.
+    pub async fn sees_all_orders(&self) -> Result<bool, Failure> {
+        let token = match self.get::<Data<Value>>("/token").await {
+            // Frontends of earlier versions know no accounts.
+            Err(failure) if failure.status() == Some(404) => return Ok(true),
+            response => response?.data,
+        };
+        let is_anonymous = token["name"].is_null() && token["scopes"] == json!(["read"]);
+        Ok(!is_anonymous && token["account"].is_null())
     }
 
     /// Fails if the token does not permit trades. The frontend checks that before it rejects the empty request.
@@ -263,39 +334,42 @@ impl Frontend {
         self.get(&format!("/orders?after={after}&limit={limit}")).await
     }
 
-    /// `GET /orders?after=&limit=&name=`. The page can be short although more orders follow.
-    pub async fn orders_of(&self, stock: StockName, after: u64, limit: usize) -> Result<OrderPage, Failure> {
-        self.get(&format!("/orders?after={after}&limit={limit}&name={stock}")).await
+    /// The first `limit` matching orders after a number, or without a number the newest ones. Sorted by number.
+    pub async fn find_orders(
+        &self,
+        stock: Option<StockName>,
+        account: Option<&AccountId>,
+        after: Option<u64>,
+        limit: usize,
+    ) -> Result<Vec<OrderView>, Failure> {
+        let filter = parameter("&name", stock) + &parameter("&account", account);
+        let (order, bound) = if after.is_some() { ("", "&after") } else { ("&order=desc", "&before") };
+        let (mut found, mut next, mut size) = (Vec::new(), after, limit.min(PAGE_ORDERS_MAX));
+        loop {
+            let page: OrderPage =
+                self.get(&format!("/orders?limit={size}{filter}{order}{}", parameter(bound, next))).await?;
+            found.extend(page.data);
+            next = page.next_after.or(page.next_before);
+            if next.is_none() || found.len() >= limit {
+                found.truncate(limit);
+                found.sort_by_key(|order| order.number);
+                return Ok(found);
+            }
+            // A page is short if the frontend has left orders out. Small pages would then take many requests.
+            size = PAGE_ORDERS_MAX;
+        }
     }
 
-    /// The number of the newest order, or 0 if there are no orders.
+    /// The number of the newest order that this client sees, or 0 if there is none.
     pub async fn newest_order(&self) -> Result<u64, Failure> {
-        // Binary search. Invariant: there are no orders after `above`, and some after `below`, unless that is 0.
-        let (mut below, mut above) = (0, 1);
-        while !self.orders(above, 1).await?.data.is_empty() {
-            (below, above) = (above, above.saturating_mul(2));
-        }
-        while above - below > 1 {
-            let middle = below + (above - below) / 2;
-            if self.orders(middle, 1).await?.data.is_empty() { above = middle } else { below = middle }
-        }
-        let last = self.orders(below, 1).await?.data.first().map(|order| order.number);
-        Ok(last.unwrap_or(below))
+        Ok(self.find_orders(None, None, None, 1).await?.first().map_or(0, |order| order.number))
     }
 
     /// `GET /orders/by-key/{key}`.
     pub async fn by_key(&self, key: &IdempotencyKey) -> Result<KeyOutcome, Failure> {
-        let mut url = Url::parse(self.choose().await).map_err(|error| Failure::Broken(error.to_string()))?;
         // URLs drop these segments. In quotes, they are the same keys.
         let key = if matches!(key.as_str(), "." | "..") { format!("\"{key}\"") } else { key.to_string() };
-        // Keys can contain characters that need escaping in a path.
-        url.path_segments_mut().map_err(|()| Failure::Broken("the URL cannot have a path".into()))?.extend([
-            "orders",
-            "by-key",
-            key.as_str(),
-        ]);
-        let body: Data<KeyOutcome> = self.send(self.caller().http().get(url).timeout(READ_TIMEOUT)).await?.json()?;
-        Ok(body.data)
+        self.get::<Data<KeyOutcome>>(&format!("/orders/by-key/{}", url_encoded(&key))).await.map(|body| body.data)
     }
 
     /// The id of the cluster, if it has a leader. Order numbers and versions are only comparable within one cluster.
@@ -304,20 +378,23 @@ impl Frontend {
     }
 
     /// `GET /orders/stream`: the orders after `position`, which is an order number or an event id. The body does not end.
-    pub async fn order_stream(&self, position: &str) -> Result<Response, Failure> {
-        let request = self.caller().http().get(format!("{}/orders/stream", self.choose().await));
+    pub async fn order_stream(&self, position: &str, account: Option<&AccountId>) -> Result<Response, Failure> {
+        let filter = parameter("?account", account);
+        let request = self.caller().http().get(format!("{}/orders/stream{filter}", self.choose().await));
         let request = request.header("Last-Event-ID", position).header(header::ACCEPT, "text/event-stream");
         let response = timeout(READ_TIMEOUT, async { successful(dns::send(request).await?).await }).await;
         response.unwrap_or(Err(Failure::Timeout)).inspect_err(|failure| self.note_failure(failure))
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        let mut request = self.caller().http().get(format!("{}{path}", self.choose().await)).timeout(READ_TIMEOUT);
-        if let Some(cluster) = &self.cluster {
-            request = request.header(headers::CLUSTER_ID, &**cluster);
-        }
+        let request = self.caller().http().get(format!("{}{path}", self.choose().await)).timeout(READ_TIMEOUT);
         self.send(request).await?.json()
     }
+}
+
+/// `start=value` for the query of a URL, or nothing without a value.
+fn parameter(start: &str, value: Option<impl ToString>) -> String {
+    value.map_or_else(String::new, |value| format!("{start}={}", url_encoded(&value.to_string())))
 }
 
 /// A new random idempotency key.
@@ -413,6 +490,12 @@ pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
         Failure::Broken(why) => format!("the request to {url} failed: {why}; try again"),
         // The message of this error is for HTTP clients.
         Failure::Api(error) if error.stale_available => "the catalog has no current values; see 'bazaar status'".into(),
+        Failure::Api(error) if !error.lines.is_empty() => {
+            format!(
+                "basket rejected: {} failed, so nothing was traded or held",
+                counted(error.lines.len() as u64, "line")
+            )
+        }
         Failure::Api(error) => match next_step(error) {
             Some(step) => format!("{error}; {step}"),
             None => failure.to_string(),
@@ -431,6 +514,8 @@ fn next_step(error: &ApiError) -> Option<&'static str> {
         ErrorKind::StockNotFound => Some("list all stocks with 'bazaar stocks'"),
         ErrorKind::KeyNotFound => Some("no trade was decided under this key yet"),
         ErrorKind::OrderNotFound => Some("list the newest orders with 'bazaar orders'"),
+        ErrorKind::BasketNotFound => Some("list the open holds with 'bazaar basket holds'"),
+        ErrorKind::AccountRequired => Some("use --account"),
         kind if kind.status() == 503 => Some("see 'bazaar status'"),
         _ => None,
     }

@@ -6,7 +6,7 @@ pub mod manual;
 use std::{io, process::ExitCode};
 
 use anyhow::{Context as _, Result};
-use bazaar_domain::Side;
+use bazaar_domain::{AccountId, Side};
 use bazaar_service::process::output;
 use clap::{CommandFactory, Parser, Subcommand};
 use tokio::runtime::{Builder, Runtime};
@@ -19,7 +19,7 @@ use crate::{
             backup::{recover, restore},
             certs, check, cluster, config, init, log, members, ready, setup, status, tokens,
         },
-        trading::{orders, query, stocks, trade},
+        trading::{account, basket, orders, query, stocks, trade},
     },
     context::{Context, GlobalArgs},
     output::{exit::Exit, terminal},
@@ -30,7 +30,7 @@ const WORKER_THREADS: usize = 2;
 
 /// The headings in `bazaar --help`, each with the names of its commands.
 const GROUPS: [(&str, &str); 3] = [
-    ("Trading", "stocks query buy sell trade order orders"),
+    ("Trading", "stocks query buy sell trade basket return order orders account"),
     (
         "Operating",
         "status cluster check log ready setup init members backup restore recover config certs tokens completions man",
@@ -85,6 +85,16 @@ pub enum Command {
         side: Side,
         #[command(flatten)]
         args: trade::TradeArgs,
+    },
+    /// Trade several stocks, all or none, or hold them until they are paid.
+    Basket(basket::BasketArgs),
+    /// Return a buy, whole or in part, at its original price.
+    Return(trade::ReturnArgs),
+    /// Show what an account owns and holds.
+    #[command(after_help = account::EXAMPLES)]
+    Account {
+        /// Id of the account.
+        id: AccountId,
     },
     /// Show an order.
     Order(orders::OrderArgs),
@@ -196,6 +206,9 @@ async fn run(cli: Cli) -> Result<()> {
         Command::Buy(args) => trade::run(&context, Side::Buy, args).await,
         Command::Sell(args) => trade::run(&context, Side::Sell, args).await,
         Command::Trade { side, args } => trade::run(&context, side, args).await,
+        Command::Basket(args) => basket::run(&context, args).await,
+        Command::Return(args) => trade::return_order(&context, args).await,
+        Command::Account { id } => account::run(&context, &id).await,
         Command::Order(args) => orders::show(&context, args).await,
         Command::Orders(args) => orders::run(&context, args).await,
         Command::Check(args) => check::run(&context, args).await,

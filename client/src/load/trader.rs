@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::sleep;
 
 use super::{Plan, Shared, record::Record};
-use crate::api::{frontend::Accepted, retry::retrying};
+use crate::api::{frontend::Receipt, retry::retrying};
 
 const TRADE_QUANTITY_MAX: u64 = 10;
 /// Wait after a failed lookup, so that clients do not busy-loop while the frontend is down.
@@ -93,7 +93,7 @@ impl Trader {
             report.undecided.remove(&key);
         }
         match sent.result {
-            Ok(Accepted { order, replayed, cluster_id }) => {
+            Ok(Receipt { data: order, replayed, cluster_id }) => {
                 report.accepted += 1;
                 report.replayed += u64::from(replayed);
                 // The time is read under the lock, so the times of all clients are in ascending order.

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use bazaar_domain::{ApiError, CommitStatus, ErrorKind, IdempotencyKey};
 use bazaar_service::CallError;
 use rustls::AlertDescription;
+use serde_json::{Map, Value, json};
 
 /// Why a request failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -85,6 +86,8 @@ impl Failure {
             Self::Api(error) => match error.code {
                 // A leader has looked up the key. A server without the route also answers 404.
                 404 | 409 | 412 | 422 if error.kind != ErrorKind::NotFound => false,
+                // The leader has found that the basket or order belongs to another token.
+                403 if error.outcome == Some(CommitStatus::NotApplied) => false,
                 // The server has refused this attempt, and cannot know whether it was the first one.
                 ..500 => may_be_retry,
                 // Earlier versions say `not_applied` about the attempt alone.
@@ -198,16 +201,24 @@ pub struct CliError {
     pub kind: Option<ErrorKind>,
     /// The idempotency key with which the command can be repeated safely.
     pub key: Option<IdempotencyKey>,
+    /// The details of a rejection, for JSON output: `available`, `price` and `lines`.
+    pub fields: Box<Map<String, Value>>,
     message: String,
 }
 
 impl CliError {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, kind: None, key: None, message: message.into() }
+        Self { exit, kind: None, key: None, fields: Box::default(), message: message.into() }
     }
 
     pub fn caused_by(failure: &Failure, message: impl Into<String>) -> Self {
-        Self { kind: failure.kind(), ..Self::new(Exit::from(failure), message) }
+        let sent = if let Failure::Api(error) = failure { json!(error) } else { Value::Null };
+        let fields = ["available", "price", "lines"].map(|name| Some((name.to_owned(), sent.get(name)?.clone())));
+        Self {
+            kind: failure.kind(),
+            fields: Box::new(fields.into_iter().flatten().collect()),
+            ..Self::new(Exit::from(failure), message)
+        }
     }
 }
 

@@ -74,6 +74,9 @@ pub fn print_json_error(exit: Exit, cause: Option<&CliError>, message: &str) {
     if let Some(key) = cause.and_then(|cause| cause.key.as_ref()) {
         error["key"] = json!(key);
     }
+    for (name, value) in cause.iter().flat_map(|cause| cause.fields.iter()) {
+        error[name] = value.clone();
+    }
     print_note(&json!({ "error": error }).to_string());
 }
 

@@ -282,14 +282,20 @@ async fn order_by_key(State(state): Shared, Path(key): Path<String>) -> Response
 
 async fn orders(State(state): Shared, Query(query): Query<HashMap<String, String>>) -> Json<Value> {
     let state = state.lock();
-    let (after, limit): (u64, usize) = (query["after"].parse().unwrap(), query["limit"].parse().unwrap());
+    let number = |name: &str| query.get(name).map(|text| text.parse::<u64>().unwrap());
+    let numbers = number("after").unwrap_or(0) + 1..number("before").unwrap_or(u64::MAX);
     let is_wanted = |order: &&OrderView| {
-        order.number > after && query.get("name").is_none_or(|name| order.name.as_str() == name.as_str())
+        numbers.contains(&order.number) && query.get("name").is_none_or(|name| order.name.as_str() == name.as_str())
     };
-    let rest: Vec<_> = state.orders.iter().filter(is_wanted).collect();
-    let page = &rest[..rest.len().min(limit)];
-    let next = (rest.len() > limit).then(|| page.last().unwrap().number);
-    Json(json!({"data": page, "next_after": next}))
+    let mut rest: Vec<_> = state.orders.iter().filter(is_wanted).collect();
+    let is_descending = query.contains_key("order");
+    if is_descending {
+        rest.reverse();
+    }
+    let page = &rest[..rest.len().min(query["limit"].parse().unwrap())];
+    let next = (rest.len() > page.len()).then(|| page.last().unwrap().number);
+    let field = if is_descending { "next_before" } else { "next_after" };
+    Json(json!({"data": page, field: next}))
 }
 
 async fn health(State(state): Shared) -> Json<Value> {

@@ -12,7 +12,7 @@ use bazaar_domain::{
     ErrorKind,
     api::{
         BootstrapStep, BootstrapView, Data, DigestView, InitialMember, MemberChange, Members, StockView,
-        admin::{Inventory, InventoryStock, Transfer},
+        admin::{Finding, Inventory, InventoryStock, Transfer},
     },
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     inventory::StockRecord,
@@ -24,6 +24,7 @@ use bazaar_service::{
     server::probes::liveness_and_metrics,
 };
 use serde::{Deserialize, Serialize};
+use tokio::{sync::Mutex, task::spawn_blocking};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
@@ -40,7 +41,7 @@ use crate::{
         },
     },
     state_machine,
-    state_machine::apply::StoreFault,
+    state_machine::{apply::StoreFault, invariants},
 };
 
 const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
@@ -74,6 +75,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
     let dashboard = tls.only(|who| matches!(who, Identity::Operator | Identity::Frontend), dashboard);
     let operator = OpenApiRouter::default()
         .routes(routes!(inventory))
+        .routes(routes!(audit))
         .routes(routes!(backup::backup))
         .routes(routes!(members))
         .routes(routes!(bootstrap_view));
@@ -273,6 +275,26 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
         Ok(JsonResponse(Data { data }).into_response())
     });
     response.await.map_err(store_failed)
+}
+
+/// Verify baskets, holds, returns and positions
+///
+/// Compares them with all orders, at one log index. The replica continues to work meanwhile.
+#[utoipa::path(
+    get, path = "/admin/audit", tag = "raft",
+    responses((status = 200, description = "One finding for each invariant.", body = Data<Vec<Finding>>)),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
+)]
+async fn audit(State(admin): Shared) -> Result<JsonResponse<Data<Vec<Finding>>>, ApiFailure> {
+    // An audit takes long. With `offload`, reads would wait for it; without this lock, several could take all cores.
+    static RUNNING: Mutex<()> = Mutex::const_new(());
+    let running = RUNNING.lock().await;
+    let findings = spawn_blocking(move || {
+        let _running = running;
+        invariants::verify(&*admin.state.flush_db()?)
+    });
+    let findings = findings.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))?;
+    Ok(JsonResponse(Data { data: findings.map_err(store_failed)? }))
 }
 
 /// The leader's commit index, confirmed by a quorum

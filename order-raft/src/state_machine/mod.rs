@@ -6,6 +6,7 @@ pub mod audit;
 mod baskets;
 pub mod holds;
 mod index;
+pub mod invariants;
 pub mod recent;
 pub mod rows;
 pub mod snapshot;

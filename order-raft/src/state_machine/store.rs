@@ -175,11 +175,11 @@ impl StateDb {
         }
     }
 
-    fn db(&self) -> &DB {
+    pub(super) fn db(&self) -> &DB {
         self.db.as_ref().expect("open until it is dropped")
     }
 
-    fn family(&self, name: &str) -> &ColumnFamily {
+    pub(super) fn family(&self, name: &str) -> &ColumnFamily {
         self.db().cf_handle(name).expect("opening the database creates all families")
     }
 
@@ -197,11 +197,11 @@ impl StateDb {
         self.decoded(family, codec::decode(bytes))
     }
 
-    fn decoded<T>(&self, family: &str, result: Result<T, DecodeError>) -> Result<T, StoreFault> {
+    pub(super) fn decoded<T>(&self, family: &str, result: Result<T, DecodeError>) -> Result<T, StoreFault> {
         result.map_err(|error| self.fault(family, &disk_errors::decode_error_with_advice(&error)))
     }
 
-    fn failed(&self, family: &str, error: &rocksdb::Error) -> StoreFault {
+    pub(super) fn failed(&self, family: &str, error: &rocksdb::Error) -> StoreFault {
         self.fault(family, &with_advice(error))
     }
 

@@ -3,10 +3,10 @@
 //! Orders are permanent, and a trade takes units that a customer may want. So an experiment adds stocks of its own and
 //! removes them afterwards, or it asks before it trades the user's.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::{Address, Cents, ErrorKind, Listing, ListingChange, StockName};
+use bazaar_domain::{Address, Cents, ErrorKind, Listing, ListingChange, Sellers, StockName};
 use clap::Args;
 use futures::{FutureExt, future::join_all};
 
@@ -37,7 +37,7 @@ pub struct StockArgs {
     /// Use these existing stocks, without asking. Orders are permanent.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     stock: Vec<StockName>,
-    /// Use all existing stocks, without asking.
+    /// Use all existing stocks, without asking. Those that restrict sellers or accounts are not traded.
     #[arg(long)]
     all_stocks: bool,
     /// Add stocks for this run and remove them afterwards, or else fail. Needs the same access as 'bazaar stocks add'.
@@ -79,6 +79,15 @@ impl StockArgs {
         if let Some(name) = self.stock.iter().find(|name| !existing.contains(name)) {
             bail!(CliError::new(Exit::Refused, format!("stock {name} not found; list all with 'bazaar stocks'")));
         }
+        // Experiments buy and sell without an account. Of a stock that nobody may sell, they would buy every unit.
+        let restricted =
+            listed.iter().filter(|stock| stock.sellers != Sellers::Anyone || stock.max_per_account.is_some());
+        let restricted: BTreeSet<StockName> =
+            restricted.filter(|_| policy != Policy::ReadOnly).map(|stock| stock.name).collect();
+        if let Some(name) = self.stock.iter().find(|name| restricted.contains(name)) {
+            let message = format!("cannot trade {name}: it restricts sellers or accounts; use --own-stocks");
+            bail!(CliError::new(Exit::Refused, message));
+        }
         if !self.stock.is_empty() {
             return experiment(self.stock.clone()).await;
         }
@@ -106,6 +115,8 @@ impl StockArgs {
         // The stocks of a concurrent experiment would disappear during this one.
         existing.retain(|name| !name.as_str().starts_with(PREFIX));
         ensure!(!existing.is_empty(), "there are no stocks; add one with 'bazaar stocks add'");
+        existing.retain(|name| !restricted.contains(name));
+        ensure!(!existing.is_empty(), "all stocks restrict sellers or accounts; use --own-stocks");
         if !self.all_stocks && policy != Policy::ReadOnly {
             ask(context, existing.len()).await?;
         }

@@ -1,11 +1,12 @@
-//! Sends a trade or a change of a stock. However the command ends without the result, its error names the key.
+//! Sends a request with an idempotency key. However the command ends without the result, its error names the key.
 
 use anyhow::{Result, bail};
 use bazaar_domain::{ErrorKind, IdempotencyKey};
 use bazaar_service::process::output;
 
 use crate::{
-    api::frontend::fresh_key,
+    api::frontend::{fresh_key, sentence},
+    context::Context,
     output::{
         Printer,
         exit::{CliError, Exit, Failure},
@@ -13,7 +14,7 @@ use crate::{
     },
 };
 
-/// One trade or change of a stock.
+/// One trade, basket, return or change of a stock.
 pub(crate) struct Change {
     pub(crate) key: IdempotencyKey,
     /// Whether the user chose the key, so that an earlier command may have sent it.
@@ -44,6 +45,16 @@ impl Change {
         }
     }
 
+    /// [`Self::send`] for a command with one request.
+    pub(crate) async fn send_to_frontend<T>(
+        &self,
+        context: &Context,
+        request: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, CliError> {
+        let mut signals = Signals::handle().map_err(|error| CliError::new(Exit::Failed, format!("{error:#}")))?;
+        self.send(context.printer, &mut signals, context.frontend.choose().await, request, sentence).await
+    }
+
     /// Fails if the result could not be written. The exit code alone would suggest that nothing has happened.
     pub(crate) fn check_printed(&self) -> Result<()> {
         if output::failure().is_some() {
@@ -54,8 +65,10 @@ impl Change {
 
     fn failed(&self, failure: &Failure, explanation: &str) -> CliError {
         if !failure.leaves_trade_unknown(self.may_be_retry) {
-            // A rejection is stored under the key. The message for a reused key already says so.
-            let is_stored = self.may_be_retry && failure.kind() != Some(ErrorKind::KeyReused);
+            // A rejection is stored under the key. The message for a reused key already says so, and no key reopens a hold.
+            let no_hint =
+                [ErrorKind::KeyReused, ErrorKind::HoldExpired, ErrorKind::BasketCancelled, ErrorKind::BasketConfirmed];
+            let is_stored = self.may_be_retry && !failure.kind().is_some_and(|kind| no_hint.contains(&kind));
             let hint = if is_stored { "; use a new --key for another try" } else { "" };
             return CliError::caused_by(failure, format!("{explanation}{hint}"));
         }

@@ -1,5 +1,7 @@
-//! Commands for stocks and orders.
+//! Commands for stocks, orders, baskets and accounts.
 
+pub mod account;
+pub mod basket;
 pub(crate) mod change;
 pub mod orders;
 pub mod query;

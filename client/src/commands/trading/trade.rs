@@ -1,15 +1,15 @@
-//! `bazaar buy`, `bazaar sell` and `bazaar trade`.
+//! `bazaar buy`, `bazaar sell`, `bazaar trade` and `bazaar return`.
 
 use anyhow::Result;
 use bazaar_domain::{
-    Cents, IdempotencyKey, Quantity, Reference, Side, StockName,
+    AccountId, Cents, IdempotencyKey, Position, Quantity, Reference, Side, StockName,
     api::{OrderView, TradeBody},
 };
 use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    api::frontend::{Accepted, sentence},
+    api::frontend::{Receipt, sentence},
     commands::trading::change::Change,
     context::Context,
     load::latency::{Latencies, REPEATS_MAX, Repeated, timed, with_repeats},
@@ -27,6 +27,7 @@ Examples:
   bazaar {command} GameStart 3
   bazaar {command} GameStart 3 --limit-price 16      rejected if the price is worse
   bazaar {command} GameStart 3 --key my-trade-7      safe to run again: it trades only once
+  bazaar {command} GameStart 3 --account ann         counts towards the position of this account
   bazaar {command} GameStart 1 -n 100 --output json
 
 If the command ends without the result of a trade, also after Ctrl-C, its error names the key. Run it again with that
@@ -54,9 +55,31 @@ pub struct TradeArgs {
     /// Your own text for the order, 1 to 64 printable characters.
     #[arg(long, value_name = "TEXT")]
     pub reference: Option<Reference>,
+    /// The account that buys or sells. Some stocks require one.
+    #[arg(long, value_name = "ID")]
+    pub account: Option<AccountId>,
 }
 
-fn parse_quantity(text: &str) -> Result<Quantity, String> {
+const RETURN_EXAMPLES: &str = "\
+Examples:
+  bazaar return 7                      return all that is left of order 7
+  bazaar return 7 1 --key refund-12    safe to run again: it returns one unit only once";
+
+#[derive(Debug, Args)]
+#[command(after_help = RETURN_EXAMPLES)]
+pub struct ReturnArgs {
+    /// Number of the order. With NUMBER@CLUSTER, the command fails in any other cluster.
+    #[arg(allow_negative_numbers = true)]
+    number: Position,
+    /// Quantity to return [default: all that has not been returned yet].
+    #[arg(value_parser = parse_quantity, allow_negative_numbers = true)]
+    quantity: Option<Quantity>,
+    /// Idempotency key. Returns with the same key happen once [default: a new key].
+    #[arg(long)]
+    key: Option<IdempotencyKey>,
+}
+
+pub(super) fn parse_quantity(text: &str) -> Result<Quantity, String> {
     // 0 is invalid too, so text that is not a number gets the same error.
     Quantity::new(text.parse().unwrap_or(0)).map_err(|error| error.to_string())
 }
@@ -87,10 +110,13 @@ fn line(order: &OrderView, is_replay: bool) -> String {
     let OrderView { number, name, side, quantity, price, key, .. } = order;
     let done = match side {
         Side::Buy => "bought",
+        Side::Sell if order.returns.is_some() => "returned",
         Side::Sell => "sold",
     };
     let note = if is_replay { " (used before; this is the order from then)" } else { "" };
-    format!("order {number}: {done} {quantity} {name} at {price}, key {key}{note}")
+    let of = order.returns.map_or_else(String::new, |number| format!(" of order {number}"));
+    let account = order.account.as_ref().map_or_else(String::new, |account| format!(", account {account}"));
+    format!("order {number}: {done} {quantity} {name}{of} at {price}{account}, key {key}{note}")
 }
 
 /// Stops at the first trade that fails.
@@ -98,15 +124,15 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     let mut latencies = Latencies::default();
     let (mut accepted, mut replayed) = (0, 0);
     let (mut first, mut last) = (None, None);
-    let TradeArgs { name, quantity, repeat, key, limit_price, reference } = args;
-    let body = TradeBody { name, side, quantity, limit_price, reference, account: None };
+    let TradeArgs { name, quantity, repeat, key, limit_price, reference, account } = args;
+    let body = TradeBody { name, side, quantity, limit_price, reference, account };
     let mut signals = Signals::handle()?;
     for left in (0..repeat).rev() {
         let change = Change::new(key.clone());
         let url = context.frontend.choose().await;
         let request = context.frontend.trade(&change.key, &body);
         let sent = change.send(context.printer, &mut signals, url, request, sentence);
-        let Accepted { order, replayed: was_replay, cluster_id } = match timed(&mut latencies, sent).await {
+        let Receipt { data: order, replayed: was_replay, cluster_id } = match timed(&mut latencies, sent).await {
             Ok(response) => response,
             Err(error) if accepted == 0 => return Err(error.into()),
             Err(error) => return Err(anyhow::Error::new(error).context(format!("after {accepted} accepted trades"))),
@@ -123,5 +149,19 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     let (first, (last, cluster_id, change)) = first.zip(last).expect("at least one trade was made");
     let repeated = Repeated::of(&latencies);
     context.printer.print(&TradeReport { order: last.clone(), cluster_id, first, last, accepted, replayed, repeated });
+    change.check_printed()
+}
+
+impl Report for Receipt<OrderView> {
+    fn to_text(&self, _colour: bool) -> String {
+        line(&self.data, self.replayed)
+    }
+}
+
+/// `bazaar return`.
+pub async fn return_order(context: &Context, args: ReturnArgs) -> Result<()> {
+    let (change, frontend) = (Change::new(args.key), context.frontend.of_cluster(args.number.cluster));
+    let request = frontend.return_order(&change.key, args.number.number, args.quantity);
+    context.printer.print(&change.send_to_frontend(context, request).await?);
     change.check_printed()
 }

@@ -57,13 +57,6 @@ pub struct Inventory {
     pub stocks: Vec<InventoryStock>,
 }
 
-impl Inventory {
-    /// The stocks that clients find.
-    pub fn listed(&self) -> impl Iterator<Item = &InventoryStock> {
-        self.stocks.iter().filter(|stock| !stock.removed)
-    }
-}
-
 /// A change of a stock.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(tag = "action", rename_all = "lowercase")]
@@ -138,6 +131,16 @@ pub struct ListingReceipt {
     /// The stock's version after the change.
     #[schema(minimum = 1)]
     pub stock_version: u64,
+}
+
+/// What a replica's audit has found about one invariant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Finding {
+    pub invariant: String,
+    /// The number of baskets, open holds, returned orders or positions.
+    pub checked: u64,
+    /// Some of the violations; empty only if there are none.
+    pub problems: Vec<String>,
 }
 
 /// A transfer of the leadership.

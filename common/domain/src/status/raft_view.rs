@@ -123,7 +123,8 @@ pub struct DiskView {
 pub struct EntryView {
     pub index: u64,
     pub term: u64,
-    /// `blank`, `membership`, `upgrade`, the kind of its operations (`trades`, `listings`), or `mixed`.
+    /// `blank`, `membership`, `upgrade`, `expiry` (of holds), the kind of its operations (`trades`, `listings`,
+    /// `baskets`, `returns`), or `mixed`.
     pub kind: String,
     /// When the leader received the items.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -84,6 +84,7 @@ pub fn entry_view(entry: &Entry) -> Result<EntryView, DecodeError> {
 
 fn kind(command: &Command) -> &'static str {
     match command.operations.split_first() {
+        None if command.time.is_some() => "expiry",
         None => "upgrade",
         Some((first, rest)) if rest.iter().all(|other| other.kind() == first.kind()) => first.kind(),
         Some(_) => "mixed",

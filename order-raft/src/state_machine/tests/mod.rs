@@ -1,5 +1,6 @@
 //! Tests of the replicated state: determinism, one outcome per key, order numbers, quantities and digests.
 
+mod audit;
 mod baskets;
 mod storage;
 

@@ -2,7 +2,7 @@
 
 use std::{fmt::Write as _, io::Write as _, sync::Arc};
 
-use bazaar_domain::{Side, StockName, api::ErrorBody};
+use bazaar_domain::{Side, StockName, api::ErrorBody, values::escape::url_encoded};
 
 use super::Kind;
 
@@ -73,7 +73,8 @@ impl Generator {
             }
             Kind::Lookup | Kind::Order => Vec::new(),
         };
-        let lookups = spec.stocks.iter().map(|name| get(headers, &format!("/stocks/{name}"))).collect();
+        let lookup = |name: &StockName| get(headers, &format!("/stocks/{}", url_encoded(name.as_str())));
+        let lookups = spec.stocks.iter().map(lookup).collect();
         Self { spec, trades, lookups, order: Vec::new(), next: connection, keys: 0, random: connection + 1 }
     }
 

@@ -51,7 +51,7 @@ impl Tour<'_> {
         let retry = frontend.trade(&key, &TradeBody::new(self.stock, Side::Buy, quantity)).await;
         let retry = retry.map_err(|failure| explained(frontend, &failure))?;
         let lookup = frontend.lookup(self.stock).await.map_err(|failure| explained(frontend, &failure))?;
-        let (number, retried) = (order.number, retry.order.number);
+        let (number, retried) = (order.number, retry.data.number);
         self.promise(
             "a retry does not trade twice",
             retry.replayed && retried == number,

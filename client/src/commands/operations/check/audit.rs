@@ -1,35 +1,24 @@
 //! Checks all orders in one pass: numbers without gaps, unique keys, increasing versions, no acknowledged order lost.
-//! Keeps only hashes and sums of them, so memory does not limit their number.
+//! Keeps only hashes of them, so memory does not limit their number.
 
 use std::{
     collections::{BTreeMap, HashSet},
     hash::{BuildHasher, RandomState},
 };
 
-use bazaar_domain::{Side, StockName, api::OrderView};
+use bazaar_domain::{StockName, api::OrderView};
 
 use crate::{load::record::Records, output::verdicts::Row};
 
+pub(super) const NO_GAPS: &str = "order numbers have no gaps";
 /// Most problems that are kept for each check.
 const PROBLEMS_MAX: usize = 100;
-
-/// Totals of the orders of one stock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Sums {
-    pub orders: u64,
-    /// Quantity bought by clients.
-    pub bought: i128,
-    /// Quantity sold by clients.
-    pub sold: i128,
-    /// The stock's version after its newest order.
-    pub version: u64,
-}
 
 #[derive(Debug, Default)]
 pub struct OrderAudit {
     last_number: u64,
-    count: u64,
-    sums: BTreeMap<StockName, Sums>,
+    last_basket: Option<u64>,
+    highest_versions: BTreeMap<StockName, u64>,
     keys: KeySet,
     records: Records,
     records_count: usize,
@@ -50,21 +39,19 @@ impl OrderAudit {
         self.last_number
     }
 
-    pub fn sums(&self) -> &BTreeMap<StockName, Sums> {
-        &self.sums
-    }
-
     /// Checks the next order.
     pub fn take(&mut self, order: &OrderView) {
-        self.count += 1;
         if order.number != self.last_number + 1 {
             keep(&mut self.gaps, || format!("order {} follows order {}", order.number, self.last_number));
         }
         self.last_number = order.number.max(self.last_number);
-        if !self.keys.insert(order.key.as_str()) {
+        // The orders of a basket share one key. The replicas' audits verify that they are exactly its lines.
+        let continues_basket = order.basket.is_some() && order.basket == self.last_basket;
+        self.last_basket = order.basket;
+        if !continues_basket && !self.keys.insert(order.key.as_str()) {
             keep(&mut self.doubles, || format!("order {} has the key {} of an earlier order", order.number, order.key));
         }
-        self.add_up(order);
+        self.check_version(order);
         if let Some(record) = self.records.remove(&order.number)
             && let Some(difference) = record.difference(order)
         {
@@ -72,21 +59,16 @@ impl OrderAudit {
         }
     }
 
-    fn add_up(&mut self, order: &OrderView) {
-        let sums = self.sums.entry(order.name).or_default();
-        sums.orders += 1;
-        match order.side {
-            Side::Buy => sums.bought += i128::from(order.quantity.get()),
-            Side::Sell => sums.sold += i128::from(order.quantity.get()),
-        }
+    fn check_version(&mut self, order: &OrderView) {
         // A trade gets its number and its version in the same step, so both grow together. The listing has version 1.
-        if order.stock_version <= sums.version.max(1) {
-            let (number, name, version) = (order.number, order.name, order.stock_version);
+        let (number, name, version) = (order.number, order.name, order.stock_version);
+        let highest = self.highest_versions.entry(name).or_insert(1);
+        if version <= *highest {
             keep(&mut self.versions, || {
-                format!("order {number} set {name} to version {version}, but it already had {}", sums.version)
+                format!("order {number} set {name} to version {version}, but it already had {highest}")
             });
         }
-        sums.version = order.stock_version.max(sums.version);
+        *highest = version.max(*highest);
     }
 
     /// The results after the last order. `wanted` is the number of orders that the replicas have.
@@ -96,12 +78,12 @@ impl OrderAudit {
             gaps.push(format!("the replicas have {wanted} orders, but the frontend only {}", self.last_number));
         }
         let mut rows = vec![
-            Row::of("order numbers have no gaps", &gaps, format!("1..{}", self.last_number)),
-            Row::of("keys are unique", &self.doubles, format!("{} keys", self.count)),
+            Row::of(NO_GAPS, &gaps, format!("1..{}", self.last_number)),
+            Row::of("keys are unique", &self.doubles, format!("{} keys", self.keys.hashes.len())),
             Row::of(
                 "versions grow with every order",
                 &self.versions,
-                crate::output::counted(self.sums.len() as u64, "stock"),
+                crate::output::counted(self.highest_versions.len() as u64, "stock"),
             ),
         ];
         if self.records_count > 0 {
@@ -137,7 +119,7 @@ impl KeySet {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::{Cents, IdempotencyKey, Quantity};
+    use bazaar_domain::{Cents, IdempotencyKey, Quantity, Side};
 
     use crate::load::record::Record;
 
@@ -177,11 +159,9 @@ mod tests {
     }
 
     #[test]
-    fn orders_without_gaps_pass_and_are_summed_up() {
+    fn orders_without_gaps_pass() {
         let audit = audit_of(&[order(1, Side::Buy, 2), order(2, Side::Sell, 3), order(3, Side::Sell, 5)]);
         assert_eq!(failed(&audit, 3), Vec::<String>::new());
-        let sums = audit.sums()[&StockName::new("BoarCo").unwrap()];
-        assert_eq!(sums, Sums { orders: 3, bought: 3, sold: 6, version: 5 });
     }
 
     #[test]
@@ -198,6 +178,16 @@ mod tests {
         assert_eq!(failed(&audit_of(&[order(1, Side::Buy, 2), double]), 2), ["keys are unique"]);
         let same = audit_of(&[order(1, Side::Buy, 2), order(2, Side::Buy, 2)]);
         assert_eq!(failed(&same, 2), ["versions grow with every order"]);
+    }
+
+    #[test]
+    fn only_consecutive_orders_of_one_basket_may_share_a_key() {
+        let key = IdempotencyKey::new("shared").unwrap();
+        let line =
+            |number, id| OrderView { key: key.clone(), basket: Some(id), ..order(number, Side::Buy, number + 1) };
+        assert!(failed(&audit_of(&[line(1, 1), line(2, 1)]), 2).is_empty());
+        assert_eq!(failed(&audit_of(&[line(1, 1), line(2, 2)]), 2), ["keys are unique"]);
+        assert_eq!(failed(&audit_of(&[line(1, 1), order(2, Side::Buy, 3), line(3, 1)]), 3), ["keys are unique"]);
     }
 
     #[test]

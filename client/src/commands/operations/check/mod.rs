@@ -1,4 +1,5 @@
-//! `bazaar check`: compares all copies of the orders and stocks through the public interfaces.
+//! `bazaar check`: compares all copies of the orders and stocks through the public interfaces. Clients may trade
+//! meanwhile, and holds may expire.
 
 pub mod audit;
 pub mod replicas;
@@ -12,7 +13,7 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 use bazaar_domain::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
 use clap::Args;
-use futures::future::{join_all, join3};
+use futures::future::{join, join_all};
 use tokio::time::Instant;
 
 use crate::{
@@ -24,12 +25,12 @@ use crate::{
     context::Context,
     load::record::{Records, parse_records},
     output::{
-        exit::Failure,
+        exit::{CliError, Exit, Failure},
         verdicts::{CheckReport, Row},
     },
 };
 use audit::OrderAudit;
-use stocks::StockCopies;
+use stocks::{Conservation, Inventories, StockCopies};
 
 /// How long to wait until all replicas have applied the same orders, and until all copies of the stocks agree.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -82,6 +83,11 @@ pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: 
     let all = Replica::all(&config, context.frontend.caller());
     must_have_access(&context.frontend, &all).await?;
     let rows = check(&context.frontend, &config.catalog.service, &all, records, allow_unreachable).await;
+    let has_gaps = rows.iter().any(|row| row.name == audit::NO_GAPS && !row.passed);
+    if has_gaps && context.frontend.sees_all_orders().await == Ok(false) {
+        let message = "not permitted to read the orders of all accounts; use a --token that is not bound to one";
+        bail!(CliError::new(Exit::Refused, message));
+    }
     Ok(foreign.into_iter().chain(rows).collect())
 }
 
@@ -114,84 +120,87 @@ async fn check(
     let mut rows = vec![replicas::reachable_row(&counts, allow_unreachable)];
     let reachable: Vec<Replica> =
         all.iter().zip(&counts).filter(|(_, (_, count))| count.is_ok()).map(|(replica, _)| replica.clone()).collect();
-    let common = counts.iter().filter_map(|(_, count)| count.as_ref().ok().copied()).min();
-    let mut held = 0;
-    if let Some(common) = common {
-        rows.push(replicas::digest_row(&reachable, common).await);
-        let (row, most) = replicas::same_count_row(&reachable, AGREEMENT_TIMEOUT).await;
-        rows.push(row);
-        held = most;
-        if most != common {
-            rows.push(replicas::digest_row(&reachable, most).await);
-        }
+    let known = || counts.iter().filter_map(|(_, count)| count.as_ref().ok().copied());
+    let most = known().max().unwrap_or(0);
+    if let Some(common) = known().min() {
+        let same_count = replicas::same_count_row(&reachable, most, AGREEMENT_TIMEOUT).await;
+        rows.push(replicas::digest_row(&reachable, if same_count.passed { most } else { common }).await);
+        rows.push(same_count);
     }
-    rows.extend(orders_and_stocks(frontend, catalog, &reachable, records, held).await);
+    // The inventories are read before the orders, so that every order that they include is found.
+    let inventories = read_inventories(&reachable).await;
+    let (mut audit, mut conservation) = (OrderAudit::new(records), Conservation::new(&inventories, most));
+    if let Err(failure) = read_orders(frontend, &mut audit, &mut conservation).await {
+        let details =
+            format!("cannot read the orders after {} from {}: {failure}", audit.last_number(), frontend.url());
+        rows.push(Row::fail("orders can be read", details));
+        return rows;
+    }
+    rows.extend(audit.rows(most));
+    rows.push(conservation.row());
+    rows.push(agreement_row(frontend, catalog, &reachable, &inventories).await);
+    rows.extend(replicas::audit_rows(&reachable).await);
     rows
 }
 
-/// Reads all orders, then compares the stocks with them. Repeats that while trades are still being applied.
-async fn orders_and_stocks(
-    frontend: &Frontend,
-    catalog: &Address,
-    reachable: &[Replica],
-    records: Records,
-    held: u64,
-) -> Vec<Row> {
-    let mut audit = OrderAudit::new(records);
-    let unreadable = |last: u64, failure: Failure| {
-        let details = format!("cannot read the orders after {last} from {}: {failure}", frontend.url());
-        Row::fail("orders can be read", details)
-    };
-    if let Err(failure) = read_new_orders(frontend, &mut audit).await {
-        return vec![unreadable(audit.last_number(), failure)];
-    }
+/// Compares all copies of the stocks. Repeats that while a copy that is behind can still catch up.
+async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Replica], earlier: &Inventories) -> Row {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
     let mut previous: Option<(StockCopies, Instant)> = None;
-    let stock_rows = loop {
+    loop {
         let copies = read_stocks(frontend, catalog, reachable).await;
-        let rows = stocks::rows(&copies, audit.sums());
+        let row = stocks::agreement(earlier, &copies);
         let now = Instant::now();
         let since = match &previous {
             Some((same, since)) if *same == copies => *since,
             _ => now,
         };
-        if rows.iter().all(|row| row.passed) || now >= deadline || now - since >= SETTLED_AFTER {
-            break rows;
+        if row.passed || now >= deadline || now - since >= SETTLED_AFTER {
+            return row;
         }
         previous = Some((copies, since));
         tokio::time::sleep(PAUSE).await;
-        // The next copies of the stocks include the orders that were made since.
-        if let Err(failure) = read_new_orders(frontend, &mut audit).await {
-            break vec![unreadable(audit.last_number(), failure)];
-        }
-    };
-    audit.rows(held).into_iter().chain(stock_rows).collect()
-}
-
-/// Feeds the orders after the last audited one to the audit.
-async fn read_new_orders(frontend: &Frontend, audit: &mut OrderAudit) -> Result<(), Failure> {
-    loop {
-        let after = audit.last_number();
-        let page = retrying(PAGE_RETRY_BUDGET, || frontend.orders(after, PAGE_ORDERS_MAX)).await.result?;
-        page.data.iter().for_each(|order| audit.take(order));
-        // Also ends after a page without new orders, so that a faulty server cannot cause an endless loop.
-        if page.next_after.is_none() || audit.last_number() == after {
-            return Ok(());
-        }
     }
 }
 
+/// Reads the orders that exist now. Clients may add new ones faster than they can be read.
+async fn read_orders(
+    frontend: &Frontend,
+    audit: &mut OrderAudit,
+    conservation: &mut Conservation<'_>,
+) -> Result<(), Failure> {
+    let newest = match retrying(PAGE_RETRY_BUDGET, || frontend.newest_order()).await.result {
+        // Frontends of earlier versions have no descending pages.
+        Err(failure) if failure.status() == Some(400) => u64::MAX,
+        newest => newest?,
+    };
+    let mut next = Some(0);
+    while let Some(after) = next.filter(|after| *after < newest) {
+        let page = retrying(PAGE_RETRY_BUDGET, || frontend.orders(after, PAGE_ORDERS_MAX)).await.result?;
+        for order in &page.data {
+            audit.take(order);
+            conservation.take(order);
+        }
+        // A faulty server must not cause an endless loop.
+        next = page.next_after.filter(|next| *next > after);
+    }
+    Ok(())
+}
+
+async fn read_inventories(reachable: &[Replica]) -> Inventories {
+    let inventories = reachable.iter().map(async |replica| {
+        let stocks = replica.inventory().await.map_err(|failure| failure.to_string());
+        (replica.id, stocks.map(|inventory| inventory.stocks.into_iter().map(|stock| (stock.name, stock)).collect()))
+    });
+    join_all(inventories).await
+}
+
 async fn read_stocks(frontend: &Frontend, catalog: &Address, reachable: &[Replica]) -> StockCopies {
-    let inventories = join_all(reachable.iter().map(async |replica| {
-        let inventory = replica.inventory().await;
-        (replica.id, inventory.map_err(|failure| failure.to_string()))
-    }));
     // A distant or slow catalog gets no lease, but its copy can still be compared.
-    let (replicas, catalog, frontend) =
-        join3(inventories, catalog_stocks(frontend.caller(), catalog, ReadConsistency::StaleOk), frontend.stocks())
-            .await;
+    let (catalog, frontend) =
+        join(catalog_stocks(frontend.caller(), catalog, ReadConsistency::StaleOk), frontend.stocks()).await;
     StockCopies {
-        replicas,
+        replicas: read_inventories(reachable).await,
         catalog: catalog.map(|(stocks, _)| stocks).map_err(|failure| failure.to_string()),
         frontend: frontend.map_err(|failure| failure.to_string()),
     }

@@ -1,8 +1,11 @@
-//! Compares the replicas' number of orders and digests.
+//! Compares the replicas' number of orders and digests, and collects their audits.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use bazaar_domain::{ReplicaId, api::DigestView};
+use bazaar_domain::{
+    ReplicaId,
+    api::{DigestView, admin::Finding},
+};
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -67,25 +70,43 @@ fn compare_digests(number: u64, digests: &[(ReplicaId, Result<DigestView, Failur
     Row::of(NAME, &problems, format!("up to order {number}: {shown}"))
 }
 
-/// Waits until all replicas have the same number of orders. Returns the highest number.
-pub async fn same_count_row(replicas: &[Replica], timeout: Duration) -> (Row, u64) {
+/// Waits until all replicas have at least `most` orders. While clients trade, their numbers are rarely equal.
+pub async fn same_count_row(replicas: &[Replica], most: u64, timeout: Duration) -> Row {
     const NAME: &str = "replicas have the same number of orders";
     let deadline = Instant::now() + timeout;
     loop {
         let counts = order_counts(replicas).await;
-        let known: Vec<u64> = counts.iter().filter_map(|(_, count)| count.as_ref().ok().copied()).collect();
-        let most = known.iter().copied().max().unwrap_or(0);
-        if known.len() == replicas.len() && known.iter().all(|count| *count == most) {
-            return (Row::pass(NAME, most.to_string()), most);
+        if counts.iter().all(|(_, count)| count.as_ref().is_ok_and(|count| *count >= most)) {
+            return Row::pass(NAME, most.to_string());
         }
         if Instant::now() >= deadline {
             let text = |count: &Result<u64, String>| count.as_ref().map_or_else(String::clone, u64::to_string);
             let all: Vec<String> = counts.iter().map(|(id, count)| format!("replica {id}: {}", text(count))).collect();
-            let details = format!("{}; stop all clients and check again", all.join(", "));
-            return (Row::fail(NAME, details), most);
+            return Row::fail(NAME, format!("{}; see 'bazaar status'", all.join(", ")));
         }
         tokio::time::sleep(POLL_PERIOD).await;
     }
+}
+
+/// Lets each replica verify its baskets, holds, returns and positions. Returns one row for each invariant.
+pub async fn audit_rows(replicas: &[Replica]) -> Vec<Row> {
+    let (mut rows, mut findings) = (Vec::new(), BTreeMap::<String, (u64, Vec<String>)>::new());
+    for (Replica { id, .. }, audit) in replicas.iter().zip(join_all(replicas.iter().map(Replica::audit)).await) {
+        match audit {
+            Ok(audit) => {
+                for Finding { invariant, checked, problems } in audit {
+                    let (most, all) = findings.entry(invariant).or_default();
+                    *most = checked.max(*most);
+                    all.extend(problems.iter().map(|problem| format!("replica {id}: {problem}")));
+                }
+            }
+            // The programs of earlier versions have neither this route nor anything that it verifies.
+            Err(failure) if failure.status() == Some(404) => {}
+            Err(failure) => rows.push(Row::fail("replicas can be audited", format!("replica {id}: {failure}"))),
+        }
+    }
+    rows.extend(findings.iter().map(|(name, (most, problems))| Row::of(name, problems, format!("{most} checked"))));
+    rows
 }
 
 #[cfg(test)]

@@ -19,8 +19,12 @@ pub(super) fn entries_table(rows: impl IntoIterator<Item = [String; 4]>, colour:
 }
 
 pub(super) fn row(entry: &EntryView) -> [String; 4] {
-    let EntryView { index, term, kind, items, .. } = entry;
-    [index.to_string(), term.to_string(), kind.clone(), summary(items)]
+    let EntryView { index, term, kind, items, time } = entry;
+    let content = match time {
+        Some(time) if kind == "expiry" => format!("end holds that have expired by {time}"),
+        _ => summary(items),
+    };
+    [index.to_string(), term.to_string(), kind.clone(), content]
 }
 
 /// An entry as one line of `--follow`.
@@ -45,9 +49,10 @@ fn summary(items: &[Value]) -> String {
 /// One item, such as `buy 3 GameStart`, `list GameStart: 100 at 15.99` or `voters 1, 2, 3`. Other items are shown
 /// as JSON, truncated.
 fn item_text(item: &Value) -> String {
-    match item["text"].as_str() {
-        Some(text) => text.to_owned(),
-        None => membership_text(item).unwrap_or_else(|| item.to_string().chars().take(ITEM_CHARS_MAX).collect()),
+    match (item["text"].as_str(), item["account"].as_str()) {
+        (Some(text), Some(account)) => format!("{text} for {account}"),
+        (Some(text), None) => text.to_owned(),
+        (None, _) => membership_text(item).unwrap_or_else(|| item.to_string().chars().take(ITEM_CHARS_MAX).collect()),
     }
 }
 

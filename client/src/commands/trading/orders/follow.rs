@@ -7,7 +7,7 @@ use bazaar_domain::{Position, api::OrderView};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::OrdersArgs;
+use super::{OrdersArgs, details};
 use crate::{
     api::{
         frontend::{Frontend, explained},
@@ -47,8 +47,10 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
             Position { number, cluster: frontend.cluster_id().await.map(Into::into) }
         }
     };
+    let sees_all = frontend.sees_all_orders().await.map_err(|failure| explained(frontend, &failure))?;
+    let has_gaps = !sees_all || args.account.is_some();
     print_hint(&format!("waiting for orders after {}; press Ctrl-C to stop", position.number));
-    let mut cursor = Cursor { args, printer: context.printer, position, count: 0, is_output_closed: false };
+    let mut cursor = Cursor { args, printer: context.printer, position, has_gaps, count: 0, is_output_closed: false };
     let result = until_interrupted(follow(frontend, &mut cursor)).await;
     // If the output is closed, nobody knows which order was the last one that its reader has seen.
     if result.is_ok() && context.printer.format == Format::Table && !cursor.is_output_closed {
@@ -87,7 +89,8 @@ enum Problem {
 
 /// Reads one connection to its end.
 async fn one_stream(frontend: &Frontend, cursor: &mut Cursor<'_>, was_connected: &mut bool) -> Result<End, Problem> {
-    let mut response = frontend.order_stream(&cursor.position.to_string()).await.map_err(Problem::Request)?;
+    let response = frontend.order_stream(&cursor.position.to_string(), cursor.args.account.as_ref()).await;
+    let mut response = response.map_err(Problem::Request)?;
     *was_connected = true;
     let mut parser = Parser::default();
     loop {
@@ -127,6 +130,8 @@ struct Cursor<'a> {
     printer: Printer,
     /// The last order in the stream, after which it is resumed.
     position: Position,
+    /// Whether the frontend leaves out the orders of other accounts.
+    has_gaps: bool,
     is_output_closed: bool,
     /// The number of printed orders.
     count: u64,
@@ -150,11 +155,11 @@ impl Cursor<'_> {
         }
         let order: OrderView =
             serde_json::from_str(&event.data).map_err(|error| format!("invalid order in the stream: {error}"))?;
-        if order.number != self.position.number + 1 {
+        if order.number <= self.position.number || (!self.has_gaps && order.number != self.position.number + 1) {
             return Err(format!("the stream skipped from order {} to order {}", self.position.number, order.number));
         }
         self.position.number = order.number;
-        if !self.args.wants(&order) {
+        if self.args.stock.is_some_and(|stock| stock != order.name) {
             return Ok(false);
         }
         self.count += 1;
@@ -166,8 +171,10 @@ impl Cursor<'_> {
 
 fn line(order: &OrderView) -> String {
     let OrderView { number, name, side, quantity, price, stock_version, key, .. } = order;
+    let details: String =
+        details(order).into_iter().filter_map(|(field, value)| Some(format!("  {field} {}", value?))).collect();
     format!(
-        "{number:>9}  {side:<4}  {quantity:>10}  {name:<16}  {price:>10}  version {stock_version}  {key}",
+        "{number:>9}  {side:<4}  {quantity:>10}  {name:<16}  {price:>10}  version {stock_version}  {key}{details}",
         side = side.as_str(),
         quantity = quantity.get(),
         name = name.as_str(),

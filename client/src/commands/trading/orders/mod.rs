@@ -2,24 +2,21 @@
 
 mod follow;
 
-use std::collections::VecDeque;
-
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    IdempotencyKey, Position, StockName,
+    AccountId, IdempotencyKey, Position, StockName,
     api::{KeyOutcome, OrderView},
-    limits::PAGE_ORDERS_MAX,
 };
 use clap::Args;
 use serde::Serialize;
 
 use crate::{
-    api::frontend::{Frontend, explained},
+    api::frontend::explained,
     context::Context,
     output::{
         Report,
-        exit::{CliError, Exit, Failure},
-        table, table_text,
+        exit::{CliError, Exit},
+        or_dash, table, table_text,
     },
 };
 
@@ -30,14 +27,15 @@ const LIMIT_DEFAULT: u64 = 20;
 const ORDER_EXAMPLES: &str = "\
 Examples:
   bazaar order 1
-  bazaar order --key my-sale-7        find the order of a trade by its idempotency key
+  bazaar order --key my-sale-7        find an order or a basket by its idempotency key
   bazaar order 1 --output json";
 
 const EXAMPLES: &str = "\
 Examples:
   bazaar orders                              list the newest 20 orders
   bazaar orders --after 0 --limit 100        list the first 100 orders
-  bazaar orders --stock GameStart            list the newest 20 orders of one stock (reads all orders)
+  bazaar orders --stock GameStart            list the newest 20 orders of one stock
+  bazaar orders --account ann                list the newest 20 orders of one account
   bazaar orders --follow                     show new orders until Ctrl-C
   bazaar orders --follow --after 0 --output json
 
@@ -51,7 +49,7 @@ pub struct OrderArgs {
     /// Number of the order. With NUMBER@CLUSTER, the command fails in any other cluster.
     #[arg(required_unless_present = "key", conflicts_with = "key", allow_negative_numbers = true)]
     pub number: Option<Position>,
-    /// Idempotency key of the trade that made the order.
+    /// Idempotency key of the trade, return or basket.
     // The usual name of its variable would configure a replica.
     #[arg(long, env = "BAZAAR_KEY")]
     pub key: Option<IdempotencyKey>,
@@ -69,29 +67,40 @@ pub struct OrdersArgs {
     /// Show only orders of this stock.
     #[arg(long, value_name = "NAME")]
     pub stock: Option<StockName>,
+    /// Show only orders of this account.
+    #[arg(long, value_name = "ID")]
+    pub account: Option<AccountId>,
     /// Keep showing new orders until Ctrl-C.
     #[arg(long, short)]
     pub follow: bool,
 }
 
-impl OrdersArgs {
-    fn wants(&self, order: &OrderView) -> bool {
-        self.stock.is_none_or(|stock| stock == order.name)
-    }
-}
-
 impl Report for OrderView {
     fn to_text(&self, colour: bool) -> String {
-        orders_table([self], colour)
+        orders_table(std::slice::from_ref(self), colour)
     }
 }
 
-fn orders_table<'a>(orders: impl IntoIterator<Item = &'a OrderView>, colour: bool) -> String {
-    let mut rows =
-        table(&["ORDER", "TIME", "NAME", "TYPE", "QUANTITY", "PRICE", "STOCK VERSION", "KEY", "REFERENCE"], colour);
+/// The fields that most orders lack.
+fn details(order: &OrderView) -> [(&'static str, Option<String>); 3] {
+    [
+        ("account", order.account.as_ref().map(ToString::to_string)),
+        ("basket", order.basket.map(|id| id.to_string())),
+        ("returns", order.returns.map(|number| number.to_string())),
+    ]
+}
+
+fn orders_table(orders: &[OrderView], colour: bool) -> String {
+    let mut header = vec!["ORDER", "TIME", "NAME", "TYPE", "QUANTITY", "PRICE", "STOCK VERSION", "KEY"];
+    let has_details = orders.iter().flat_map(details).any(|(_, value)| value.is_some());
+    if has_details {
+        header.extend(["ACCOUNT", "BASKET", "RETURNS"]);
+    }
+    header.push("REFERENCE");
+    let mut rows = table(&header, colour);
     for order in orders {
         let OrderView { number, time, name, side, quantity, price, stock_version, key, reference, .. } = order;
-        rows.add_row([
+        let mut row = vec![
             number.to_string(),
             time.map_or_else(String::new, |time| time.to_string()),
             name.to_string(),
@@ -100,8 +109,12 @@ fn orders_table<'a>(orders: impl IntoIterator<Item = &'a OrderView>, colour: boo
             price.to_string(),
             stock_version.to_string(),
             key.to_string(),
-            reference.as_ref().map_or_else(String::new, ToString::to_string),
-        ]);
+        ];
+        if has_details {
+            row.extend(details(order).map(|(_, value)| or_dash(value)));
+        }
+        row.push(reference.as_ref().map_or_else(String::new, ToString::to_string));
+        rows.add_row(row);
     }
     table_text(&rows)
 }
@@ -111,9 +124,7 @@ struct OrdersReport {
     orders: Vec<OrderView>,
     cluster_id: Option<String>,
     #[serde(skip)]
-    stock: Option<StockName>,
-    #[serde(skip)]
-    after: Option<Position>,
+    args: OrdersArgs,
 }
 
 impl Report for OrdersReport {
@@ -121,9 +132,10 @@ impl Report for OrdersReport {
         if !self.orders.is_empty() {
             return orders_table(&self.orders, colour);
         }
-        let of = self.stock.map_or_else(String::new, |stock| format!(" of {stock}"));
-        let after = self.after.as_ref().map_or_else(String::new, |after| format!(" after order {after}"));
-        format!("no orders{of}{after}")
+        let account = self.args.account.as_ref().map_or_else(String::new, |id| format!(" in account {id}"));
+        let of = self.args.stock.map_or_else(String::new, |stock| format!(" of {stock}"));
+        let after = self.args.after.as_ref().map_or_else(String::new, |after| format!(" after order {after}"));
+        format!("no orders{of}{account}{after}")
     }
 }
 
@@ -137,16 +149,16 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
             context.wait_for(frontend.of_cluster(cluster).order(number)).await.map(KeyOutcome::Order)
         }
     };
-    let no_order = match response.map_err(|failure| explained(frontend, &failure))? {
-        KeyOutcome::Order(order) => {
-            context.printer.print(&order);
-            return Ok(());
+    let refused = |why: &str| CliError::new(Exit::Refused, why);
+    match response.map_err(|failure| explained(frontend, &failure))? {
+        KeyOutcome::Order(order) => context.printer.print(&order),
+        KeyOutcome::Basket { basket } => context.printer.print(&basket),
+        KeyOutcome::Rejected { rejection } => {
+            bail!(refused(&format!("the trade with this key was rejected: {}", rejection.message)))
         }
-        KeyOutcome::Rejected { rejection } => format!("the trade with this key was rejected: {}", rejection.message),
-        KeyOutcome::Basket { basket } => format!("this key belongs to basket {}", basket.id),
-        KeyOutcome::Listed { .. } => "this key belongs to a change of a stock, not to an order".to_owned(),
-    };
-    bail!(CliError::new(Exit::Refused, no_order))
+        KeyOutcome::Listed { .. } => bail!(refused("this key belongs to a change of a stock, not to an order")),
+    }
+    Ok(())
 }
 
 /// `bazaar orders`.
@@ -158,37 +170,10 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
         Some(named) => Some(named.to_owned()),
         None => context.frontend.cluster_id().await,
     };
-    let orders = read(&context.frontend.of_cluster(cluster_id.as_deref().map(Into::into)), &args).await;
+    let frontend = context.frontend.of_cluster(cluster_id.as_deref().map(Into::into));
+    let (after, limit) = (args.after.as_ref().map(|after| after.number), args.limit.unwrap_or(LIMIT_DEFAULT) as usize);
+    let orders = frontend.find_orders(args.stock, args.account.as_ref(), after, limit).await;
     let orders = orders.map_err(|failure| explained(&context.frontend, &failure))?;
-    context.printer.print(&OrdersReport { orders, cluster_id, stock: args.stock, after: args.after });
+    context.printer.print(&OrdersReport { orders, cluster_id, args });
     Ok(())
-}
-
-/// Reads the orders to list.
-async fn read(frontend: &Frontend, args: &OrdersArgs) -> Result<Vec<OrderView>, Failure> {
-    let limit = usize::try_from(args.limit.unwrap_or(LIMIT_DEFAULT)).unwrap_or(usize::MAX);
-    let start = match (&args.after, args.stock) {
-        (Some(after), _) => after.number,
-        // Order numbers have no gaps, so there is no need to read the earlier orders.
-        (None, None) => frontend.newest_order().await?.saturating_sub(limit as u64),
-        (None, Some(_)) => 0,
-    };
-    let (mut found, mut position) = (VecDeque::new(), start);
-    loop {
-        let page = match args.stock {
-            Some(stock) => frontend.orders_of(stock, position, PAGE_ORDERS_MAX).await?,
-            None => frontend.orders(position, PAGE_ORDERS_MAX).await?,
-        };
-        for order in page.data.into_iter().filter(|order| args.wants(order)) {
-            found.push_back(order);
-            if args.after.is_some() && found.len() == limit {
-                return Ok(found.into());
-            }
-            if found.len() > limit {
-                found.pop_front();
-            }
-        }
-        let Some(next) = page.next_after else { return Ok(found.into()) };
-        position = next;
-    }
 }

@@ -54,7 +54,7 @@ async fn restore(cluster: &Cluster, backup: &Path) -> Result<Value> {
 }
 
 /// Starts a new cluster from a backup.
-async fn start_restored(backup: &Path) -> Result<(Cluster, Value)> {
+pub(super) async fn start_restored(backup: &Path) -> Result<(Cluster, Value)> {
     let mut cluster = Cluster::prepare("")?;
     let restored = restore(&cluster, backup).await?;
     for name in cluster.names() {

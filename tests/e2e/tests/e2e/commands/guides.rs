@@ -21,7 +21,7 @@ const DATA_LANGUAGES: [&str; 3] = ["json", "toml", "yaml"];
 
 /// For sections of the operations guide: the heading, commands that create the situation which the section assumes, and
 /// commands that check its result.
-const SITUATIONS: [(&str, &str, &str); 5] = [
+const SITUATIONS: [(&str, &str, &str); 6] = [
     (
         "Start and stop",
         "leader() { curl -s http://127.0.0.1:8080/leader | jq .data.leader; }
@@ -29,6 +29,8 @@ const SITUATIONS: [(&str, &str, &str); 5] = [
         "until [ \"$(leader)\" = 2 ]; do sleep 0.1; done",
     ),
     ("Stocks", "printf 'name,price,quantity,max_quantity\\nCsvCo,1.50,10,20\\n' >stocks.csv", "bazaar query CsvCo"),
+    // The workload may have bought everything.
+    ("Baskets, returns and accounts", "bazaar stocks restock GameStart 3; bazaar stocks restock BoarCo 1", ""),
     // The text, not a block, says to delete the removed replica from the configuration.
     ("Members", "", "head -n -5 config/cluster.toml >shorter; mv shorter config/cluster.toml"),
     (
@@ -154,7 +156,7 @@ fn the_commands_of_the_operations_guide_work_and_lose_no_order() -> Result<()> {
             "{introduction}bazaar cluster start\nbazaar workload --requests 60\n\
              bazaar orders --limit 60 --output json | jq 'del(.cluster_id)' >orders.json\n\
              {before}\n{commands}{after}\n\
-             bazaar orders --limit 60 --output json | jq 'del(.cluster_id)' | diff orders.json -\n\
+             bazaar orders --limit 100 --output json | jq 'del(.cluster_id, (.orders[] | select(.account)))' | diff orders.json -\n\
              bazaar trade sell GameStart 1\nbazaar check"
         );
         Checkout::new()?.run(&script).with_context(|| format!("in the section '{heading}'"))?;

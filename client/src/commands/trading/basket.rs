@@ -1,0 +1,294 @@
+//! `bazaar basket`.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context as _, Result, anyhow};
+use bazaar_domain::{
+    AccountId, IdempotencyKey, Reference,
+    api::baskets::{BasketBody, BasketPage, BasketView},
+    basket::{BasketState, PricedLine},
+    limits::{HOLD_SECONDS_MAX, PAGE_ORDERS_MAX},
+    operation::{Line, Settle},
+};
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::{change::Change, trade::parse_quantity};
+use crate::{
+    api::frontend::{Receipt, explained},
+    context::Context,
+    output::{
+        Report, counted,
+        exit::{CliError, Exit},
+        or_dash, table, table_text,
+        terminal::{Format, print_note},
+    },
+};
+
+const EXAMPLES: &str = "\
+Examples:
+  bazaar basket new buy GameStart 3 sell BoarCo 1        both trades happen, or neither
+  bazaar basket new buy GameStart 2 --hold-seconds 600   reserve the quantity and the price
+  bazaar basket confirm 2                                buy what basket 2 has reserved";
+
+const NEW_EXAMPLES: &str = "\
+Examples:
+  bazaar basket new buy GameStart 3 sell BoarCo 1
+  bazaar basket new buy GameStart 3@16                   rejected if the price is worse than 16
+  bazaar basket new buy GameStart 2 --hold-seconds 600 --account ann
+  bazaar basket new --file invoice.txt --key invoice-7   safe to run again: it trades only once
+
+If the command ends without a result, also after Ctrl-C, its error names the key. Run it again with that --key.";
+
+const LINE_FORM: &str = "expected 'buy|sell NAME QUANTITY[@LIMIT_PRICE]'";
+
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct BasketArgs {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Trade or hold up to 2048 lines, all or none.
+    #[command(after_help = NEW_EXAMPLES)]
+    New(NewArgs),
+    /// Show a basket.
+    #[command(after_help = "Examples:\n  bazaar basket show 5")]
+    Show {
+        /// Id of the basket.
+        id: u64,
+    },
+    /// Buy what a hold has reserved. Confirming again shows the same orders.
+    #[command(after_help = "Examples:\n  bazaar basket confirm 5")]
+    Confirm(SettleArgs),
+    /// Release what a hold has reserved.
+    #[command(after_help = "Examples:\n  bazaar basket cancel 5")]
+    Cancel(SettleArgs),
+    /// List the open holds, oldest first.
+    #[command(after_help = "Examples:\n  bazaar basket holds\n  bazaar basket holds --account ann")]
+    Holds(HoldsArgs),
+}
+
+#[derive(Debug, Args)]
+struct NewArgs {
+    /// Three words for each line: buy|sell NAME QUANTITY[@LIMIT_PRICE].
+    #[arg(value_name = "LINE", required_unless_present = "file", conflicts_with = "file")]
+    words: Vec<String>,
+    /// Read the lines from a text file, or with '-' from standard input. Names need no quotes there.
+    #[arg(long)]
+    file: Option<PathBuf>,
+    /// Reserve the quantities and prices for this long, at most a week, instead of buying at once.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=i64::from(HOLD_SECONDS_MAX)))]
+    hold_seconds: Option<u32>,
+    /// The account that buys and sells.
+    #[arg(long, value_name = "ID")]
+    account: Option<AccountId>,
+    /// Your own text for the basket and its orders, 1 to 64 printable characters.
+    #[arg(long, value_name = "TEXT")]
+    reference: Option<Reference>,
+    /// Idempotency key. Baskets with the same key happen once [default: a new key].
+    #[arg(long)]
+    key: Option<IdempotencyKey>,
+}
+
+#[derive(Debug, Args)]
+struct SettleArgs {
+    /// Id of the basket.
+    id: u64,
+    /// Idempotency key of this request, other than that of the basket [default: a new key].
+    #[arg(long)]
+    key: Option<IdempotencyKey>,
+}
+
+#[derive(Debug, Args)]
+struct HoldsArgs {
+    /// Show only holds of this account.
+    #[arg(long, value_name = "ID")]
+    account: Option<AccountId>,
+    /// Show holds after this basket.
+    #[arg(long, value_name = "ID", default_value_t = 0)]
+    after: u64,
+    /// Maximum number of holds.
+    #[arg(long, value_name = "HOLDS", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
+    limit: u32,
+}
+
+pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
+    match args.action {
+        Action::New(args) => create(context, args).await,
+        Action::Confirm(args) => settle(context, Settle::Confirm, args).await,
+        Action::Cancel(args) => settle(context, Settle::Cancel, args).await,
+        Action::Holds(args) => holds(context, args).await,
+        Action::Show { id } => {
+            let basket = context.wait_for(context.frontend.basket(id)).await;
+            context.printer.print(&basket.map_err(|failure| explained(&context.frontend, &failure))?);
+            Ok(())
+        }
+    }
+}
+
+async fn create(context: &Context, args: NewArgs) -> Result<()> {
+    let NewArgs { words, file, hold_seconds, account, reference, key } = args;
+    let text = match file {
+        Some(file) if file == Path::new("-") => {
+            io::read_to_string(io::stdin()).context("cannot read standard input")?
+        }
+        Some(file) => fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?,
+        None => words.chunks(3).map(|line| line.join(" ") + "\n").collect(),
+    };
+    let (numbers, lines) = parse_lines(&text)?;
+    let (change, body) = (Change::new(key), BasketBody { lines, account, reference, hold_seconds });
+    body.clone().with_key(change.key.clone()).validate().map_err(|error| CliError::new(Exit::Usage, error.message))?;
+    let mut error = match change.send_to_frontend(context, context.frontend.new_basket(&change.key, &body)).await {
+        Ok(receipt) => return print_receipt(context, &change, receipt),
+        Err(error) => error,
+    };
+    // The response identifies rejected lines only by their index.
+    for rejected in error.fields.get_mut("lines").and_then(Value::as_array_mut).into_iter().flatten() {
+        let index = rejected["index"].as_u64().unwrap_or(u64::MAX) as usize;
+        let Some(Line { side, name, quantity, .. }) = body.lines.get(index) else { continue };
+        rejected["name"] = json!(name);
+        if context.printer.format == Format::Table {
+            let reason = rejected["message"].as_str().unwrap_or_default();
+            print_note(&format!("line {} ({side} {name} {quantity}): {reason}", numbers[index]));
+        }
+    }
+    Err(error.into())
+}
+
+/// Returns the lines that are not blank, and their numbers in the text, from 1.
+fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<Line>), CliError> {
+    let numbered = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+    let parsed = numbered.filter(|(_, line)| !line.is_empty()).map(|(number, line)| match parse_line(line) {
+        Ok(line) => Ok((number, line)),
+        Err(error) => Err(CliError::new(Exit::Usage, format!("invalid line {number} '{line:.100}': {error}"))),
+    });
+    parsed.collect()
+}
+
+/// The name is everything between the first word and the last, because it can contain spaces.
+fn parse_line(line: &str) -> Result<Line> {
+    let (side, rest) = line.split_once(char::is_whitespace).context(LINE_FORM)?;
+    let (name, amount) = rest.rsplit_once(char::is_whitespace).context(LINE_FORM)?;
+    let (quantity, limit) = amount.split_once('@').map_or((amount, None), |(quantity, limit)| (quantity, Some(limit)));
+    Ok(Line {
+        side: side.parse().context(LINE_FORM)?,
+        name: name.trim().parse()?,
+        quantity: parse_quantity(quantity).map_err(|error| anyhow!("{error}; {LINE_FORM}"))?,
+        limit_price: limit.map(str::parse).transpose()?,
+    })
+}
+
+async fn settle(context: &Context, action: Settle, args: SettleArgs) -> Result<()> {
+    let change = Change::new(args.key);
+    let receipt = change.send_to_frontend(context, context.frontend.settle(&change.key, args.id, action)).await?;
+    print_receipt(context, &change, receipt)
+}
+
+fn print_receipt(context: &Context, change: &Change, receipt: Receipt<BasketView>) -> Result<()> {
+    context.printer.print(&BasketReport { receipt, key: &change.key });
+    change.check_printed()
+}
+
+#[derive(Serialize)]
+struct BasketReport<'a> {
+    #[serde(flatten)]
+    receipt: Receipt<BasketView>,
+    key: &'a IdempotencyKey,
+}
+
+impl Report for BasketReport<'_> {
+    fn to_text(&self, colour: bool) -> String {
+        let note = if self.receipt.replayed { " (used before; this is the basket as it was then)" } else { "" };
+        format!("{}, key {}{note}", self.receipt.data.to_text(colour), self.key)
+    }
+}
+
+impl Report for BasketView {
+    fn to_text(&self, colour: bool) -> String {
+        let mut rows = table(&["ORDER", "NAME", "TYPE", "QUANTITY", "PRICE"], colour);
+        for (index, PricedLine { name, side, quantity, price }) in self.lines.iter().enumerate() {
+            let order = or_dash(self.orders.get(index));
+            rows.add_row([order, name.to_string(), side.to_string(), quantity.to_string(), price.to_string()]);
+        }
+        let state = match self.state {
+            BasketState::Held => &format!("held until {}", or_dash(self.expires)),
+            BasketState::Confirmed => "confirmed",
+            BasketState::Cancelled => "cancelled",
+            BasketState::Expired => "expired",
+        };
+        let mut text = format!("{}\nbasket {}: {state}, total {}", table_text(&rows), self.id, self.total);
+        text.extend(self.account.iter().map(|account| format!(", account {account}")));
+        text.extend(self.reference.iter().map(|reference| format!(", reference {reference}")));
+        text
+    }
+}
+
+#[derive(Serialize)]
+struct HoldsReport {
+    holds: Vec<BasketView>,
+    next_after: Option<u64>,
+}
+
+async fn holds(context: &Context, args: HoldsArgs) -> Result<()> {
+    let (frontend, limit) = (&context.frontend, args.limit as usize);
+    let mut report = HoldsReport { holds: Vec::new(), next_after: Some(args.after) };
+    while let Some(after) = report.next_after.filter(|_| report.holds.len() < limit) {
+        let page = frontend.holds(args.account.as_ref(), after, (limit - report.holds.len()).min(PAGE_ORDERS_MAX));
+        let BasketPage { data, next_after } = context.wait_for(page).await.map_err(|why| explained(frontend, &why))?;
+        report.holds.extend(data);
+        report.next_after = next_after;
+    }
+    context.printer.print(&report);
+    Ok(())
+}
+
+impl Report for HoldsReport {
+    fn to_text(&self, colour: bool) -> String {
+        if self.holds.is_empty() {
+            return "no open holds".into();
+        }
+        let mut rows = table(&["BASKET", "EXPIRES", "ACCOUNT", "TOTAL", "CONTENT", "REFERENCE"], colour);
+        for BasketView { id, expires, account, total, lines, reference, .. } in &self.holds {
+            let content = match &lines[..] {
+                [line] => format!("{} {}", line.quantity, line.name),
+                lines => counted(lines.len() as u64, "line"),
+            };
+            let (account, reference) = (or_dash(account.as_ref()), or_dash(reference.as_ref()));
+            rows.add_row([id.to_string(), or_dash(*expires), account, total.to_string(), content, reference]);
+        }
+        table_text(&rows) + &self.next_after.map_or_else(String::new, |id| format!("\ncontinue with --after {id}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_keep_their_numbers_and_names_may_contain_any_separator() {
+        let (numbers, lines) = parse_lines("\u{feff}buy BANK  CHARGES 2 3\r\n\n sell\ta@b:1   4@1.5 \n").unwrap();
+        assert_eq!(numbers, [1, 3]);
+        let expected = json!([
+            {"type": "buy", "name": "BANK  CHARGES 2", "quantity": 3},
+            {"type": "sell", "name": "a@b:1", "quantity": 4, "limit_price": 1.5},
+        ]);
+        assert_eq!(lines, serde_json::from_str::<Vec<Line>>(&expected.to_string()).unwrap());
+    }
+
+    #[test]
+    fn an_invalid_line_is_named() {
+        for line in
+            ["buy A", "buy  3", "A 3 buy", "buy 3 A", "buy A 0", "buy A -1", "buy A 1@", "buy A 1@0.001", "buy Ä 1"]
+        {
+            let error = parse_lines(&format!("buy A 1\n{line}")).unwrap_err().to_string();
+            assert!(error.starts_with(&format!("invalid line 2 '{line}': ")), "{error}");
+        }
+    }
+}

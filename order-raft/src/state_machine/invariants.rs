@@ -1,0 +1,209 @@
+//! Verifies baskets, holds, returns and positions against the orders, for `bazaar check`.
+//!
+//! Every [`Subject`] has a stored value, and a value that other rows imply. Keeping both for millions of accounts would
+//! take too much memory. So a first pass adds the differences to a fixed number of buckets, each with a random factor.
+//! Only if a bucket is not zero, a second pass collects its subjects. Both read one snapshot, while apply goes on.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher, RandomState},
+};
+
+use bazaar_domain::{
+    Order, Side, StockName,
+    api::admin::Finding,
+    basket::{Basket, BasketState, PricedLine},
+    codec::{self, DecodeError},
+    inventory::{AccountPosition, StockRecord},
+    records::Record,
+};
+use rocksdb::{IteratorMode, PrefixRange, ReadOptions, Snapshot};
+
+use super::{
+    apply::StoreFault,
+    holds::Hold,
+    rows::{self, BASKET, HOLD, POSITION, RETURNED},
+    store::{ORDERS, ROWS, STOCKS, StateDb},
+};
+
+const BASKETS: &str = "baskets are whole and consecutive";
+const HOLDS: &str = "held = sum of the open holds";
+const RETURNS: &str = "returns are within their order, at its price";
+const POSITIONS: &str = "positions match orders and holds";
+
+const BUCKET_BITS: u32 = 14;
+/// For each invariant, the second pass looks into this many buckets.
+const SEARCHED_BUCKETS_MAX: usize = 10;
+
+/// The value of a subject is a quantity, or a hash of the fields that must be equal.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Subject {
+    Line { basket: u64, order: u64 },
+    Hold { basket: u64 },
+    Held(StockName),
+    Return { order: u64 },
+    Returned { order: u64 },
+    ReturnLimit { order: u64 },
+    Position { key: Vec<u8>, field: &'static str },
+}
+
+impl Subject {
+    fn invariant(&self) -> &'static str {
+        match self {
+            Self::Line { .. } => BASKETS,
+            Self::Hold { .. } | Self::Held(_) => HOLDS,
+            Self::Return { .. } | Self::Returned { .. } | Self::ReturnLimit { .. } => RETURNS,
+            Self::Position { .. } => POSITIONS,
+        }
+    }
+
+    fn problem(&self, stored: i128, implied: i128) -> String {
+        match self {
+            Self::Line { basket, order } => format!("order {order} does not match basket {basket}"),
+            Self::Hold { basket } => format!("basket {basket} does not match the list of open holds"),
+            Self::Held(name) => format!("{name}: {stored} are held, but its open holds add up to {implied}"),
+            Self::Return { order } => format!("order {order} does not match the buy that it returns"),
+            Self::Returned { order } => format!("order {order}: {stored} count as returned, expected {implied}"),
+            Self::ReturnLimit { order } => format!("order {order}: {stored} were returned of {implied}"),
+            Self::Position { key, field } => {
+                let owner = String::from_utf8_lossy(&key[1..]).replace('\0', ", stock ");
+                format!("account {owner}: {field} is {stored}, expected {implied}")
+            }
+        }
+    }
+}
+
+/// Returns one finding for each invariant. Reads all orders, baskets and positions, and blocks.
+pub fn verify(db: &StateDb) -> Result<Vec<Finding>, StoreFault> {
+    let pass = Pass { db, snapshot: db.db().snapshot(), hasher: RandomState::new() };
+    let bucket = |hash: u64| (hash >> (u64::BITS - BUCKET_BITS)) as usize;
+    let mut sums = BTreeMap::new();
+    let counts = pass.run(|subject, stored, implied| {
+        let hash = pass.hasher.hash_one(&subject);
+        let sum = &mut sums.entry(subject.invariant()).or_insert_with(|| vec![0_u64; 1 << BUCKET_BITS])[bucket(hash)];
+        // An odd factor never turns a difference into zero.
+        *sum = sum.wrapping_add((hash | 1).wrapping_mul((stored - implied) as u64));
+    })?;
+    let wrong = sums.values().flat_map(|sums| (0..sums.len()).filter(|at| sums[*at] != 0).take(SEARCHED_BUCKETS_MAX));
+    let wrong: BTreeSet<usize> = wrong.collect();
+    let mut values: BTreeMap<Subject, (i128, i128)> = BTreeMap::new();
+    if !wrong.is_empty() {
+        pass.run(|subject, stored, implied| {
+            if wrong.contains(&bucket(pass.hasher.hash_one(&subject))) {
+                let sums = values.entry(subject).or_default();
+                *sums = (sums.0 + stored, sums.1 + implied);
+            }
+        })?;
+    }
+    values.retain(|_, (stored, implied)| stored != implied);
+    let findings = counts.map(|(invariant, checked)| {
+        let wrong = values.iter().filter(|(subject, _)| subject.invariant() == invariant);
+        let problems = wrong.map(|(subject, (stored, implied))| subject.problem(*stored, *implied)).collect();
+        Finding { invariant: invariant.into(), checked, problems }
+    });
+    Ok(findings.into())
+}
+
+struct Pass<'a> {
+    db: &'a StateDb,
+    snapshot: Snapshot<'a>,
+    hasher: RandomState,
+}
+
+impl Pass<'_> {
+    /// Calls `add` with what each row contributes to the stored and to the implied value of a subject. Returns the number
+    /// of rows for each invariant.
+    fn run(&self, mut add: impl FnMut(Subject, i128, i128)) -> Result<[(&'static str, u64); 4], StoreFault> {
+        self.scan(ORDERS, &[], Order::from_record, |_, order| self.order(&order, &mut add))?;
+        self.scan(STOCKS, &[], StockRecord::from_record, |_, StockRecord { stock, .. }| {
+            add(Subject::Held(stock.name), stock.held.into(), 0);
+            Ok(())
+        })?;
+        let baskets = self.scan(ROWS, &[BASKET], codec::decode, |_, basket| {
+            self.basket(&basket, &mut add);
+            Ok(())
+        })?;
+        let holds = self.scan(ROWS, &[HOLD], codec::decode, |_, Hold { id, made, expires, account }| {
+            add(Subject::Hold { basket: id }, self.hasher.hash_one((made, Some(expires), account)).into(), 0);
+            Ok(())
+        })?;
+        let returns = self.scan(ROWS, &[RETURNED], codec::decode, |key, returned: u64| {
+            let order = key.last_chunk().map_or(0, |number| u64::from_be_bytes(*number));
+            let bought = self.db.order(order)?.map_or(0, |order| order.quantity.get());
+            add(Subject::Returned { order }, returned.into(), 0);
+            add(Subject::ReturnLimit { order }, returned.into(), returned.min(bought).into());
+            Ok(())
+        })?;
+        let positions = self.scan(ROWS, &[POSITION], codec::decode, |key, AccountPosition { quantity, held }| {
+            add(Subject::Position { key: key.into(), field: "quantity" }, quantity.into(), 0);
+            add(Subject::Position { key: key.into(), field: "held" }, held.into(), 0);
+            Ok(())
+        })?;
+        Ok([(BASKETS, baskets), (HOLDS, holds), (RETURNS, returns), (POSITIONS, positions)])
+    }
+
+    fn order(&self, order: &Order, add: &mut impl FnMut(Subject, i128, i128)) -> Result<(), StoreFault> {
+        let Order { number, key, name, side, quantity, price, account, .. } = order;
+        let units = i128::from(quantity.get());
+        if let Some(account) = account {
+            let position = Subject::Position { key: rows::position(account, name), field: "quantity" };
+            add(position, 0, if *side == Side::Buy { units } else { -units });
+        }
+        if let Some(basket) = order.basket {
+            let hash = self.hasher.hash_one((name, side, quantity, price, account, key));
+            add(Subject::Line { basket, order: *number }, hash.into(), 0);
+        }
+        if let Some(returned) = order.returns {
+            // Orders never change, so this read needs no snapshot.
+            let fits = self.db.order(returned)?.is_some_and(|buy| {
+                (buy.side, *side, buy.name, buy.price, &buy.account) == (Side::Buy, Side::Sell, *name, *price, account)
+            });
+            add(Subject::Return { order: *number }, 1, fits.into());
+            add(Subject::Returned { order: returned }, 0, units);
+        }
+        Ok(())
+    }
+
+    fn basket(&self, basket: &Basket, add: &mut impl FnMut(Subject, i128, i128)) {
+        let Basket { id, key, state, lines, account, time, expires, first_order, .. } = basket;
+        match state {
+            BasketState::Confirmed => {
+                for (order, PricedLine { name, side, quantity, price }) in (first_order.unwrap_or(0)..).zip(lines) {
+                    let hash = self.hasher.hash_one((name, side, quantity, price, account, key));
+                    add(Subject::Line { basket: *id, order }, 0, hash.into());
+                }
+            }
+            BasketState::Held => {
+                add(Subject::Hold { basket: *id }, 0, self.hasher.hash_one((time, expires, account)).into());
+                for PricedLine { name, quantity, .. } in lines {
+                    let units = quantity.get().into();
+                    add(Subject::Held(*name), 0, units);
+                    if let Some(account) = account {
+                        add(Subject::Position { key: rows::position(account, name), field: "held" }, 0, units);
+                    }
+                }
+            }
+            // These imply nothing, so an order or a hold that names them is a difference.
+            BasketState::Cancelled | BasketState::Expired => {}
+        }
+    }
+
+    /// Visits the rows whose keys begin with `prefix`, and returns their number.
+    fn scan<T>(
+        &self,
+        family: &str,
+        prefix: &[u8],
+        decode: fn(&[u8]) -> Result<T, DecodeError>,
+        mut visit: impl FnMut(&[u8], T) -> Result<(), StoreFault>,
+    ) -> Result<u64, StoreFault> {
+        let mut options = ReadOptions::default();
+        // Trades need the cache more.
+        options.fill_cache(false);
+        options.set_iterate_range(PrefixRange(prefix));
+        self.snapshot.iterator_cf_opt(self.db.family(family), options, IteratorMode::Start).try_fold(0, |count, row| {
+            let (key, record) = row.map_err(|error| self.db.failed(family, &error))?;
+            visit(&key, self.db.decoded(family, decode(&record))?)?;
+            Ok(count + 1)
+        })
+    }
+}

@@ -1,0 +1,98 @@
+//! The audit finds each kind of wrong row.
+
+use bazaar_domain::{
+    AccountId, Operation,
+    basket::{Basket, BasketState},
+    codec,
+    inventory::AccountPosition,
+    operation::{Actor, NewBasket, Return},
+    records::Record,
+};
+use serde::de::DeserializeOwned;
+
+use super::*;
+use crate::state_machine::{
+    apply::Store,
+    holds::Hold,
+    invariants::verify,
+    rows::{self, BASKET, HOLD, RETURNED, numbered},
+    store::{ORDERS, ROWS},
+};
+
+fn ann() -> AccountId {
+    "ann".parse().unwrap()
+}
+
+/// Basket 1 has bought 3 A and 2 B as orders 1 and 2, basket 2 holds the same, and order 3 has returned 1 A. Returns the
+/// problems after `spoil`.
+fn problems(spoil: impl FnOnce(&StateDb)) -> Vec<String> {
+    let (_folder, state) = open();
+    apply(&state, 1, &listed());
+    let basket = |text, hold_seconds| {
+        let lines = vec![trade("k", "A", Side::Buy, 3).line(), trade("k", "B", Side::Buy, 2).line()];
+        Operation::Basket(NewBasket { key: key(text), lines, account: Some(ann()), reference: None, hold_seconds })
+    };
+    let back = Return { key: key("back"), number: 1, quantity: Quantity::new(1).ok(), actor: Actor::Admin };
+    apply(&state, 2, &Command::new(vec![basket("bought", None), basket("held", Some(60)), Operation::Return(back)]));
+    let db = state.flush_db().unwrap();
+    let intact = verify(&db).unwrap().into_iter().map(|finding| (finding.checked, finding.problems.len()));
+    assert_eq!(intact.collect::<Vec<_>>(), [(2, 0), (1, 0), (1, 0), (2, 0)]);
+    spoil(&db);
+    verify(&db).unwrap().into_iter().flat_map(|finding| finding.problems).collect()
+}
+
+fn change<T: Serialize + DeserializeOwned>(db: &StateDb, key: &[u8], edit: impl FnOnce(&mut T)) {
+    let mut value = db.row(key).unwrap().unwrap();
+    edit(&mut value);
+    db.db().put_cf(db.family(ROWS), key, codec::encode(&value)).unwrap();
+}
+
+fn change_order(db: &StateDb, number: u64, edit: impl FnOnce(&mut Order)) {
+    let mut order = db.order(number).unwrap().unwrap();
+    edit(&mut order);
+    db.db().put_cf(db.family(ORDERS), number.to_be_bytes(), order.to_record(version::NEWEST)).unwrap();
+}
+
+fn without(key: &[u8]) -> Vec<String> {
+    problems(|db| db.db().delete_cf(db.family(ROWS), key).unwrap())
+}
+
+#[test]
+fn the_audit_finds_a_wrong_or_missing_position() {
+    let key = rows::position(&ann(), &name("A"));
+    let wrong = problems(|db| change(db, &key, |position: &mut AccountPosition| position.quantity = -2));
+    assert_eq!(wrong, ["account ann, stock A: quantity is -2, expected 2"]);
+    let missing = ["account ann, stock A: held is 0, expected 3", "account ann, stock A: quantity is 0, expected 2"];
+    assert_eq!(without(&key), missing);
+}
+
+#[test]
+fn the_audit_finds_a_hold_that_is_lost_extended_or_not_released() {
+    let unmatched = ["basket 2 does not match the list of open holds"];
+    assert_eq!(without(&numbered(HOLD, 2)), unmatched);
+    let extend = |hold: &mut Hold| hold.expires = hold.expires.plus(Duration::from_secs(1));
+    assert_eq!(problems(|db| change(db, &numbered(HOLD, 2), extend)), unmatched);
+    let ended = problems(|db| change(db, &numbered(BASKET, 2), |held: &mut Basket| held.state = BasketState::Expired));
+    assert!(ended.contains(&"B: 2 are held, but its open holds add up to 0".into()), "{ended:?}");
+}
+
+#[test]
+fn the_audit_finds_half_a_basket() {
+    let second = ["order 2 does not match basket 1"];
+    assert_eq!(problems(|db| change_order(db, 2, |order| order.basket = None)), second);
+    assert_eq!(problems(|db| change_order(db, 2, |order| order.price = Cents::new(1).unwrap())), second);
+    assert_eq!(problems(|db| change(db, &numbered(BASKET, 1), |basket: &mut Basket| basket.lines.truncate(1))), second);
+    assert_eq!(without(&numbered(BASKET, 1)).len(), 2);
+}
+
+#[test]
+fn the_audit_finds_a_return_that_is_repriced_uncounted_or_too_large() {
+    let repriced = problems(|db| change_order(db, 3, |order| order.price = Cents::new(1).unwrap()));
+    assert_eq!(repriced, ["order 3 does not match the buy that it returns"]);
+    assert_eq!(without(&numbered(RETURNED, 1)), ["order 1: 0 count as returned, expected 1"]);
+    let too_large = problems(|db| {
+        change_order(db, 3, |order| order.quantity = Quantity::new(4).unwrap());
+        change(db, &numbered(RETURNED, 1), |returned: &mut u64| *returned = 4);
+    });
+    assert_eq!(too_large[0], "order 1: 4 were returned of 3");
+}
