@@ -69,8 +69,8 @@ fn a_cached_stock_is_a_hit_with_the_documented_body() {
     let mut cache = leased();
     assert!(fill(&mut cache, "GameStart", 5, 2));
     let Lookup::Hit(hit) = cache.lookup(&name("GameStart"), at(3)) else { panic!("not cached") };
-    let expected =
-        "{\"data\":{\"name\":\"GameStart\",\"price\":15.99,\"quantity\":100,\"trade_volume\":0,\"version\":1}}\n";
+    let expected = "{\"data\":{\"name\":\"GameStart\",\"price\":15.99,\"quantity\":100,\"trade_volume\":0,\
+         \"version\":1,\"held\":0,\"sellers\":\"anyone\"}}\n";
     assert_eq!(hit.body, expected);
     assert_eq!(hit.etag, "\"1\"");
 }
