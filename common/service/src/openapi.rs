@@ -133,6 +133,13 @@ fn complete(operation: &mut Value) {
     if operation["requestBody"].is_object() {
         kinds.extend([RequestTimeout, PayloadTooLarge, UnsupportedMediaType]);
     }
+    // utoipa describes an optional body as one that can be `null`. Generated clients then fail to leave it out.
+    if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
+        && let Some([first, second]) = schema["oneOf"].as_array().map(Vec::as_slice)
+        && (first["type"] == "null" || second["type"] == "null")
+    {
+        *schema = if first["type"] == "null" { second.clone() } else { first.clone() };
+    }
     // utoipa ignores `deny_unknown_fields` on enums, but all request bodies reject unknown fields.
     if let Some(Value::Array(variants)) = operation.pointer_mut("/requestBody/content/application~1json/schema/oneOf") {
         for variant in variants.iter_mut().filter(|variant| variant["properties"].is_object()) {

@@ -354,15 +354,12 @@ pub(super) async fn read_large<T: DeserializeOwned + Send + 'static, const MAX: 
     if bytes.len() > INLINE_BODY_BYTES_MAX { offload(move || parse_object(&bytes)).await } else { parse_object(&bytes) }
 }
 
-/// Reads a body that can be left out or be `null`. An empty one can have any media type, because `curl -d ''` and some
+/// Reads a body that can be left out. An empty one can have any media type, because `curl -d ''` and some
 /// libraries call it a form.
 pub(super) async fn read_optional<T: DeserializeOwned + Default>(request: Request) -> Result<T, ApiFailure> {
     let media_type = accept_media_type(request.headers(), "application/json");
     let Payload(bytes) = Payload::<TRADE_BODY_BYTES_MAX>::from_request(request, &()).await?;
-    match bytes.trim_ascii() {
-        b"" | b"null" => Ok(T::default()),
-        _ => media_type.and_then(|()| parse_object(&bytes)),
-    }
+    if bytes.trim_ascii().is_empty() { Ok(T::default()) } else { media_type.and_then(|()| parse_object(&bytes)) }
 }
 
 async fn read_json_bytes<const MAX: usize>(request: Request) -> Result<bytes::Bytes, ApiFailure> {

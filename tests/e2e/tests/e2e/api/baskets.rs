@@ -140,8 +140,9 @@ async fn rejections_have_their_fields_in_every_form() -> Result<()> {
     let basket = serde_json::to_string_pretty(&json!({"lines": vec![&line; BASKET_LINES_MAX]}))?;
     assert_eq!(post(cluster, "/baskets").body(basket).send().await?.status(), 409);
     (line["key"], line["account"]) = (json!("k".repeat(255)), json!(long));
-    let batch = json!({"orders": vec![&line; BATCH_TRADES_MAX]});
-    assert_eq!(post(cluster, "/orders/batch").json(&batch).send().await?.status(), 200);
+    // With one trade too many, the frontend reads the whole batch, but the cluster need not execute it.
+    let batch = json!({"orders": vec![&line; BATCH_TRADES_MAX + 1]});
+    assert_eq!(post(cluster, "/orders/batch").json(&batch).send().await?.status(), 400);
     Ok(())
 }
 
