@@ -12,3 +12,4 @@ pub mod postgres;
 pub mod report;
 pub mod run;
 pub mod service;
+pub mod shop;

@@ -6,7 +6,10 @@ use crate::{
     etcd::members::Etcd,
     measure::repeat::repeats,
     plan::{Row, Work},
-    postgres::Postgres,
+    postgres::{
+        Postgres, Script,
+        script::{CONSISTENCY, SHOP_CONSISTENCY, SHOP_SCHEMA},
+    },
     report::{document::Document, point::Point, progress::report},
 };
 
@@ -20,11 +23,19 @@ pub async fn measure_postgres(wanted: &[&Row], document: &mut Document) -> Resul
     let groups = postgres.groups();
     for row in wanted {
         let Work::Postgres(script) = row.work else { continue };
+        let is_shop = matches!(script, Script::Baskets | Script::Positions);
+        if is_shop {
+            // The service also starts each of these rows without orders.
+            postgres.sql(SHOP_SCHEMA).await?;
+        }
         let load = async |duration_s| postgres.load(script, row.clients, duration_s).await;
         let repeats = repeats(&groups, document.timing, load).await?;
         document.add(Point::new(&row.name, row.clients, repeats).without_written_bytes());
+        if is_shop {
+            postgres.check_consistency(SHOP_CONSISTENCY).await?;
+        }
     }
-    postgres.check_consistency().await
+    postgres.check_consistency(CONSISTENCY).await
 }
 
 pub async fn measure_etcd(wanted: &[&Row], document: &mut Document) -> Result<()> {

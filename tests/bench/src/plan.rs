@@ -11,6 +11,9 @@ const BATCHES: [u64; 4] = [64, 1_000, 4_000, 8_192];
 const BATCH_CONNECTIONS: u64 = 4;
 /// Clients for all other loads.
 const CLIENTS_DEFAULT: u64 = 64;
+/// Numbers of clients for baskets. With the smaller one, fewer of PostgreSQL's transactions wait for locks.
+const BASKET_CLIENTS: [u64; 2] = [16, 64];
+pub const BASKET_LINES: usize = 15;
 
 /// The row of the bare web server, measured together with [`LOOKUPS`].
 pub const BARE: &str = "bare-64";
@@ -20,8 +23,22 @@ pub const LOOKUPS: &str = "lookups-64";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
     Bazaar(Load),
+    Shop(Shop),
     Postgres(Script),
     Etcd(Kind),
+}
+
+/// What a shop needs from the service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Shop {
+    /// The rate of baskets.
+    Baskets { has_accounts: bool },
+    /// Holds with this many lines that expire together. Making them may take `prepare_s`.
+    Expiry { lines: usize, prepare_s: u64 },
+    /// The memory of replicas with many accounts.
+    Accounts,
+    /// The time for a page of orders, in a small and in a large store.
+    Pages,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,12 +61,27 @@ pub fn rows(peers: bool) -> Vec<Row> {
         [("lookups", "lookup"), ("reads", "order"), ("mixed", "mixed")]
             .map(|(name, kind)| row(name, CLIENTS_DEFAULT, service(kind, CLIENTS_DEFAULT))),
     );
+    for (name, has_accounts) in [("shop-baskets", false), ("shop-positions", true)] {
+        rows.extend(BASKET_CLIENTS.map(|clients| row(name, clients, Work::Shop(Shop::Baskets { has_accounts }))));
+    }
+    for (name, clients, shop) in [
+        ("shop-expiry-small", CLIENTS_DEFAULT, Shop::Expiry { lines: 1, prepare_s: 40 }),
+        ("shop-expiry-large", CLIENTS_DEFAULT, Shop::Expiry { lines: BASKET_LINES, prepare_s: 150 }),
+        ("shop-accounts", BATCH_CONNECTIONS, Shop::Accounts),
+        ("shop-pages", BATCH_CONNECTIONS, Shop::Pages),
+    ] {
+        rows.push(Row { name: name.into(), clients, work: Work::Shop(shop) });
+    }
     if peers {
         for script in [Script::Trade, Script::Statement, Script::Insert] {
             let name = format!("postgres-{}", script.name());
             rows.extend(CLIENTS.map(|clients| row(&name, clients, Work::Postgres(script))));
         }
         rows.push(row("postgres-read", CLIENTS_DEFAULT, Work::Postgres(Script::Read)));
+        for script in [Script::Baskets, Script::Positions] {
+            let name = format!("postgres-{}", script.name());
+            rows.extend(BASKET_CLIENTS.map(|clients| row(&name, clients, Work::Postgres(script))));
+        }
         for (name, kind) in [("etcd-put", Kind::Put), ("etcd-trade", Kind::Trade)] {
             rows.extend(CLIENTS.map(|clients| row(name, clients, Work::Etcd(kind))));
         }

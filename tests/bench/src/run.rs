@@ -13,6 +13,7 @@ use crate::{
     plan::{Row, Work, rows, select},
     report::{document::Document, progress::report, table},
     service::measure_service,
+    shop::measure_shop,
 };
 
 /// Measures the selected rows, then prints and writes the results, even after a failure.
@@ -53,6 +54,14 @@ async fn measure(args: &Args, rows: &[Row], document: &mut Document) {
         let result = measure_service(args, &service, document).await;
         note_failure(document, "the service", result);
     }
+    for row in rows {
+        if let Work::Shop(shop) = row.work
+            && args.soak.is_none()
+        {
+            let result = measure_shop(row, shop, document).await;
+            note_failure(document, &row.name, result);
+        }
+    }
     if !postgres.is_empty() {
         let result = measure_postgres(&postgres, document).await;
         note_failure(document, "PostgreSQL", result);
@@ -73,9 +82,10 @@ fn notes(args: &Args) -> Vec<String> {
     let mut notes = vec![
         "load generators run on the same machine; each client waits for an answer before it sends again".to_owned(),
         format!("ten stocks, which all fit into the cache ({CACHE_STOCKS}); all other settings are the defaults"),
+        "the shop rows have 4,000 stocks instead; there, the service uses TLS and a token".to_owned(),
     ];
     if args.peers {
-        notes.push("PostgreSQL and etcd do not check for reused idempotency keys, but the bazaar does".into());
+        notes.push("the bazaar checks for reused idempotency keys; PostgreSQL only for baskets, and etcd never".into());
         notes.push("TigerBeetle is not measured, because Debian has no package for it".into());
     }
     let others = machine::running_bazaars();

@@ -1,6 +1,7 @@
 //! Measures the service.
 
 use anyhow::{Result, bail, ensure};
+use bazaar_tests::cluster::STOCKS;
 
 use crate::{
     args::Args,
@@ -59,7 +60,7 @@ async fn measure_row(bazaar: &Bazaar, row: &Row, document: &mut Document) -> Res
         bazaar.fill(if timing == Timing::QUICK { READABLE_ORDERS_QUICK_MIN } else { READABLE_ORDERS_MIN }).await?;
     }
     if row.name == LOOKUPS {
-        lookups(&Bazaar::start_secure().await?, load, row, document).await?;
+        lookups(&Bazaar::start_secure(STOCKS.len()).await?, load, row, document).await?;
     } else {
         let groups = bazaar.groups().await?;
         let stages = bazaar.stages().await?;

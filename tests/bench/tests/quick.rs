@@ -48,17 +48,36 @@ fn run_with_a_replica() -> (Child, String) {
     }
 }
 
-#[test]
-fn a_quick_run_measures_trades_and_writes_the_results() {
+/// Measures these rows; returns the tables and the JSON document.
+fn quick_run(rows: &str) -> (String, Value) {
     let folder = TempDir::new().unwrap();
     let out = folder.path().join("figures/x.json");
-    let arguments = ["--quick", "--only", "trades-16", "--out", out.to_str().unwrap()];
+    let arguments = ["--quick", "--only", rows, "--out", out.to_str().unwrap()];
     let ended = Command::new(env!("CARGO_BIN_EXE_measure")).args(arguments).output().unwrap();
     let (printed, stderr) = (String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
     assert!(ended.status.success(), "{printed}\n{stderr}");
+    (printed.into_owned(), serde_json::from_slice(&fs::read(&out).unwrap()).unwrap())
+}
+
+#[test]
+fn a_quick_run_measures_baskets_holds_accounts_and_pages() {
+    let (printed, document) = quick_run("shop-positions-16,shop-expiry-large,shop-accounts,shop-pages");
+    assert!(document["points"][0]["rate_per_s"]["median"].as_f64().unwrap() > 0.0, "{printed}");
+    for (row, name) in [
+        ("shop-expiry-large", "first deadline to last release, s"),
+        ("shop-accounts", "peak resident memory of follower_b, MiB"),
+        ("shop-pages", "page of an account behind 2000 orders, p50 ms"),
+    ] {
+        let figure = document["figures"][row].as_array().unwrap().iter().find(|figure| figure["name"] == name);
+        assert!(figure.is_some_and(|figure| figure["value"].as_f64().unwrap() > 0.0), "{name}: {printed}");
+    }
+}
+
+#[test]
+fn a_quick_run_measures_trades_and_writes_the_results() {
+    let (printed, document) = quick_run("trades-16");
     assert!(printed.lines().any(|line| line.trim_start().starts_with("trades-16")), "{printed}");
 
-    let document: Value = serde_json::from_slice(&fs::read(&out).unwrap()).unwrap();
     let point = &document["points"][0];
     assert_eq!(point["name"], "trades-16");
     assert!(point["rate_per_s"]["median"].as_f64().unwrap() > 0.0, "{point}");

@@ -1,6 +1,7 @@
 //! Runs a new cluster of the service, and puts load on it with `bazaar bench`.
 
 pub mod bare;
+pub mod client;
 pub mod load;
 pub mod recorded;
 pub mod stages;
@@ -10,7 +11,11 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use bazaar_domain::api::{Data, OrderView, StockView};
 use bazaar_service::security::auth::tokens;
-use bazaar_tests::{Cluster, Name, cluster::REPLICAS, wait_until};
+use bazaar_tests::{
+    Cluster, Name,
+    cluster::{LISTED_QUANTITY, REPLICAS},
+    wait_until,
+};
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -71,12 +76,14 @@ impl Bazaar {
         Self::launch(Cluster::prepare("")?, Vec::new()).await
     }
 
-    /// Like [`Self::start`], with TLS. All loads send a token and the headers of a browser behind a proxy.
-    pub async fn start_secure() -> Result<Self> {
+    /// Like [`Self::start`], with TLS and this many stocks. [`Self::load`] then sends a token and the headers of a
+    /// browser behind a proxy.
+    pub async fn start_secure(stocks: usize) -> Result<Self> {
         // The benchmark's own checks read without a token. A token that is sent is always verified.
         let mut cluster = Cluster::prepare("[auth]\ntokens = \"tokens.toml\"\nanonymous_reads = true\n")?;
         let entry = format!("[[token]]\nname = \"bench\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", tokens::hash(TOKEN));
         std::fs::write(cluster.folder().join("tokens.toml"), entry)?;
+        cluster.write_stocks((0..stocks).map(|number| (format!("S{number}"), 15.99, LISTED_QUANTITY)))?;
         cluster.enable_tls()?;
         let mut options = vec![format!("--ca={}", cluster.certificate("authority.pem")), format!("--token={TOKEN}")];
         options.extend(BROWSER_HEADERS.map(|header| format!("--header={header}")));
@@ -133,7 +140,7 @@ impl Bazaar {
     }
 
     /// Waits until the replicas have compacted the new orders in the background.
-    async fn settle(&self) -> Result<()> {
+    pub async fn settle(&self) -> Result<()> {
         let groups = self.groups().await?;
         for _ in 0..SETTLE_S_MAX {
             let before = Snapshot::take(&groups)?;

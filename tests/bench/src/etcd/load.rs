@@ -82,18 +82,12 @@ pub async fn run(authority: &str, kind: Kind, clients: u64, duration: Duration) 
 }
 
 fn load_result(kind: Kind, tally: &Tally, duration: Duration) -> LoadResult {
-    let operations = tally.latencies.len();
-    let ms = |quantile| tally.latencies.value_at_quantile(quantile) as f64 / 1_000.0;
     LoadResult {
-        operations,
-        rate_per_s: operations as f64 / duration.as_secs_f64(),
-        p50_ms: ms(0.5),
-        p99_ms: ms(0.99),
-        errors: 0,
         conflicts_per_operation: match kind {
             Kind::Trade => Some(tally.conflicts as f64 / tally.traded.max(1) as f64),
             Kind::Put => None,
         },
+        ..LoadResult::new(&tally.latencies, duration)
     }
 }
 

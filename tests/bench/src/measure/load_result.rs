@@ -1,5 +1,8 @@
 //! The result of one run of a load generator.
 
+use std::time::Duration;
+
+use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 /// The figures that all load generators report.
@@ -14,4 +17,14 @@ pub struct LoadResult {
     /// Transactions per operation that failed because another client had changed the stock; only for etcd trades.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conflicts_per_operation: Option<f64>,
+}
+
+impl LoadResult {
+    /// The result of a run in which every operation succeeded.
+    pub fn new(latencies_us: &Histogram<u64>, duration: Duration) -> Self {
+        let operations = latencies_us.len();
+        let rate_per_s = operations as f64 / duration.as_secs_f64();
+        let ms = |quantile| latencies_us.value_at_quantile(quantile) as f64 / 1_000.0;
+        Self { operations, rate_per_s, p50_ms: ms(0.5), p99_ms: ms(0.99), errors: 0, conflicts_per_operation: None }
+    }
 }

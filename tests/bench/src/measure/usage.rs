@@ -57,8 +57,9 @@ impl Snapshot {
             .iter()
             .map(|group| (group.name, group.pids.iter().map(|pid| processes.tree_ticks(*pid)).sum()))
             .collect();
-        // Load generators run only between two snapshots, so the children that have ended are load generators.
-        ticks.insert(CLIENT, processes.0.get(&own).context("this process is not in /proc")?.ended_ticks);
+        // A load generator is either this process, or a child that has ended before the next snapshot.
+        let driver = processes.0.get(&own).context("this process is not in /proc")?;
+        ticks.insert(CLIENT, driver.own_ticks + driver.ended_ticks);
         let written = groups.iter().map(|group| Ok((group.name, written_bytes(&group.pids)?)));
         let written_bytes = written.collect::<Result<_>>()?;
         let known_ticks = processes.tree_ticks(own) + processes.kernel_ticks();
@@ -99,6 +100,11 @@ pub fn resident_mib(groups: &[Group]) -> Result<BTreeMap<String, f64>> {
         Ok((group.name.to_owned(), kib as f64 / 1_024.0))
     });
     each.collect()
+}
+
+/// The most memory that the processes have had since they started.
+pub fn peak_resident_mib(group: &Group) -> Result<f64> {
+    Ok(sum(&group.pids, "status", "VmHWM")? as f64 / 1_024.0)
 }
 
 fn written_bytes(pids: &[u32]) -> Result<u64> {

@@ -10,12 +10,20 @@ pub enum Script {
     Insert,
     /// Read an order by its number.
     Read,
+    /// Buy a basket of random stocks.
+    Baskets,
+    /// The same for an account, whose positions change too.
+    Positions,
 }
 
 /// Creates the tables with ten stocks and some orders.
 pub const SCHEMA: &str = include_str!("../../sql/schema.sql");
 /// Returns `t` if the stocks match the orders.
 pub const CONSISTENCY: &str = include_str!("../../sql/consistency.sql");
+/// Creates or replaces the tables and the function for baskets.
+pub const SHOP_SCHEMA: &str = include_str!("../../sql/shop.sql");
+/// Like [`CONSISTENCY`], for these tables.
+pub const SHOP_CONSISTENCY: &str = include_str!("../../sql/shop-consistency.sql");
 
 impl Script {
     pub fn name(self) -> &'static str {
@@ -24,6 +32,8 @@ impl Script {
             Self::Statement => "statement",
             Self::Insert => "insert",
             Self::Read => "read",
+            Self::Baskets => "shop-baskets",
+            Self::Positions => "shop-positions",
         }
     }
 
@@ -33,6 +43,8 @@ impl Script {
             Self::Statement => include_str!("../../sql/statement.sql"),
             Self::Insert => include_str!("../../sql/insert.sql"),
             Self::Read => include_str!("../../sql/read.sql"),
+            Self::Baskets => include_str!("../../sql/shop-baskets.sql"),
+            Self::Positions => include_str!("../../sql/shop-positions.sql"),
         }
     }
 }

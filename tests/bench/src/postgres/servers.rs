@@ -12,10 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bazaar_tests::{ports::Ports, process::Process, wait::POLL_INTERVAL, wait_until};
 use tempfile::TempDir;
 
-use super::{
-    Script, pgbench,
-    script::{CONSISTENCY, SCHEMA},
-};
+use super::{Script, pgbench, script::SCHEMA};
 use crate::measure::{child, load_result::LoadResult, machine, usage::Group};
 
 /// A primary and two standbys.
@@ -135,9 +132,9 @@ impl Postgres {
         pgbench::parse(&printed, &logs(scratch.path())?)
     }
 
-    /// Checks that the stocks match the orders.
-    pub async fn check_consistency(&self) -> Result<()> {
-        let holds = self.sql(CONSISTENCY).await?;
+    /// Checks that the stocks match the orders, with a query that returns `t` if they do.
+    pub async fn check_consistency(&self, query: &str) -> Result<()> {
+        let holds = self.sql(query).await?;
         ensure!(holds == "t", "the stocks do not match the orders");
         Ok(())
     }
@@ -150,7 +147,8 @@ impl Postgres {
         wait_until(what, || async { self.sql(query).await.ok().filter(|answer| answer == "t") }).await.map(drop)
     }
 
-    async fn sql(&self, text: &str) -> Result<String> {
+    /// Runs statements on the primary, in one transaction, and returns their output.
+    pub async fn sql(&self, text: &str) -> Result<String> {
         self.sql_of(0, text).await
     }
 

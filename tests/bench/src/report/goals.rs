@@ -17,6 +17,10 @@ pub fn verdicts(point: &Point, all: &[Point]) -> Vec<String> {
     let rate = |min| Goal::AtLeast(found, "per second", min);
     let p99 = |max| Goal::AtMost(point.p99_ms.median, "ms p99", max);
     let is_large_batch = |point: &Point| point.name.starts_with("batch-") && point.name != "batch-64";
+    let share_of = |name: &str, unit, percent_min| {
+        let others = all.iter().filter(|other| other.name == name);
+        others.map(|other| Goal::AtLeast(100.0 * found / other.rate_per_s.median, unit, percent_min)).collect()
+    };
     let goals = match point.name.as_str() {
         "trades-1" => vec![rate(2_000.0), Goal::AtMost(point.p50_ms.median, "ms p50", 0.5)],
         "trades-64" => {
@@ -30,9 +34,9 @@ pub fn verdicts(point: &Point, all: &[Point]) -> Vec<String> {
         "trades-256" => vec![rate(40_000.0), p99(25.0)],
         "batch-64" => vec![rate(60_000.0)],
         "reads-64" => vec![rate(35_000.0)],
-        LOOKUPS => {
-            let shares = all.iter().filter(|bare| bare.name == BARE).map(|bare| found / bare.rate_per_s.median);
-            shares.map(|share| Goal::AtLeast(100.0 * share, "% of a bare web server", 80.0)).collect()
+        LOOKUPS => share_of(BARE, "% of a bare web server", 80.0),
+        "shop-baskets-64" | "shop-positions-64" => {
+            share_of(&format!("postgres-{}", point.name), "% of PostgreSQL", 300.0)
         }
         // Of the large batches, only the fastest has goals.
         _ if is_large_batch(point)
@@ -42,10 +46,14 @@ pub fn verdicts(point: &Point, all: &[Point]) -> Vec<String> {
         }
         _ => Vec::new(),
     };
-    let word = |is_met| if is_met { "met" } else { "MISSED" };
     let verdict = |goal| match goal {
         Goal::AtLeast(found, unit, min) => format!("at least {min} {unit}: {} ({found:.0})", word(found >= min)),
         Goal::AtMost(found, unit, max) => format!("at most {max} {unit}: {} ({found:.2})", word(found <= max)),
     };
     goals.into_iter().map(verdict).collect()
+}
+
+/// How the tables say whether a goal is met.
+pub fn word(is_met: bool) -> &'static str {
+    if is_met { "met" } else { "MISSED" }
 }

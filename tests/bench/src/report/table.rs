@@ -9,7 +9,7 @@ use crate::{
     measure::{machine::Machine, repeat::Timing},
     report::{
         document::Document,
-        goals::verdicts,
+        goals::{verdicts, word},
         point::{NOISE_PERCENT_MAX, Point},
     },
 };
@@ -33,6 +33,7 @@ pub fn show(document: &Document) -> String {
         details("resident memory at the end of the row, MiB", &GROUPS, points, |point| &point.resident_mib),
         details("mean time of each stage of a trade, microseconds", &stages, points, |point| &point.stages_us),
         ratios(points),
+        figures(document),
     ];
     if points.iter().any(Point::is_noisy) {
         parts.push(format!(
@@ -78,13 +79,28 @@ fn details(title: &str, columns: &[&str], points: &[Point], figures: fn(&Point) 
 fn ratios(points: &[Point]) -> String {
     let peers = points.iter().filter(|point| point.name.starts_with("postgres-") || point.name.starts_with("etcd-"));
     let rows = peers.filter_map(|theirs| {
-        let kind = if theirs.name.starts_with("postgres-read-") { "reads" } else { "trades" };
+        let kind = match theirs.name.rsplit_once('-')?.0 {
+            "postgres-read" => "reads",
+            "postgres-shop-baskets" => "shop-baskets",
+            "postgres-shop-positions" => "shop-positions",
+            _ => "trades",
+        };
         let ours = points.iter().find(|point| point.name == format!("{kind}-{}", theirs.clients))?;
         let pairs = [(ours.rate_per_s, theirs.rate_per_s), (theirs.p50_ms, ours.p50_ms), (theirs.p99_ms, ours.p99_ms)];
         let ratios = pairs.map(|(one, other)| format!("{:.2}", one.median / other.median));
         Some([ours.name.clone(), theirs.name.clone()].into_iter().chain(ratios).collect())
     });
     table("how many times faster the bazaar is", &["compared with", "rate", "p50", "p99"], rows)
+}
+
+fn figures(document: &Document) -> String {
+    let rows = document.figures.iter().flat_map(|(row, figures)| {
+        figures.iter().map(|figure| {
+            let goal = figure.goal_max.map(|max| format!("at most {max}: {}", word(figure.value <= max)));
+            vec![row.clone(), figure.name.clone(), figure.value.to_string(), goal.unwrap_or_default()]
+        })
+    });
+    table("other figures", &["figure", "value", "goal"], rows)
 }
 
 /// Each row starts with its name. Without rows, the text is empty.
@@ -98,7 +114,7 @@ fn table(title: &str, columns: &[&str], rows: impl Iterator<Item = Vec<String>>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::point::tests::one;
+    use crate::report::{document::Figure, point::tests::one};
 
     #[test]
     fn the_text_has_figures_goals_ratios_and_failures_but_no_empty_tables() {
@@ -110,6 +126,10 @@ mod tests {
         {
             document.points.push(Point { sent_bytes: Some(40), ..Point::new(name, 64, vec![one(rate, 0.03, 50.0)]) });
         }
+        for (name, rate) in [("shop-baskets-64", 290.0), ("postgres-shop-baskets-64", 100.0)] {
+            document.points.push(Point::new(name, 64, vec![one(rate, 0.03, 0.0)]));
+        }
+        document.figures.insert("shop-accounts".into(), vec![Figure::new("peak, MiB", 600.504).at_most(600.0)]);
         document.failures.push("etcd: not found".into());
         let text = show(&document).split_whitespace().collect::<Vec<_>>().join(" ");
         for expected in [
@@ -119,6 +139,9 @@ mod tests {
             "at least 80 % of a bare web server: MISSED (79)",
             "ROW LEADER CLIENT trades-64 30.0 10.0",
             "reads-64 postgres-read-64 0.50 1.00 1.00 trades-64 etcd-put-64 20.00",
+            "at least 300 % of PostgreSQL: MISSED (290)",
+            "shop-baskets-64 postgres-shop-baskets-64 2.90",
+            "shop-accounts peak, MiB 600.5 at most 600: MISSED",
             "FAILED: etcd: not found",
         ] {
             assert!(text.contains(expected), "'{expected}' is missing: {text}");

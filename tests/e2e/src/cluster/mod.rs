@@ -197,11 +197,6 @@ impl Cluster {
     pub fn prepare(extra_config: &str) -> Result<Self> {
         let folder = TempDir::new().context("cannot create a temporary folder")?;
         let ports = Ports::take()?;
-        let mut stocks = String::new();
-        for stock in STOCKS {
-            writeln!(stocks, "[[stock]]\nname = \"{stock}\"\nprice = 15.99\nquantity = {LISTED_QUANTITY}")?;
-        }
-        fs::write(folder.path().join("stocks.toml"), stocks)?;
         let client = bazaar_service::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
         let extra_config = extra_config.to_owned();
         let (processes, network) = (BTreeMap::new(), None);
@@ -220,7 +215,17 @@ impl Cluster {
             programs: None,
         };
         cluster.write_config(&REPLICAS)?;
+        cluster.write_stocks(STOCKS.map(|name| (name, 15.99, LISTED_QUANTITY)))?;
         Ok(cluster)
+    }
+
+    /// Replaces the initial stocks, each with its name, price and quantity. Call it before any process starts.
+    pub fn write_stocks(&self, stocks: impl IntoIterator<Item = (impl fmt::Display, f64, u64)>) -> Result<()> {
+        let mut text = String::new();
+        for (name, price, quantity) in stocks {
+            writeln!(text, "[[stock]]\nname = \"{name}\"\nprice = {price:.2}\nquantity = {quantity}")?;
+        }
+        Ok(fs::write(self.folder().join("stocks.toml"), text)?)
     }
 
     /// Writes the configuration with these replicas (1 to 5). Running processes keep the configuration they have read.
