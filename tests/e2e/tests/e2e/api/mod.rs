@@ -5,5 +5,6 @@ pub(crate) mod baskets;
 mod exactly_once;
 mod large;
 mod python;
+mod shop_day;
 mod stocks;
 pub(crate) mod stream;
