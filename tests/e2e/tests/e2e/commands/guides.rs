@@ -1,5 +1,5 @@
-//! Runs the `sh` blocks of the README and of the operations guide as they are written. Only the ports are replaced, by
-//! free ones.
+//! Runs the `sh` blocks of the README and of the shop and operations guides as they are written. Only the ports are
+//! replaced, by free ones.
 
 use std::{fs, os::unix::fs::symlink, process::Command};
 
@@ -132,8 +132,31 @@ fn the_commands_of_the_readme_work() -> Result<()> {
         ensure!(commands.contains(command), "the README does not show '{command}'");
     }
     let output = Checkout::new()?.run(&commands)?;
-    for shown in ["the cluster is ready, replica 3 leads", "\"followers\":", "\"key\":\"my-first-trade\""] {
+    for shown in [
+        "the cluster is ready, replica 3 leads",
+        "\"followers\":",
+        "\"key\":\"my-first-trade\"",
+        "\"state\":\"confirmed\"",
+    ] {
         ensure!(output.contains(shown), "{shown} is missing in:\n{output}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_shop_guide_prints_what_it_shows_and_sells_exactly_500_tickets() -> Result<()> {
+    if program("jq").is_none() || program("python3").is_none() {
+        println!("skipped: jq or python3 is not installed");
+        return Ok(());
+    }
+    let text = fs::read_to_string(project().join("docs/shop.md"))?;
+    let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
+    ensure!(commands.contains("\n# 2000 buyers got 500 tickets, at most 2 each\n"), "the guide has no ticket sale");
+    // The guide shows a rejection, so curl must accept any status. The comments have the expected responses.
+    let output = Checkout::new()?.run(&format!("rm .curlrc\n{commands}"))?;
+    let mut printed = output.lines();
+    for shown in commands.lines().filter_map(|line| line.strip_prefix("# ")) {
+        ensure!(printed.any(|line| line == shown), "{shown} is missing in:\n{output}");
     }
     Ok(())
 }
