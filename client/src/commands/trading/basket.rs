@@ -146,7 +146,7 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
     let (change, body) = (Change::new(key), BasketBody { lines, account, reference, hold_seconds });
     body.clone().with_key(change.key.clone()).validate().map_err(|error| CliError::new(Exit::Usage, error.message))?;
     let mut error = match change.send_to_frontend(context, context.frontend.new_basket(&change.key, &body)).await {
-        Ok(receipt) => return print_receipt(context, &change, receipt),
+        Ok(receipt) => return change.print(context, &receipt),
         Err(error) => error,
     };
     // The response identifies rejected lines only by their index.
@@ -188,25 +188,13 @@ fn parse_line(line: &str) -> Result<Line> {
 async fn settle(context: &Context, action: Settle, args: SettleArgs) -> Result<()> {
     let change = Change::new(args.key);
     let receipt = change.send_to_frontend(context, context.frontend.settle(&change.key, args.id, action)).await?;
-    print_receipt(context, &change, receipt)
+    change.print(context, &receipt)
 }
 
-fn print_receipt(context: &Context, change: &Change, receipt: Receipt<BasketView>) -> Result<()> {
-    context.printer.print(&BasketReport { receipt, key: &change.key });
-    change.check_printed()
-}
-
-#[derive(Serialize)]
-struct BasketReport<'a> {
-    #[serde(flatten)]
-    receipt: Receipt<BasketView>,
-    key: &'a IdempotencyKey,
-}
-
-impl Report for BasketReport<'_> {
+impl Report for Receipt<BasketView> {
     fn to_text(&self, colour: bool) -> String {
-        let note = if self.receipt.replayed { " (used before; this is the basket as it was then)" } else { "" };
-        format!("{}, key {}{note}", self.receipt.data.to_text(colour), self.key)
+        let note = if self.replayed { " (used before; this is the basket as it was then)" } else { "" };
+        format!("{}, key {}{note}", self.data.to_text(colour), self.data.key)
     }
 }
 

@@ -8,7 +8,7 @@ use crate::{
     api::frontend::{fresh_key, sentence},
     context::Context,
     output::{
-        Printer,
+        Printer, Report,
         exit::{CliError, Exit, Failure},
         terminal::Signals,
     },
@@ -53,6 +53,12 @@ impl Change {
     ) -> Result<T, CliError> {
         let mut signals = Signals::handle().map_err(|error| CliError::new(Exit::Failed, format!("{error:#}")))?;
         self.send(context.printer, &mut signals, context.frontend.choose().await, request, sentence).await
+    }
+
+    /// Prints the result, and fails like [`Self::check_printed`].
+    pub(crate) fn print(&self, context: &Context, result: &impl Report) -> Result<()> {
+        context.printer.print(result);
+        self.check_printed()
     }
 
     /// Fails if the result could not be written. The exit code alone would suggest that nothing has happened.

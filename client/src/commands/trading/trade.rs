@@ -162,6 +162,5 @@ impl Report for Receipt<OrderView> {
 pub async fn return_order(context: &Context, args: ReturnArgs) -> Result<()> {
     let (change, frontend) = (Change::new(args.key), context.frontend.of_cluster(args.number.cluster));
     let request = frontend.return_order(&change.key, args.number.number, args.quantity);
-    context.printer.print(&change.send_to_frontend(context, request).await?);
-    change.check_printed()
+    change.print(context, &change.send_to_frontend(context, request).await?)
 }
