@@ -89,7 +89,7 @@ async fn replicas_last() -> Result<()> {
 
 /// Whether two responses are equal, except for the fields that cluster version 5 has added.
 fn extends(new: &Value, old: &Value) -> bool {
-    const ADDED: [&str; 5] = ["held", "sellers", "max_quantity", "available", "price"];
+    const ADDED: [&str; 6] = ["held", "sellers", "max_quantity", "available", "price", "next_before"];
     match (new, old) {
         (Value::Object(fields), Value::Object(old)) => {
             old.iter().all(|(name, old)| fields.get(name).is_some_and(|new| extends(new, old)))
