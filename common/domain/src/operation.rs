@@ -278,7 +278,7 @@ pub struct Settlement {
     pub id: u64,
     pub action: Settle,
     pub actor: Actor,
-    /// The number of lines in the basket, only for [`Operation::weight`].
+    /// The number of lines in the basket, for [`Operation::weight`]; 0 if the frontend has not found it for this sender.
     pub lines: u16,
 }
 

@@ -118,8 +118,10 @@ async fn settle(app: &App, path: IdPath, request: Request, action: Settle) -> Re
         let EmptyBody {} = read_optional(request).await?;
         // This read only weighs the request. Even an unknown basket goes to the leader, which stores the rejection
         // under the key. Otherwise `not_applied` would become false as soon as a basket gets this id.
-        let lines = app.gateway.query(BasketById(id)).await?.map_or(1, |basket| basket.lines.len());
-        let memory = app.batches.reserve(lines * LINE_BYTES).await?;
+        let found = app.gateway.query(BasketById(id)).await?;
+        let lines =
+            found.filter(|basket| head.sender.sees(basket.account.as_ref())).map_or(0, |basket| basket.lines.len());
+        let memory = app.batches.reserve(lines.max(1) * LINE_BYTES).await?;
         let lines = u16::try_from(lines).unwrap_or(u16::MAX);
         let settlement = Settlement { key: head.scoped_key(), id, action, actor: head.actor(), lines };
         execute(app, &head, Operation::Settle(settlement), memory).await

@@ -28,6 +28,19 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     tokio::join!(shutdown.run_until_cancelled(timed), extend_index(&node, &shutdown));
 }
 
+impl Node {
+    /// Call this as the leader, before an entry whose time begins or ends a hold. After a restart of all replicas, one can
+    /// lead before it has heard the others' clocks. It asks only once, because a voter may be down for long.
+    pub(super) async fn learn_time(&self) {
+        let ask = async || {
+            if self.clock.readings() + 1 < self.status().voters.len() {
+                read_clocks(self).await;
+            }
+        };
+        self.has_asked_time.get_or_init(ask).await;
+    }
+}
+
 /// Followers do this too, so that they know the time as soon as they are elected.
 async fn compare_clocks(node: &Node) {
     let mut was_wrong = false;
@@ -64,18 +77,10 @@ async fn read_clocks(node: &Node) {
 /// The leader only says what time it is. Apply decides which holds end, so a sweep that loses a race against a
 /// confirmation, or comes from a deposed leader, does no harm. One sweep is in flight at a time, so trades pass in between.
 async fn sweep_holds(node: &Node) {
-    let mut compared_in_term = None;
     loop {
-        let now = node.clock.now();
-        if node.state.has_expired_holds(now)
-            && let Ok(status) = node.admit()
-        {
-            // After a restart of all replicas, one can lead before it has heard the others. If its clock is wrong, its
-            // first sweep would end every hold.
-            if compared_in_term.replace(status.term) != Some(status.term) {
-                read_clocks(node).await;
-                continue;
-            }
+        if node.state.has_expired_holds(node.clock.now()) && node.admit().is_ok() {
+            node.learn_time().await;
+            let now = node.clock.now();
             let sweep = Command { version: node.state.cluster_version(), time: Some(now), operations: Vec::new() };
             // Holds that have expired since `now` wait for the next round. Otherwise each could get its own entry.
             if node.raft.client_write(LogCommand::encode(&sweep)).await.is_ok() && node.state.has_expired_holds(now) {

@@ -92,6 +92,7 @@ pub struct Node {
     submissions: mpsc::Sender<Submission>,
     catalog: Arc<CatalogHolder>,
     clock: Arc<ClusterClock>,
+    has_asked_time: tokio::sync::OnceCell<()>,
     caller: Caller,
     handover: Handover,
     /// The leader's view of its followers; empty on other replicas.
@@ -226,6 +227,9 @@ impl Node {
             return Err(ApiError::upgrading());
         }
         for operation in &operations {
+            if matches!(operation, Operation::Basket(_) | Operation::Settle(_)) {
+                self.learn_time().await;
+            }
             if let Operation::Basket(basket) = operation {
                 // Apply relies on this, and an entry that it cannot handle would stop every replica.
                 basket.validate().map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;

@@ -107,6 +107,7 @@ pub(crate) async fn start(
         submissions,
         catalog: Arc::clone(&catalog),
         clock: Arc::default(),
+        has_asked_time: tokio::sync::OnceCell::new(),
         caller: tls.caller(),
         handover: Handover::default(),
         followers: Mutex::default(),

@@ -110,6 +110,10 @@ impl<S: Store> Applier<'_, S> {
     }
 
     pub(super) fn settle(&mut self, request: &Settlement) -> Result<Decision, Failure> {
+        if request.lines == 0 {
+            // The client has guessed the id. If the basket exists by now, queues have counted none of its lines.
+            return Err(Rejection::BasketNotFound.into());
+        }
         let mut basket: Basket = self.row(&rows::numbered(BASKET, request.id))?.ok_or(Rejection::BasketNotFound)?;
         check_owner(&request.actor, &request.key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)?;
         let wanted = match request.action {

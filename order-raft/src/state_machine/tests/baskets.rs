@@ -246,6 +246,8 @@ fn two_tickets_cannot_become_four() {
 fn a_basket_belongs_to_its_token_even_if_an_admin_confirms_it() {
     let mut shop = Shop::new();
     let id = shop.hold(2);
+    let guessed = Settlement { key: shop.key(), id, action: Settle::Cancel, actor: Actor::Admin, lines: 0 };
+    assert_eq!(shop.run(Operation::Settle(guessed)), Err(Rejection::BasketNotFound));
     shop.token = "other";
     assert_eq!(shop.settle(id, Settle::Cancel), Err(Rejection::OtherToken));
     shop.actor = Actor::Bound("bob".parse().unwrap());

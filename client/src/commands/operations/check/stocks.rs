@@ -128,7 +128,9 @@ fn newest(inventories: &Inventories) -> BTreeMap<StockName, (ReplicaId, &Invento
 /// Every copy of a stock must equal the newest one. Only if the stock has changed since the `earlier` inventories, a copy
 /// may also have a version in between, because the copies cannot be read at the same instant.
 pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
-    let shown = |stock: &InventoryStock| (!stock.removed).then(|| stock.view());
+    // Programs of cluster version 4 do not show the maximum, so it would differ during an upgrade.
+    let comparable = |stock| StockView { max_quantity: None, ..stock };
+    let shown = |stock: &InventoryStock| (!stock.removed).then(|| comparable(stock.view()));
     let replicas = copies.replicas.iter().map(|(id, inventory)| {
         let views = inventory.as_ref().map(|inventory| inventory.values().filter_map(shown).collect());
         (format!("replica {id}"), views.map_err(Clone::clone))
@@ -138,7 +140,7 @@ pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
     let (earlier, newest, mut problems) = (newest(earlier), newest(&copies.replicas), Vec::new());
     for (process, stocks) in replicas.chain(others) {
         let mut stocks: BTreeMap<StockName, StockView> = match stocks {
-            Ok(stocks) => stocks.into_iter().map(|stock| (stock.name, stock)).collect(),
+            Ok(stocks) => stocks.into_iter().map(|stock| (stock.name, comparable(stock))).collect(),
             Err(reason) => {
                 problems.push(format!("cannot read the stocks of {process}: {reason}"));
                 continue;

@@ -50,10 +50,11 @@ Examples:
 A CSV file needs a header with the columns name, price and quantity; max_quantity, sellers and max_per_account are
 optional. Other columns are ignored, and named; '--column max_quantity=' ignores an optional one.
 Numbers can be formatted like 1,234.50 or 1.234,50, but are never rounded. The whole file is checked before
-anything changes. After an interruption, run the command again: it continues.
+anything changes. If adding is interrupted, run the command again: it continues.
 
 With --update, existing stocks need only a name. Missing columns and empty cells change nothing; 'none' removes a
-maximum. If a stock is traded during the import, its quantity is not overwritten: it is named, and the exit code is 5.";
+maximum. If a stock is traded during the import, its quantity is not overwritten: it is named, and the exit code is 5.
+A second --update sets the quantities again, which puts units on sale that were sold since the first.";
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
@@ -239,6 +240,13 @@ impl ImportReport {
         use ErrorKind::{AlreadyListed, QuantityLimit, StockChanged, StockNotFound};
 
         let count = changes.len();
+        let sets_quantity =
+            |one: &Listing| matches!(one.change, ListingChange::Update(Update { quantity: Some(_), .. }));
+        let next = if changes.iter().any(sets_quantity) {
+            "see what is left with --dry-run, because a second run also undoes the sales of the finished stocks"
+        } else {
+            "run this again to continue"
+        };
         let send = async |listing: Listing| {
             let sent = retrying(RETRY_BUDGET, || change_stock(caller, catalog, &listing, cluster)).await;
             (listing.name, sent.result)
@@ -255,8 +263,7 @@ impl ImportReport {
                 }
                 _ => {
                     let why = catalog_error(&caller.url(catalog, ""), &failure);
-                    let message =
-                        format!("{name} failed after {done} of {count} stocks: {why}; run this again to continue");
+                    let message = format!("{name} failed after {done} of {count} stocks: {why}; {next}");
                     bail!(CliError::caused_by(&failure, message));
                 }
             }
