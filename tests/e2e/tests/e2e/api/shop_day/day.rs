@@ -14,6 +14,18 @@ pub(super) enum Kind {
     Return,
     /// Any other invoice with negative quantities.
     WriteOff,
+    /// New units from a supplier. These are not in the file.
+    Delivery,
+}
+
+impl Kind {
+    /// The type of its orders, and the sign of its effect on a stock's quantity.
+    pub(super) fn effect(self) -> (&'static str, i64) {
+        match self {
+            Self::Sale | Self::WriteOff => ("buy", -1),
+            Self::Return | Self::Delivery => ("sell", 1),
+        }
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -52,7 +52,7 @@ impl Shop {
 
     async fn send(&self, invoice: &Invoice) -> Result<Outcome> {
         let outcome = match invoice.kind {
-            Kind::Sale => self.sell(invoice).await,
+            Kind::Sale | Kind::Delivery => self.basket(invoice).await,
             Kind::Return => self.take_back(invoice).await,
             Kind::WriteOff => self.write_off(invoice).await,
         };
@@ -60,9 +60,10 @@ impl Shop {
     }
 
     /// About half of the sales are held first and then confirmed.
-    async fn sell(&self, Invoice { id, account, lines, .. }: &Invoice) -> Result<Outcome> {
-        let is_held = lines.len() % 2 == 0;
-        let lines = lines.iter().map(|(name, quantity)| json!({"name": name, "type": "buy", "quantity": quantity}));
+    async fn basket(&self, Invoice { id, kind, account, lines }: &Invoice) -> Result<Outcome> {
+        let (side, _) = kind.effect();
+        let is_held = *kind == Kind::Sale && lines.len() % 2 == 0;
+        let lines = lines.iter().map(|(name, quantity)| json!({"name": name, "type": side, "quantity": quantity}));
         let mut body = json!({"lines": Value::from_iter(lines), "reference": id});
         if let Some(account) = account {
             body["account"] = json!(account);
@@ -122,15 +123,39 @@ impl Shop {
     }
 }
 
+/// Sends the invoices from concurrent clients, and kills and restarts the leader `kills` times meanwhile.
+async fn replay(
+    cluster: &mut Cluster,
+    shop: &Shop,
+    invoices: &[Invoice],
+    kills: usize,
+) -> Result<Vec<(Invoice, Outcome)>> {
+    let mut sent = Vec::new();
+    for part in invoices.chunks(invoices.len().div_ceil(kills)) {
+        let leader = Name::Replica(cluster.leader().await?);
+        let requests = stream::iter(part).map(|invoice| async { (invoice.clone(), shop.send(invoice).await) });
+        let mut responses = requests.buffer_unordered(CLIENTS).enumerate();
+        while let Some((index, (invoice, outcome))) = responses.next().await {
+            sent.push((invoice, outcome?));
+            // The requests of the other clients are in flight at this moment.
+            if index == part.len() / 3 {
+                cluster.kill(leader);
+            }
+        }
+        cluster.restart(leader).await?;
+    }
+    Ok(sent)
+}
+
 /// Each filled invoice has one order for each line, and there are no other orders.
 async fn check_orders(shop: &Shop, day: &Day, sent: &[(Invoice, Outcome)]) -> Result<()> {
     let mut orders: BTreeMap<usize, Value> = (1..).zip(shop.read_all("/orders", "/data").await?).collect();
     for (Invoice { id, kind, account, lines }, outcome) in sent {
-        let (Kind::Sale | Kind::Return, Outcome::Filled(numbers)) = (kind, outcome) else { continue };
+        let (Kind::Sale | Kind::Return | Kind::Delivery, Outcome::Filled(numbers)) = (kind, outcome) else { continue };
         ensure!(numbers.len() == lines.len(), "invoice {id} is half filled: {numbers:?}");
         let is_consecutive = numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]);
         ensure!(is_consecutive || *kind == Kind::Return, "invoice {id} has gaps: {numbers:?}");
-        let side = if *kind == Kind::Sale { "buy" } else { "sell" };
+        let (side, _) = kind.effect();
         for ((name, quantity), number) in lines.iter().zip(numbers) {
             let order = orders.remove(number).with_context(|| format!("order {number} of invoice {id} is lost"))?;
             let found = json!(["number", "name", "type", "quantity", "price", "account"].map(|field| &order[field]));
@@ -150,13 +175,13 @@ async fn check_quantities(shop: &Shop, day: &Day, sent: &[(Invoice, Outcome)]) -
         // Accounts with only rejected invoices are checked too: they must own nothing.
         let mut positions = invoice.account.as_deref().map(|account| accounts.entry(account).or_default());
         let Outcome::Filled(_) = outcome else { continue };
+        let (_, sign) = invoice.kind.effect();
         for (name, quantity) in &invoice.lines {
-            let taken = if invoice.kind == Kind::Return { -quantity } else { *quantity };
-            *left.entry(name).or_default() -= taken;
+            *left.entry(name).or_default() += sign * quantity;
             if let Some(positions) = &mut positions
                 && invoice.kind != Kind::WriteOff
             {
-                *positions.entry(name).or_default() += taken;
+                *positions.entry(name).or_default() -= sign * quantity;
             }
         }
     }
@@ -169,7 +194,7 @@ async fn check_quantities(shop: &Shop, day: &Day, sent: &[(Invoice, Outcome)]) -
         let Outcome::Rejected(indexes) = outcome else { continue };
         ensure!(!indexes.is_empty(), "the rejection of invoice {} names no line", invoice.id);
         for (name, _) in indexes.iter().map(|index| &invoice.lines[*index]) {
-            // Only returns add units, so the stock had at least this many all day.
+            // Deliveries are used up and only returns add other units, so the stock had at least this many all day.
             let lowest = left[&name[..]] - day.stocks[name].returned;
             ensure!(lowest < invoice.quantity_of(name), "invoice {} was rejected, but {name} had enough", invoice.id);
         }
@@ -211,19 +236,7 @@ async fn no_invoice_is_half_filled_while_leaders_are_killed() -> Result<()> {
     }
     let earlier_sales = sent.len();
 
-    for part in day.invoices.chunks(day.invoices.len().div_ceil(KILLS)) {
-        let leader = Name::Replica(cluster.leader().await?);
-        let requests = stream::iter(part).map(|invoice| async { (invoice.clone(), shop.send(invoice).await) });
-        let mut responses = requests.buffer_unordered(CLIENTS).enumerate();
-        while let Some((index, (invoice, outcome))) = responses.next().await {
-            sent.push((invoice, outcome?));
-            // The requests of the other clients are in flight at this moment.
-            if index == part.len() / 3 {
-                cluster.kill(leader);
-            }
-        }
-        cluster.restart(leader).await?;
-    }
+    sent.extend(replay(&mut cluster, &shop, &day.invoices, KILLS).await?);
 
     for kind in [Kind::Sale, Kind::Return, Kind::WriteOff] {
         let of_kind = sent[earlier_sales..].iter().filter(|(invoice, _)| invoice.kind == kind);
@@ -234,6 +247,23 @@ async fn no_invoice_is_half_filled_while_leaders_are_killed() -> Result<()> {
             let (total, longest) = (lines().sum::<usize>(), lines().max().unwrap_or(0));
             println!("{kind:?}: {} {word}, with {total} lines; the longest has {longest}", invoices.len());
             ensure!(kind != Kind::Sale || total > 0, "no sale was {word}, so this day proves nothing");
+        }
+    }
+    check_quantities(&shop, &day, &sent).await?;
+
+    // The longest invoices nearly always lack something. After a delivery of their lines, they must be filled too.
+    let (mut deliveries, mut repeated) = (Vec::new(), Vec::new());
+    for (sale, outcome) in &sent {
+        if let (Kind::Sale, Outcome::Rejected(_)) = (sale.kind, outcome) {
+            let id = format!("for-{}", sale.id);
+            deliveries.push(Invoice { id, kind: Kind::Delivery, account: None, lines: sale.lines.clone() });
+            repeated.push(Invoice { id: format!("again-{}", sale.id), ..sale.clone() });
+        }
+    }
+    for invoices in [deliveries, repeated] {
+        for (invoice, outcome) in replay(&mut cluster, &shop, &invoices, 1).await? {
+            ensure!(matches!(outcome, Outcome::Filled(_)), "invoice {} was rejected", invoice.id);
+            sent.push((invoice, outcome));
         }
     }
     check_orders(&shop, &day, &sent).await?;
