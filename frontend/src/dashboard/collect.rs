@@ -2,13 +2,12 @@
 
 use std::{
     collections::BTreeMap,
-    ops::Bound,
     sync::Arc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use bazaar_domain::{
-    Address, MonotonicTime, ReplicaId, Stock,
+    Address, MonotonicTime, ReplicaId,
     api::{Data, DigestView, Health, MemberView, leases::FrontendStatus},
     config::ClusterConfig,
     status::{
@@ -18,7 +17,7 @@ use bazaar_domain::{
     },
 };
 use bazaar_service::{CallError, Caller, Clock, RequestId, telemetry::metrics::metrics_handle};
-use futures::future::{join_all, join3, join5};
+use futures::future::{join_all, join3, join4};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -26,12 +25,11 @@ use super::{
     history::{self, ObservedOutage, Orders},
     lanes::LANE_ENTRIES,
     model::{EntrySummary, ReplicaState, View, newest_leader, votes},
-    render::STOCKS_SHOWN,
     traffic::{Counters, Meter},
 };
 use crate::{
     leader_client::{Gateway, outages::Outage},
-    lookup::{catalog_client::Catalog, fallback},
+    lookup::catalog_client::Catalog,
 };
 
 /// Short, so that a paused process does not delay the update.
@@ -73,8 +71,7 @@ pub(crate) struct Collector {
     configured: BTreeMap<ReplicaId, ReplicaAddresses>,
     addresses: BTreeMap<ReplicaId, ReplicaAddresses>,
     last_known: BTreeMap<ReplicaId, LastKnown>,
-    stocks: Vec<Stock>,
-    /// The cluster that `addresses`, `last_known` and `stocks` belong to.
+    /// The cluster that `addresses` and `last_known` belong to.
     cluster: Option<Arc<str>>,
     meter: Meter,
 }
@@ -102,7 +99,6 @@ impl Collector {
             addresses: configured.clone(),
             configured,
             last_known: BTreeMap::new(),
-            stocks: Vec::new(),
             cluster: None,
             meter: Meter::default(),
         }
@@ -122,7 +118,6 @@ impl Collector {
         let cluster = self.gateway.cluster();
         if self.cluster.is_some() && self.cluster != cluster {
             self.last_known.clear();
-            self.stocks.clear();
             self.addresses.clone_from(&self.configured);
         }
         self.cluster = cluster;
@@ -132,16 +127,13 @@ impl Collector {
         self.check_cluster();
         let healths = join_all(self.addresses.iter().map(|(id, address)| self.health(*id, address)));
         let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
-        let (healths, catalog, frontend, stocks, at_catalog) =
-            join5(healths, self.catalog(), self.frontend(), self.fetch_stocks(), at_catalog).await;
+        let (healths, catalog, frontend, at_catalog) =
+            join4(healths, self.catalog(), self.frontend(), at_catalog).await;
         let voters = healths.iter().filter_map(|(_, health, _)| health.as_ref().ok()).filter(|health| votes(health));
         // Digests are comparable only at the same order number, so use the newest order that every voter has.
         let digest_number = voters.map(|health| health.orders).min().unwrap_or(0);
         let replicas = join_all(healths.into_iter().map(|health| self.fetch_details(health, digest_number))).await;
         self.remember(&replicas);
-        if let Some(stocks) = stocks {
-            self.stocks = stocks;
-        }
         let at_unix_ms = unix_ms();
         let events = history::events(&replicas);
         let failovers = history::failovers(&events, &self.outages(), orders(&replicas, digest_number));
@@ -160,7 +152,6 @@ impl Collector {
             condition: assessed(&reports),
             steady: assessed(&steady),
             route: self.gateway.status().leader,
-            stocks: self.stocks.clone(),
             traffic: self.meter.read(at_unix_ms, Counters::parse(&metrics_handle().render())),
             replicas,
             catalog_problem: catalog,
@@ -195,12 +186,6 @@ impl Collector {
             Ok(Err(error)) => Some(error.message),
             Err(_) => Some("searching for the leader".into()),
         }
-    }
-
-    /// Asks the leader, because the catalog can only list all stocks. `None` if there is no response in time.
-    async fn fetch_stocks(&self) -> Option<Vec<Stock>> {
-        let stocks = fallback::read(&self.gateway, Bound::Unbounded, STOCKS_SHOWN + 1);
-        Some(timeout(self.with_travel(HEALTH_TIMEOUT), stocks).await.ok()?.ok()?.0)
     }
 
     async fn fetch_details(

@@ -2,6 +2,7 @@
 //! after `bazaar cluster start --playground`.
 
 use std::{
+    fs,
     path::{Path, PathBuf},
     process::Stdio,
     sync::Arc,
@@ -45,7 +46,7 @@ impl Playground {
     /// Reads the token from the data directory.
     pub fn open(program: &Path, data: &Path, config: &Path) -> Result<Self> {
         let file = data.join(TOKEN_FILE);
-        let token = std::fs::read_to_string(&file)
+        let token = fs::read_to_string(&file)
             .with_context(|| format!("cannot read the playground token {}", file.display()))?;
         let token = token.trim().to_owned();
         ensure!(
@@ -86,7 +87,7 @@ pub(crate) enum Verb {
 }
 
 impl Verb {
-    fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Kill => "kill",
             Self::Pause => "pause",
@@ -157,6 +158,18 @@ fn is_process(name: &str) -> bool {
 impl Control {
     pub(crate) fn new(playground: Playground) -> Self {
         Self { playground, running: Arc::default() }
+    }
+
+    /// The commands that can work on `replica-2` or `catalog` now. This asks the operating system, because over the
+    /// network a paused process looks like a slow one.
+    pub(crate) fn verbs(&self, process: &str) -> &'static [Verb] {
+        let pid = fs::read_to_string(self.playground.data.join(format!("run/{process}.pid")));
+        let status = pid.and_then(|pid| fs::read_to_string(format!("/proc/{}/status", pid.trim()))).unwrap_or_default();
+        match status.lines().find_map(|line| line.strip_prefix("State:")?.split_whitespace().nth(1)) {
+            None | Some("(zombie)" | "(dead)") => &[Verb::Restart],
+            Some("(stopped)") => &[Verb::Kill, Verb::Resume, Verb::Restart],
+            Some(_) => &[Verb::Kill, Verb::Pause, Verb::Restart],
+        }
     }
 
     async fn run(&self, body: ControlBody) -> Result<Response, ApiFailure> {

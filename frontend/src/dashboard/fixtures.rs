@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
 
 use bazaar_domain::{
-    Cents, ReplicaId, Stock, StockName,
+    ReplicaId,
     api::{DigestView, Health, Role},
     status::{
         events::{Event, EventDetails},
@@ -65,21 +65,6 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
     }
 }
 
-pub(crate) fn stock(name: &str) -> Stock {
-    Stock {
-        name: StockName::new(name).unwrap(),
-        price: Cents::new(1_599).unwrap(),
-        quantity: 1_000_000,
-        trade_volume: 0,
-        version: 1,
-        max_quantity: None,
-        is_removed: false,
-        held: 0,
-        sellers: bazaar_domain::Sellers::Anyone,
-        max_per_account: None,
-    }
-}
-
 /// A healthy cluster of three.
 pub(crate) fn view() -> View {
     let condition = |sentence: &str| ClusterHealth {
@@ -96,7 +81,6 @@ pub(crate) fn view() -> View {
         catalog_problem: None,
         frontend_problem: None,
         route: Some(3),
-        stocks: vec![stock("BoarCo"), stock("GameStart")],
         digest_number: 38,
         failovers: Vec::new(),
         events: vec![(3, Event::new(8_000, 7, EventDetails::Elected))],

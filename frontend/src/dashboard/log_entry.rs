@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use bazaar_domain::{api::Data, status::raft_view::EntryView};
-use bazaar_service::Caller;
+use bazaar_domain::{AccountId, api::Data, status::raft_view::EntryView};
+use bazaar_service::{Caller, security::auth::Sender};
+use serde::Deserialize;
+use serde_json::Value;
 
 /// An entry can contain thousands of trades.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the error as text for the dashboard.
-pub(super) async fn fetch(caller: &Caller, admin: &str, index: u64) -> Result<EntryView, String> {
+/// Leaves out the items that `sender` may not see. Returns the error as text for the dashboard.
+pub(super) async fn fetch(caller: &Caller, admin: &str, index: u64, sender: &Sender) -> Result<EntryView, String> {
     let after = index.checked_sub(1).map(|after| format!("after={after}&")).unwrap_or_default();
     let url = caller.url(admin, &format!("/admin/log?{after}limit=1"));
     let found: Data<Vec<EntryView>> = caller
@@ -17,5 +19,18 @@ pub(super) async fn fetch(caller: &Caller, admin: &str, index: u64) -> Result<En
         .await
         .map_err(|error| format!("cannot read the entry from the replica: {error}"))?;
     let entry = found.data.into_iter().next().filter(|entry| entry.index == index);
-    entry.ok_or_else(|| "the replica does not have this entry; it was purged or has not arrived yet".into())
+    let mut entry = entry.ok_or("the replica does not have this entry; it was purged or has not arrived yet")?;
+    entry.items.retain(|item| is_visible(item, sender));
+    Ok(entry)
+}
+
+fn is_visible(item: &Value, sender: &Sender) -> bool {
+    let has = |field| item.get(field).is_some();
+    if has("side") || item["lines"].is_array() {
+        // A trade or a basket names its account. A confirmation does not, and its `lines` is a number.
+        Option::<AccountId>::deserialize(&item["account"]).is_ok_and(|account| sender.sees(account.as_ref()))
+    } else {
+        // Memberships and listings belong to no account. Anything else, such as a return, may belong to any account.
+        has("voters") || has("change") || sender.sees_all()
+    }
 }

@@ -1,10 +1,12 @@
-//! The dashboard at `/ui`. The frontend renders its HTML; browsers update it from a stream of server-sent events.
+//! The dashboard at `/ui`. Its view *Market* is a client of the public API (`assets/market.js`). The frontend renders
+//! the view *Cluster*, and browsers update it from a stream of server-sent events.
 //!
 //! While a dashboard is open, a task collects the state of all processes ([`collect`]) in a [`model::View`]. [`lanes`],
 //! [`history`] and [`traffic`] evaluate it, and [`render`] turns it into HTML. [`stream`] sends the changes to the
 //! browsers.
 //!
-//! The dashboard shows no idempotency keys and no internal addresses, so that every client that may read may see it.
+//! All clients that may read get the same stream, so it must not contain operations, accounts, idempotency keys or
+//! internal addresses. The operations of a log entry are filtered for each client ([`log_entry`]).
 
 mod collect;
 pub(crate) mod control;
@@ -114,7 +116,8 @@ impl Ui {
             while self.is_watched() {
                 let started = Instant::now();
                 let view = collector.collect().await;
-                let parts = render::parts(&view, self.control.is_some());
+                let verbs = |process: &str| self.control.as_ref().map_or(&[][..], |control| control.verbs(process));
+                let parts = render::parts(&view, &verbs);
                 self.parts.send_modify(|known| known.update(parts));
                 *self.admins() = collector.admins();
                 let pause = if view.condition.state != State::Healthy { UPDATE_EVERY_UNHEALTHY } else { UPDATE_EVERY };

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bazaar_domain::{
-    ReplicaId, Stock,
+    ReplicaId,
     api::{Health, Role},
     status::{
         events::Event,
@@ -31,8 +31,6 @@ pub(crate) struct View {
     pub(crate) frontend_problem: Option<String>,
     /// The replica to which this frontend sends trades.
     pub(crate) route: Option<ReplicaId>,
-    /// The first stocks by name, at most one more than are shown. While there is no leader, the last known ones.
-    pub(crate) stocks: Vec<Stock>,
     /// The last order that the digests cover.
     pub(crate) digest_number: u64,
     /// Newest first.
@@ -125,7 +123,7 @@ pub(crate) fn votes(health: &Health) -> bool {
 pub(crate) struct EntrySummary {
     pub(crate) index: u64,
     pub(crate) term: u64,
-    /// `blank`, `membership`, `trades` or `listings`.
+    /// As in `bazaar log`, such as `trades` or `membership`.
     pub(crate) kind: String,
     /// The number of items.
     pub(crate) count: u64,

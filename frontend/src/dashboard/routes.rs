@@ -11,13 +11,17 @@ use axum::{
     routing::{get, post},
 };
 use bazaar_domain::{ErrorKind, ReplicaId, limits::BATCH_BODY_BYTES_MAX};
-use bazaar_service::{ApiFailure, security::auth::tokens::Permission};
+use bazaar_service::{
+    ApiFailure,
+    security::auth::{Sender, tokens::Permission},
+};
 
 use super::{Ui, control, log_entry, render, stream};
 
 /// Allows only files of this frontend, and no inline scripts or styles.
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
      img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 pub(crate) fn routes(ui: Arc<Ui>) -> Router {
     let mut routes = Router::new()
@@ -25,8 +29,11 @@ pub(crate) fn routes(ui: Arc<Ui>) -> Router {
         .route("/ui", get(page))
         .route("/ui/events", get(stream::events))
         .route("/ui/log/{replica}/{index}", get(entry))
-        .route("/ui/page.css", get(async || asset("text/css; charset=utf-8", include_str!("page.css"))))
-        .route("/ui/page.js", get(async || asset("text/javascript; charset=utf-8", include_str!("page.js"))));
+        .route("/ui/page.css", get(async || asset("text/css; charset=utf-8", include_str!("assets/page.css"))))
+        .route("/ui/page.js", get(async || asset(SCRIPT, include_str!("assets/page.js"))))
+        .route("/ui/api.js", get(async || asset(SCRIPT, include_str!("assets/api.js"))))
+        .route("/ui/dom.js", get(async || asset(SCRIPT, include_str!("assets/dom.js"))))
+        .route("/ui/market.js", get(async || asset(SCRIPT, include_str!("assets/market.js"))));
     if ui.control.is_some() {
         routes = routes.route("/ui/control", post(control::control));
     }
@@ -51,7 +58,7 @@ async fn add_security_headers(mut response: Response) -> Response {
     response
 }
 
-/// `GET /ui`. The page also works without scripts, unless reading needs a token: browsers cannot send one with the
+/// `GET /ui`. The view Cluster also works without scripts, unless reading needs a token: browsers cannot send one with the
 /// request for a page, so a script requests the content.
 async fn page(State(ui): State<Arc<Ui>>, headers: HeaderMap) -> Html<String> {
     let is_playground = ui.control.is_some();
@@ -65,6 +72,7 @@ async fn page(State(ui): State<Arc<Ui>>, headers: HeaderMap) -> Html<String> {
 /// `GET /ui/log/{replica}/{index}`: one log entry, decoded.
 async fn entry(
     State(ui): State<Arc<Ui>>,
+    sender: Sender,
     path: Result<Path<(ReplicaId, u64)>, PathRejection>,
 ) -> Result<Response, ApiFailure> {
     let Path((replica, index)) =
@@ -75,7 +83,7 @@ async fn entry(
     };
     // An entry can hold a whole batch. This also keeps clients from taking all connections of the admin listener.
     let _memory = ui.entries.reserve(2 * BATCH_BODY_BYTES_MAX).await?;
-    Ok(match log_entry::fetch(&ui.caller, &admin, index).await {
+    Ok(match log_entry::fetch(&ui.caller, &admin, index, &sender).await {
         Ok(entry) => Html(render::entry_page(replica, index, Ok(&entry)).into_string()).into_response(),
         Err(error) => {
             let page = Html(render::entry_page(replica, index, Err(&error)).into_string());

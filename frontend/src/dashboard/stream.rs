@@ -13,12 +13,11 @@ use axum::{
 use bazaar_domain::ErrorKind;
 use bazaar_service::{
     ApiFailure,
-    security::auth::{Sender, tokens::Permission},
+    security::auth::Sender,
     server::fair::{Client, Share},
 };
 use futures::{Stream, StreamExt, stream};
 use serde::Serialize;
-use serde_json::json;
 use tokio::sync::watch;
 
 use super::{Ui, parts::Parts};
@@ -27,21 +26,16 @@ pub(crate) const WATCHERS_MAX: usize = 64;
 /// An idle stream sends a comment this often, so that both sides notice a broken connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
-/// The first event says what the client's token permits, and the name that its keys belong to. All others have new HTML.
+/// Each event has new HTML for one part.
 pub(super) async fn events(State(ui): State<Arc<Ui>>, sender: Sender, headers: HeaderMap) -> Response {
-    let may_trade = sender.permits(Permission::Trade);
-    let token_name = sender.scope().filter(|_| may_trade).map(ToString::to_string);
     let may_read = ui.auth.still_permits(&headers, sender);
     let shutdown = ui.shutdown.clone();
     let Some(watcher) = ui.watchers.try_take_one(&Client::current()) else {
         return ApiFailure::new(ErrorKind::Overloaded, "too many open dashboards; close one").into_response();
     };
     ui.register_visit();
-    let permissions = stream::once(async move { event(&json!({ "may_trade": may_trade, "token_name": token_name })) });
     // An open stream would delay the shutdown.
-    let events = permissions
-        .chain(updates(ui.parts.subscribe(), watcher, may_read))
-        .take_until(async move { shutdown.cancelled().await });
+    let events = updates(ui.parts.subscribe(), watcher, may_read).take_until(async move { shutdown.cancelled().await });
     Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE)).into_response()
 }
 

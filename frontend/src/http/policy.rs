@@ -48,7 +48,7 @@ fn permission(request: &Request, auth: &Auth) -> Option<Permission> {
     match (request.method(), request.uri().path()) {
         (_, "/livez" | "/readyz" | "/openapi.json" | "/docs") => None,
         // Without a token, the dashboard only has a form for one.
-        (_, "/" | "/ui" | "/ui/page.css" | "/ui/page.js") => None,
+        (_, "/" | "/ui" | "/ui/page.css" | "/ui/page.js" | "/ui/api.js" | "/ui/dom.js" | "/ui/market.js") => None,
         (_, path) if path.starts_with("/docs/") => None,
         (&Method::GET | &Method::HEAD, _) => Some(Permission::Read),
         // An administrator needs no scope `trade` to end a hold or to return an order.

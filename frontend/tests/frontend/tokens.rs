@@ -115,15 +115,9 @@ async fn the_dashboard_is_empty_without_a_token() {
     let page = bazaar.get("/ui").await;
     assert!(page.status == 200 && page.text.contains("id=\"sign-in\""), "{}", page.text);
     assert!(!page.text.contains("replica 2") && !page.text.contains("GameStart"), "{}", page.text);
-    assert!(bazaar.get_as("page", "/ui").await.text.contains("GameStart"));
+    assert!(bazaar.get_as("page", "/ui").await.text.contains("replica 2"));
     for path in ["/ui/events", "/ui/log/1/5"] {
         assert_eq!((bazaar.get(path).await.status, bazaar.get_as("stranger", path).await.status), (401, 401), "{path}");
-    }
-    for (token, may_trade) in [("page", false), ("boss", false), ("till", true)] {
-        let url = format!("http://{}/ui/events", bazaar.public);
-        let mut stream = bazaar.client.get(url).bearer_auth(token).send().await.unwrap();
-        let first = stream.chunk().await.unwrap().unwrap();
-        assert!(first.starts_with(format!("data: {{\"may_trade\":{may_trade},").as_bytes()), "{first:?}");
     }
 }
 
@@ -193,7 +187,7 @@ async fn a_token_counts_only_for_its_own_request_and_unknown_routes_need_none() 
 async fn anonymous_reads_do_not_allow_anonymous_trades() {
     let (bazaar, _dir) = guarded("anonymous_reads = true").await;
     assert_eq!(bazaar.get("/stocks/GameStart").await.status, 200);
-    assert!(bazaar.get("/ui").await.text.contains("GameStart"));
+    assert!(bazaar.get("/ui").await.text.contains("replica 2"));
     assert_eq!(bazaar.get_as("nobody", "/stocks/GameStart").await.status, 401, "a wrong token is rejected");
     assert_eq!(bazaar.post("/orders", TRADE).await.status, 401);
 }

@@ -70,10 +70,10 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
         assert!(policy.contains(rule), "{policy}");
     }
     assert!(!policy.contains("unsafe"), "{policy}");
-    for text in ["replica 2 leads term 5", "GameStart", "15.99", "No failover yet"] {
+    for text in ["replica 2 leads term 5", "not committed yet", "No failover yet"] {
         assert!(page.text.contains(text), "{text}: {}", page.text);
     }
-    for section in ["trade", "log", "cluster", "failovers", "replicas", "traffic"] {
+    for section in ["events", "log", "cluster", "failovers", "replicas", "traffic"] {
         assert!(page.text.contains(&format!("<section id=\"{section}\"")), "{section}");
     }
     assert!(!page.text.contains("http://") && !page.text.contains("https://"), "the page has an external URL");
@@ -92,7 +92,6 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
 async fn a_stream_begins_with_all_parts_and_continues_with_changes() {
     let bazaar = bazaar().await;
     let mut stream = Stream::open(&bazaar).await;
-    assert_eq!(stream.next().await.unwrap(), json!({ "may_trade": true, "token_name": null }));
     stream.until(|message| is_state(message, "replica 2 leads")).await;
     stream.until(|message| message["name"] == "traffic").await;
     bazaar.shared.world().leader = None;
@@ -193,13 +192,13 @@ async fn without_a_playground_commands_are_404() {
     let bazaar = bazaar().await;
     let own = format!("http://{}", bazaar.public);
     assert_eq!(command(&bazaar, TOKEN, &own, json!({ "verb": "kill", "name": "1" })).await.status, 404);
-    assert!(!bazaar.get("/ui").await.text.contains("id=\"playground-answer\""));
+    assert!(!bazaar.get("/ui").await.text.contains("id=\"playground-result\""));
 }
 
 #[tokio::test]
 async fn playground_commands_need_the_token_and_the_dashboards_origin() {
     let (_folder, bazaar) = playground().await;
-    assert!(bazaar.get("/ui").await.text.contains("id=\"playground-answer\""));
+    assert!(bazaar.get("/ui").await.text.contains("id=\"playground-result\""));
     let own = format!("http://{}", bazaar.public);
     let kill = || json!({ "verb": "kill", "name": "1" });
     for (token, origin) in [("", own.as_str()), (&TOKEN[1..], &own), (TOKEN, "http://evil.example")] {

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use fantoccini::{Client, ClientBuilder, Locator};
+use fantoccini::{Client, ClientBuilder, Locator, elements::Element};
 use hyper_util::client::legacy::connect::HttpConnector;
 use serde_json::{Map, Value, json};
 
@@ -71,13 +71,30 @@ impl Browser {
         Err(error.context(format!("the page contains:\n{}", shown.as_str().unwrap_or_default())))
     }
 
+    /// Waits until an element shows a text. All white space counts as one space.
+    pub async fn wait_for_text(&self, css: &str, text: &str) -> Result<()> {
+        let shown = format!(r"document.querySelector({css:?}).innerText.replace(/\s+/g, ' ').includes({text:?})");
+        self.wait_for(&format!("{css} shows '{text}'"), &shown).await
+    }
+
+    async fn wait_visible(&self, css: &str) -> Result<Element> {
+        self.wait_for(&format!("{css} is visible"), &format!("document.querySelector({css:?}).checkVisibility()"))
+            .await?;
+        Ok(self.page.find(Locator::Css(css)).await?)
+    }
+
+    /// Selects the text of an input with Control and A, and types over it.
+    pub async fn replace_text(&self, css: &str, text: &str) -> Result<()> {
+        self.send_keys(css, &format!("\u{e009}a\u{e000}{text}")).await
+    }
+
     /// Types into an element.
     pub async fn send_keys(&self, css: &str, keys: &str) -> Result<()> {
-        Ok(self.page.find(Locator::Css(css)).await?.send_keys(keys).await?)
+        Ok(self.wait_visible(css).await?.send_keys(keys).await?)
     }
 
     pub async fn click(&self, css: &str) -> Result<()> {
-        Ok(self.page.find(Locator::Css(css)).await?.click().await?)
+        Ok(self.wait_visible(css).await?.click().await?)
     }
 
     /// Sets the width of the window and the colour scheme of the page (`light` or `dark`).

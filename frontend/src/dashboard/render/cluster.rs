@@ -3,8 +3,11 @@
 use bazaar_domain::status::health::State;
 use maud::{Markup, html};
 
-use super::text::clock;
-use crate::dashboard::model::{ReplicaState, View};
+use super::{Verbs, text::clock};
+use crate::dashboard::{
+    control::Verb,
+    model::{ReplicaState, View},
+};
 
 /// Horizontal centres of these processes in the diagram, in percent of its width. The replicas have equal columns.
 const FRONTEND_X: i32 = 20;
@@ -28,22 +31,21 @@ pub(super) fn state(view: &View) -> Markup {
 }
 
 /// Lines are only in the areas between the processes, so that they cross no text.
-pub(super) fn diagram(view: &View, is_playground: bool) -> Markup {
+pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
     let count = view.replicas.len().max(1) as i32;
     let centre = |(place, replica): (i32, _)| (replica, 50 * (2 * place + 1) / count);
     let xs: Vec<(&ReplicaState, i32)> = (0..).zip(&view.replicas).map(centre).collect();
     let x_of = |id| xs.iter().find(|(replica, _)| Some(replica.id) == id && replica.is_reachable()).map(|(_, x)| *x);
     let leader = x_of(view.leader().map(|leader| leader.id));
     let is_catalog_ready = view.catalog_problem.is_none();
-    let catalog_controls = if is_playground { Some(("catalog", is_catalog_ready)) } else { None };
     let state = |is_ready| if is_ready { ("up", "ready") } else { ("down", "not ready") };
     html! {
         p { "The frontend sends trades to the leader, along the blue line. The leader copies them to the other replicas and to the catalog, which answers lookups." }
         div.diagram {
             div.servers {
-                (process("frontend", "frontend", state(view.frontend_problem.is_none()), None))
+                (process("frontend", "frontend", state(view.frontend_problem.is_none()), &[]))
                 svg aria-hidden="true" { (arrow_heads()) (line("", (0, 50), (100, 50))) }
-                (process("catalog", "catalog", state(is_catalog_ready), catalog_controls))
+                (process("catalog", "catalog", state(is_catalog_ready), verbs("catalog")))
             }
             svg.above aria-hidden="true" {
                 @if let Some(x) = x_of(view.route) { (line("trades", (FRONTEND_X, 0), (x - 3, 98))) }
@@ -51,7 +53,7 @@ pub(super) fn diagram(view: &View, is_playground: bool) -> Markup {
                     (line("", (x + 3, 100), (CATALOG_X, 2)))
                 }
             }
-            div.replicas { @for replica in &view.replicas { (replica_node(replica, is_playground)) } }
+            div.replicas { @for replica in &view.replicas { (replica_node(replica, verbs)) } }
             svg.below aria-hidden="true" { @if let Some(leader) = leader { (copies(leader, &xs)) } }
         }
     }
@@ -87,27 +89,25 @@ fn line(class: &str, from: (i32, i32), to: (i32, i32)) -> Markup {
     html! { line class=(class) x1={ (from.0) "%" } y1={ (from.1) "%" } x2={ (to.0) "%" } y2={ (to.1) "%" } marker-end=(head) { } }
 }
 
-fn replica_node(replica: &ReplicaState, is_playground: bool) -> Markup {
+fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Markup {
     let role = replica.role();
     let class = match role.as_str() {
         "leader" | "follower" | "down" => role.as_str(),
         _ => "candidate",
     };
-    let id = replica.id.to_string();
-    let controls = if is_playground { Some((id.as_str(), replica.is_reachable())) } else { None };
-    process(&format!("replica-{id}"), &format!("replica {id}"), (class, role.as_str()), controls)
+    let id = format!("replica-{}", replica.id);
+    process(&id, &format!("replica {}", replica.id), (class, role.as_str()), verbs(&id))
 }
 
-/// `controls` is the name of the process in commands of the playground, and whether it responds.
-fn process(id: &str, name: &str, (class, state): (&str, &str), controls: Option<(&str, bool)>) -> Markup {
+fn process(id: &str, name: &str, (class, state): (&str, &str), verbs: &[Verb]) -> Markup {
     html! {
         div id={ "node-" (id) } class={ "node " (class) } {
             strong { (name) } " " span { (state) }
-            @if let Some((process, responds)) = controls {
-                @let pause = if responds { ("pause", "Pause") } else { ("resume", "Resume") };
+            @if !verbs.is_empty() {
                 div.controls {
-                    @for (verb, title) in [("kill", "Kill"), pause, ("restart", "Restart")] {
-                        button type="button" data-verb=(verb) data-process=(process) aria-label={ (title) " " (name) } { (title) }
+                    @for verb in verbs.iter().map(|verb| verb.as_str()) {
+                        button type="button" data-key=(verb) data-verb=(verb) data-process=(id.trim_start_matches("replica-"))
+                            aria-label={ (verb) " " (name) } { (verb) }
                     }
                 }
             }
@@ -124,7 +124,7 @@ mod tests {
     fn the_diagram_shows_roles_and_the_route_of_trades() {
         let mut view = fixtures::view();
         view.replicas[0].health = Err("refused".into());
-        let html = diagram(&view, false).into_string();
+        let html = diagram(&view, &|_| &[]).into_string();
         assert!(html.contains("id=\"node-replica-3\" class=\"node leader\""), "{html}");
         assert!(html.contains("id=\"node-replica-1\" class=\"node down\""));
         assert_eq!(html.matches("class=\"trades\"").count(), 1);
@@ -133,11 +133,11 @@ mod tests {
 
     #[test]
     fn the_buttons_of_a_playground_are_on_the_processes() {
-        let mut view = fixtures::view();
-        view.replicas[0].health = Err("timeout".into());
-        let html = diagram(&view, true).into_string();
+        let verbs: Verbs<'_> =
+            &|name| if name == "replica-1" { &[Verb::Kill, Verb::Resume] } else { &[Verb::Kill, Verb::Pause] };
+        let html = diagram(&fixtures::view(), verbs).into_string();
         assert_eq!(html.matches("data-verb=\"kill\"").count(), 4, "three replicas and the catalog");
-        assert!(html.contains("aria-label=\"Resume replica 1\"") && html.contains("aria-label=\"Pause replica 2\""));
+        assert!(html.contains("aria-label=\"resume replica 1\"") && html.contains("aria-label=\"pause replica 2\""));
     }
 
     #[test]

@@ -14,11 +14,30 @@ use crate::dashboard::{
 const TERM_COLOURS: u64 = 6;
 /// Number of items shown per entry.
 const ITEMS_SHOWN: usize = 20;
+/// The kinds of entries, with their symbols and their texts in the legend.
+const KINDS: [(&str, &str, &str); 9] = [
+    ("trades", "T", "trades"),
+    ("baskets", "B", "baskets and holds"),
+    ("returns", "R", "returns"),
+    ("listings", "S", "changes of stocks"),
+    ("mixed", "+", "several kinds"),
+    ("expiry", "E", "expiry of holds"),
+    ("blank", "L", "new leader"),
+    ("membership", "M", "membership"),
+    ("upgrade", "U", "upgrade"),
+];
 
 pub(super) fn lanes(view: &View) -> Markup {
     html! {
-        p { "Every replica stores each trade as an entry in its log. The newest one is on the right. Select it to see the trades." }
+        p { "Every replica stores the same log. The newest entry is on the right. Select one to see its operations." }
         @for lane in &align(&view.replicas) { (lane_of(lane)) }
+        ul.legend aria-label="States of entries" {
+            li { span.cell.committed { } " committed" }
+            li { span.cell.stored { } " not committed yet" }
+            li { span.cell { } " missing" }
+            li { span.cell.committed.t1 { } span.cell.committed.t2 { } " one colour per term" }
+        }
+        ul.legend aria-label="Kinds of entries" { @for (_, symbol, text) in KINDS { li { b { (symbol) } " " (text) } } }
     }
 }
 
@@ -48,7 +67,9 @@ fn link(lane: &Lane, cell: &Cell, is_stop: bool) -> Markup {
     html! {
         a href={ "/ui/log/" (lane.replica) "/" (entry.index) } data-key={ (lane.replica) "-" (entry.index) }
             class={ "cell t" (entry.term % TERM_COLOURS) " " (progress) " " (entry.kind) }
-            tabindex=(if is_stop { "0" } else { "-1" }) aria-label=(label) title=(label) { }
+            tabindex=(if is_stop { "0" } else { "-1" }) aria-label=(label) title=(label) {
+            @if let Some((_, symbol, _)) = KINDS.iter().find(|(kind, ..)| *kind == entry.kind) { (symbol) }
+        }
     }
 }
 
@@ -79,7 +100,7 @@ pub(in crate::dashboard) fn entry_page(replica: u64, index: u64, entry: Result<&
                     Err(error) => { p { (error) } }
                 }
             }
-            p { a href="/ui" { "Back to the dashboard" } }
+            p { a href="/ui#/cluster" { "Back to the dashboard" } }
         }
     };
     super::document(&title, &body)
@@ -88,8 +109,15 @@ pub(in crate::dashboard) fn entry_page(replica: u64, index: u64, entry: Result<&
 fn decoded(entry: &EntryView) -> Markup {
     let more = entry.items.len().saturating_sub(ITEMS_SHOWN);
     html! {
-        p { "Term " (entry.term) ", " (content(&entry.kind, entry.items.len() as u64)) "." }
-        @if entry.items.is_empty() { p { "Empty entry. A new leader adds one to commit the entries of earlier terms." } }
+        p { "Term " (entry.term) ", " (entry.kind) "." }
+        @if entry.items.is_empty() {
+            p { @match entry.kind.as_str() {
+                "blank" => "Empty entry. A new leader adds one to commit the entries of earlier terms.",
+                "expiry" => "This entry ends holds whose deadline has passed.",
+                "upgrade" => "This entry raises the version of the cluster.",
+                _ => "These operations are hidden, because they may belong to other accounts.",
+            } }
+        }
         @else {
             ol.items { @for item in entry.items.iter().take(ITEMS_SHOWN) { li { code { (item_text(item)) } } } }
         }
@@ -97,19 +125,13 @@ fn decoded(entry: &EntryView) -> Markup {
     }
 }
 
-/// A trade as `buy 3 GameStart`, and other items as `name: GameStart, change: …`. Idempotency keys are left out, because
-/// they belong to their clients.
+/// `buy 3 GameStart for alice`. Idempotency keys are left out, because they belong to their clients.
 fn item_text(item: &Value) -> String {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    match item {
-        Value::Object(fields) if fields.contains_key("side") => {
-            ["side", "quantity", "name"].map(|name| fields.get(name).map(text).unwrap_or_default()).join(" ")
-        }
-        Value::Object(fields) => {
-            let fields = fields.iter().filter(|(name, _)| *name != "key");
-            fields.map(|(name, value)| format!("{name}: {}", text(value))).collect::<Vec<_>>().join(", ")
-        }
-        other => text(other),
+    match (item["text"].as_str(), item["account"].as_str()) {
+        (Some(text), Some(account)) => format!("{text} for {account}"),
+        (Some(text), None) => text.to_owned(),
+        // Only a membership has no text.
+        (None, _) => format!("voters: {}", item["voters"]),
     }
 }
 
@@ -131,7 +153,7 @@ mod tests {
 
     #[test]
     fn an_entry_shows_its_first_items_and_the_number_of_others() {
-        let trade = |number| json!({ "key": "secret", "name": "<b>", "side": "buy", "quantity": number });
+        let trade = |number| json!({ "key": "secret", "text": format!("buy {number} <b>") });
         let items = (1..=23).map(trade).collect();
         let entry = EntryView { index: 5, term: 7, kind: "trades".into(), time: None, items };
         let html = entry_page(3, 5, Ok(&entry)).into_string();
@@ -142,11 +164,8 @@ mod tests {
 
     #[test]
     fn idempotency_keys_are_left_out() {
-        let listing = json!({ "key": "secret", "name": "BoarCo", "change": { "Restock": { "quantity": 5 } } });
-        assert_eq!(item_text(&listing), "change: {\"Restock\":{\"quantity\":5}}, name: BoarCo");
-        assert_eq!(
-            item_text(&json!({ "key": "secret", "name": "BoarCo", "side": "sell", "quantity": 2 })),
-            "sell 2 BoarCo"
-        );
+        assert_eq!(item_text(&json!({ "key": "secret", "text": "restock BoarCo by 5" })), "restock BoarCo by 5");
+        let trade = json!({ "key": "secret", "text": "sell 2 BoarCo", "account": "alice" });
+        assert_eq!(item_text(&trade), "sell 2 BoarCo for alice");
     }
 }

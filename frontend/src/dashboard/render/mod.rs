@@ -4,23 +4,25 @@ mod charts;
 mod cluster;
 mod failovers;
 mod log;
+mod market;
 mod replicas;
-mod stocks;
 mod text;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-pub(super) use self::{log::entry_page, stocks::STOCKS_SHOWN};
-use super::{model::View, parts::Parts};
+pub(super) use self::log::entry_page;
+use super::{control::Verb, model::View, parts::Parts};
 
-/// The HTML of all parts that change, by name. Only a playground has buttons that kill processes.
-pub(super) fn parts(view: &View, is_playground: bool) -> Vec<(&'static str, String)> {
+/// The commands that can work on a process, by its name. Only a playground has any.
+type Verbs<'a> = &'a dyn Fn(&str) -> &'static [Verb];
+
+/// The HTML of all parts that change, by name.
+pub(super) fn parts(view: &View, verbs: Verbs<'_>) -> Vec<(&'static str, String)> {
     let parts = [
         ("state", cluster::state(view)),
-        ("stocks", stocks::table(view)),
         ("log", log::lanes(view)),
         ("events", log::events(view)),
-        ("cluster", cluster::diagram(view, is_playground)),
+        ("cluster", cluster::diagram(view, verbs)),
         ("failovers", failovers::list(view)),
         ("replicas", replicas::table(view)),
         ("traffic", charts::traffic(view)),
@@ -37,26 +39,24 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
     let body = html! {
         header {
             h1 { "Stock bazaar" }
-            p { "Several replicas store every trade, so trading continues when one of them crashes." }
-            button #sign-out type="button" hidden { "Sign out" }
+            nav #views aria-label="Views" hidden { a href="#/market" { "Market" } a href="#/cluster" { "Cluster" } }
+            p #signed-in hidden { span #sender { } " " button #sign-out type="button" { "Sign out" } }
         }
         div #disconnected role="alert" hidden { }
         (sign_in_form())
-        @if parts.is_none() { noscript { p { "Signing in needs JavaScript." } } }
+        noscript { p { "Trading and signing in need JavaScript." } }
         main #main hidden[parts.is_none()] {
             (part("state"))
-            (section("trade", "Stocks", &html! { (trade_controls()) (part("stocks")) }))
-            (section("log", "Log", &html! {
-                (part("log"))
-                div #entry aria-live="polite" { }
-                h3 { "Events" }
+            (market::view())
+            div #cluster-view {
+                (section("cluster", "Processes", &html! { (part("cluster")) @if is_playground { (playground()) } }))
+                (section("log", "Log", &html! { (part("log")) div #entry aria-live="polite" { } }))
                 // Screen readers announce new events.
-                div.events role="log" aria-label="Events" tabindex="0" { (part("events")) }
-            }))
-            (section("cluster", "Cluster", &html! { (part("cluster")) @if is_playground { (playground()) } }))
-            (section("failovers", "Failovers", &part("failovers")))
-            (section("replicas", "Replicas", &part("replicas")))
-            (section("traffic", "Traffic", &part("traffic")))
+                (section("events", "Events", &html! { div.events role="log" aria-label="Events" tabindex="0" { (part("events")) } }))
+                (section("failovers", "Failovers", &part("failovers")))
+                (section("replicas", "Replicas", &part("replicas")))
+                (section("traffic", "Traffic", &part("traffic")))
+            }
         }
         footer { a href="/docs" { "API reference" } }
     };
@@ -65,7 +65,7 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
 
 fn section(id: &str, title: &str, content: &Markup) -> Markup {
     html! {
-        section id=(id) aria-labelledby={ (id) "-title" } {
+        section id=(id) tabindex="-1" aria-labelledby={ (id) "-title" } {
             h2 id={ (id) "-title" } { (title) }
             (content)
         }
@@ -102,28 +102,15 @@ fn sign_in_form() -> Markup {
             input #token type="password" autocomplete="off" required pattern="[!-~]+" title="a token as printed by 'bazaar tokens new'";
             button { "Sign in" }
             p { "Reading needs the scope 'read', trading the scope 'trade'. This tab forgets the token when you close it." }
-            p.bad #sign-in-answer role="alert" { }
-        }
-    }
-}
-
-/// The style sheet hides this if the client may not trade, like the buttons in the table of stocks.
-fn trade_controls() -> Markup {
-    html! {
-        p #read-only hidden { "Your token permits reading, but not trading." }
-        div #order {
-            label for="quantity" { "Quantity" }
-            input #quantity type="number" min="1" value="1";
-            button #trade-again type="button" hidden { "Try again" }
-            button #trade-forget type="button" hidden { "Forget it" }
-            p #trade-answer role="status" { "Choose a quantity, then buy or sell." }
+            p.bad #sign-in-error role="alert" { }
         }
     }
 }
 
 fn playground() -> Markup {
     html! {
-        p #playground-answer role="status" { "To enable the buttons, open the address that 'bazaar cluster start' printed." }
+        p.note #playground-hint { "To kill processes, open the address that 'bazaar cluster start' printed. A token needs the scope 'trade'." }
+        p.note #playground-result role="status" { }
     }
 }
 
@@ -134,14 +121,14 @@ mod tests {
 
     fn rendered(view: &View) -> String {
         let mut all = Parts::default();
-        all.update(parts(view, true));
+        all.update(parts(view, &|_| &[Verb::Kill]));
         page(Some(&all), true).into_string()
     }
 
     #[test]
     fn the_page_works_without_scripts_and_has_no_inline_ones() {
         let page = rendered(&fixtures::view());
-        for (name, _) in parts(&fixtures::view(), true) {
+        for (name, _) in parts(&fixtures::view(), &|_| &[]) {
             assert!(page.contains(&format!("<div id=\"part-{name}\"><")), "{name}");
         }
         assert!(page.contains("Healthy: replica 3 leads term 7 for 3 m 12 s; can lose 1 more replica"));

@@ -1,6 +1,7 @@
 //! What operators see: health, metrics, logs, traces and the dashboard.
 
 mod health;
+mod market;
 mod metrics;
 mod page;
 mod probes;

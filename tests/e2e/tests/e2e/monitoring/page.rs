@@ -1,6 +1,6 @@
 //! The dashboard `/ui` in a real browser.
 
-use std::{env, fs, path::Path, process::Command};
+use std::{env, fs, path::PathBuf, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_tests::{
@@ -18,13 +18,14 @@ use crate::{
     security::tls::tokens_file,
 };
 
-/// If set, a screenshot of a failover is saved as this file.
-const SCREENSHOT: &str = "BAZAAR_SCREENSHOT";
-const WIDE: u64 = 1_280;
-const NARROW: u64 = 400;
+/// If set, screenshots of both views are saved in this folder.
+const SCREENSHOTS: &str = "BAZAAR_SCREENSHOTS";
+pub(super) const CLUSTER_VIEW: &str = "#views a[href$=cluster]";
+pub(super) const WIDE: u64 = 1_280;
+pub(super) const NARROW: u64 = 400;
 const PARTS: [&str; 7] = [
     "#banner .sentence",
-    "#trade tbody tr",
+    "#events p",
     "#log .lane a.cell",
     "#cluster .node.leader",
     "#failovers p",
@@ -33,19 +34,19 @@ const PARTS: [&str; 7] = [
 ];
 
 /// A cluster, and a browser that shows its dashboard.
-struct Fixture {
+pub(super) struct Fixture {
     // Dropped before the cluster, whose folder contains its files.
-    browser: Browser,
-    cluster: Cluster,
+    pub(super) browser: Browser,
+    pub(super) cluster: Cluster,
 }
 
 impl Fixture {
     /// Prints the reason and returns `None` if Chromium is not installed.
-    async fn start(extra_config: &str) -> Result<Option<Self>> {
+    pub(super) async fn start(extra_config: &str) -> Result<Option<Self>> {
         Self::open(Cluster::start_with(extra_config).await?).await
     }
 
-    async fn open(cluster: Cluster) -> Result<Option<Self>> {
+    pub(super) async fn open(cluster: Cluster) -> Result<Option<Self>> {
         let Some(browser) = Browser::open(cluster.folder()).await? else { return Ok(None) };
         browser.set_appearance(WIDE, "light").await?;
         browser.go(&format!("{}/ui", cluster.url())).await?;
@@ -59,13 +60,13 @@ impl Fixture {
     }
 
     /// Checks that the page does not scroll horizontally.
-    async fn check_width(&self) -> Result<()> {
+    pub(super) async fn check_width(&self) -> Result<()> {
         let widths = self.browser.eval("[document.documentElement.scrollWidth, window.innerWidth]").await?;
         ensure!(widths[0].as_u64() <= widths[1].as_u64(), "the page is wider than its window: {widths}");
         Ok(())
     }
 
-    async fn check_console(&self) -> Result<()> {
+    pub(super) async fn check_console(&self) -> Result<()> {
         let errors = self.browser.console_errors().await?;
         ensure!(errors.is_empty(), "the browser's console has errors: {errors:?}");
         Ok(())
@@ -94,6 +95,7 @@ impl Fixture {
 #[tokio::test]
 async fn the_page_shows_a_failover_and_survives_a_restart_of_the_frontend() -> Result<()> {
     let Some(mut fixture) = Fixture::start("").await? else { return Ok(()) };
+    fixture.browser.click(CLUSTER_VIEW).await?;
     for part in PARTS {
         fixture.browser.wait_for(&format!("{part} exists"), &format!("!!document.querySelector('{part}')")).await?;
     }
@@ -144,6 +146,8 @@ async fn log_entries_are_decoded_by_keyboard_and_mouse() -> Result<()> {
     let (status, body) = fixture.cluster.trade("k", "S1", "buy", 3).await?;
     ensure!(status == 200, "{status} {body}");
     let page = &fixture.browser;
+    fixture.browser.click(CLUSTER_VIEW).await?;
+    page.wait_for_text("#log", "T trades").await?;
     let arrived = "document.querySelectorAll('#log .lane a.cell.trades.committed').length === 3";
     page.wait_for("the trade is in the logs of all three replicas", arrived).await?;
     let lane = format!(".lane[data-replica=\"{}\"]", REPLICAS[0]);
@@ -166,30 +170,28 @@ async fn log_entries_are_decoded_by_keyboard_and_mouse() -> Result<()> {
 async fn a_visitor_trades_with_a_quantity_and_reads_the_result_in_words() -> Result<()> {
     let Some(fixture) = Fixture::start("").await? else { return Ok(()) };
     let page = &fixture.browser;
-    page.wait_for("the stocks can be bought", "!!document.querySelector('.may-trade [data-stock=S0]')").await?;
-    // Control and A select the old quantity.
-    page.send_keys("#quantity", "\u{e009}a\u{e000}12").await?;
-    page.click("[data-trade=buy][data-stock=S0]").await?;
-    let answer = "document.querySelector('#trade-answer').innerText";
+    page.wait_for("the stocks can be bought", "!!document.querySelector('[data-key=S0] [data-action=buy]')").await?;
+    page.replace_text("#quantity", "12").await?;
+    page.click("[data-key=S0] [data-action=buy]").await?;
+    let answer = "document.querySelector('#trade-result').innerText";
     page.wait_for("the page shows the order", &format!("{answer} === 'order 1: bought 12 S0 at 15.99'")).await?;
     page.wait_for("the stock has fewer left", "document.querySelector('[data-key=S0]').innerText.includes('999,988')")
         .await?;
-    // Both are visible without scrolling.
-    let bottom = "document.querySelector('#log .events').getBoundingClientRect().bottom <= window.innerHeight";
-    page.wait_for("the log is in view", bottom).await?;
-    page.send_keys("#quantity", "\u{e009}a\u{e000}1000000").await?;
-    page.click("[data-trade=buy][data-stock=S0]").await?;
+    let bottom = "document.querySelector('#result').getBoundingClientRect().bottom <= window.innerHeight";
+    page.wait_for("the result is in view", bottom).await?;
+    page.replace_text("#quantity", "1000000").await?;
+    page.click("[data-key=S0] [data-action=buy]").await?;
     let refused = format!("{answer} === 'insufficient quantity: 999988 available'");
     page.wait_for("the page shows the error of the API", &refused).await?;
 
     // Without a majority, the trade waits. A second click does not make another one.
-    page.send_keys("#quantity", "\u{e009}a\u{e000}1").await?;
+    page.replace_text("#quantity", "1").await?;
     let leader = fixture.cluster.leader().await?;
     let followers = || REPLICAS.into_iter().filter(|id| *id != leader).map(Name::Replica);
     followers().try_for_each(|name| fixture.cluster.signal(name, "STOP"))?;
-    page.click("[data-trade=buy][data-stock=S0]").await?;
+    page.click("[data-key=S0] [data-action=buy]").await?;
     page.wait_for("the page shows that the trade waits", &format!("{answer} === 'buying 1 S0 …'")).await?;
-    page.click("[data-trade=buy][data-stock=S0]").await?;
+    page.click("[data-key=S0] [data-action=buy]").await?;
     followers().try_for_each(|name| fixture.cluster.signal(name, "CONT"))?;
     page.wait_for("the trade is answered", &format!("{answer} === 'order 2: bought 1 S0 at 15.99'")).await?;
     let orders = fixture.cluster.get(&format!("{}/orders", fixture.cluster.url())).await?.1;
@@ -216,19 +218,19 @@ async fn the_page_shows_what_the_token_permits() -> Result<()> {
         "the page has content without a token"
     );
     sign_in("nobody").await?;
-    let refused = "document.querySelector('#sign-in-answer').innerText === 'the token is invalid or has expired'";
+    let refused = "document.querySelector('#sign-in-error').innerText === 'the token is invalid or has expired'";
     page.wait_for("the page rejects an unknown token", refused).await?;
 
     sign_in("guest").await?;
     page.wait_for("a reader sees stocks", "!!document.querySelector('[data-key=S0]')?.offsetParent").await?;
-    let cannot = "!document.querySelector('#read-only').hidden && !document.querySelector('[data-trade]').offsetParent";
+    let cannot = "document.querySelector('#sender').innerText === 'guest (cannot trade)' && !document.querySelector('td button')";
     page.wait_for("a reader cannot trade", cannot).await?;
     sign_out().await?;
 
     sign_in("till").await?;
-    page.wait_for("a trader can trade", "!!document.querySelector('[data-trade]')?.offsetParent").await?;
-    page.click("[data-trade=sell][data-stock=S1]").await?;
-    let sold = "document.querySelector('#trade-answer').innerText === 'order 1: sold 1 S1 at 15.99'";
+    page.wait_for("a trader can trade", "!!document.querySelector('[data-action=buy]')?.offsetParent").await?;
+    page.click("[data-key=S1] [data-action=sell]").await?;
+    let sold = "document.querySelector('#trade-result').innerText === 'order 1: sold 1 S1 at 15.99'";
     page.wait_for("the trade carries the token", sold).await?;
     let kept = page.eval("[document.cookie, localStorage.length, location.href]").await?;
     ensure!(kept == serde_json::json!(["", 0, format!("{}/ui", fixture.cluster.url())]), "the token is in {kept}");
@@ -237,7 +239,7 @@ async fn the_page_shows_what_the_token_permits() -> Result<()> {
 
 #[tokio::test]
 async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
-    const BUY: &str = "[data-trade=buy][data-stock=S0]";
+    const BUY: &str = "[data-key=S0] [data-action=buy]";
     /// The next trade happens, but the page does not get the response.
     const LOSE_ANSWER: &str = "((real) => { window.fetch = async (path, options) => {
         const answer = await real(path, options);
@@ -250,7 +252,7 @@ async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
     let Some(mut fixture) = Fixture::open(cluster).await? else { return Ok(()) };
     let (page, url) = (&fixture.browser, format!("{}/ui", fixture.cluster.url()));
     let says = async |text: &str| {
-        page.wait_for(text, &format!("document.querySelector('#trade-answer').innerText.includes('{text}')")).await
+        page.wait_for(text, &format!("document.querySelector('#trade-result').innerText.includes('{text}')")).await
     };
     // As in a new tab, only the local storage is left.
     let reopen = async |token: &str| {
@@ -258,17 +260,17 @@ async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
         page.go(&url).await?;
         page.wait_for("the page asks for a token", "!document.querySelector('#sign-in').hidden").await?;
         page.send_keys("#token", &format!("{token}\u{e007}")).await?;
-        page.wait_for("the buttons are visible", "!!document.querySelector('[data-trade]')?.offsetParent").await
+        page.wait_for("the buttons are visible", "!!document.querySelector('[data-action=buy]')?.offsetParent").await
     };
     reopen("till").await?;
     page.eval(LOSE_ANSWER).await?;
     page.click(BUY).await?;
     says("outcome of buying 1 S0 unknown (key ").await?;
-    page.click("[data-trade=buy][data-stock=S1]").await?;
+    page.click("[data-key=S1] [data-action=buy]").await?;
     says("before you make another trade").await?;
     fixture.cluster.kill(Name::Frontend(1));
     page.click("#trade-again").await?;
-    says("no answer from the frontend").await?;
+    says("no response from the frontend").await?;
     fixture.cluster.restart(Name::Frontend(1)).await?;
 
     reopen("shop").await?;
@@ -299,31 +301,69 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
     page.go(url.trim()).await?;
     page.wait_for("the buttons are visible", "!!document.querySelector('.node.leader [data-verb]')?.offsetParent")
         .await?;
-    page.click("[data-trade=buy][data-stock=GameStart]").await?;
+    let screenshots = env::var_os(SCREENSHOTS).map(PathBuf::from);
+    if let Some(folder) = &screenshots {
+        go_shopping(&page).await?;
+        page.screenshot(WIDE, &folder.join("market.png")).await?;
+        page.click(CLUSTER_VIEW).await?;
+    }
     let mut workload = Command::new(binary("bazaar"));
     workload.args(["workload", "--requests", "1000000", "--clients", "4", "--prob", "0.5", "--url"]);
     let _workload = Running::start(workload.arg(local.prepared.url()))?;
-    let screenshot = env::var_os(SCREENSHOT);
-    let seconds = if screenshot.is_some() { 50 } else { 1 };
+    let seconds = if screenshots.is_some() { 50 } else { 1 };
     let points =
         format!("document.querySelector('.chart polyline').getAttribute('points').split(' ').length > {seconds}");
     page.wait_for("the chart shows the traffic", &points).await?;
 
     let id = page.eval("document.querySelector('.node.leader').id").await?;
     let node = format!("#{}", id.as_str().context("the leader has no id")?);
+    let offers = async |node: &str, verbs: &str| {
+        let buttons = format!("[...document.querySelectorAll('#part-cluster:not([aria-disabled]) {node} button')]");
+        page.wait_for(verbs, &format!("{buttons}.map((button) => button.dataset.verb).join(' ') === '{verbs}'")).await
+    };
     page.click(&format!("{node} [data-verb=kill]")).await?;
     page.wait_for("the replica is down", &format!("document.querySelector('{node}').classList.contains('down')"))
         .await?;
     page.wait_for("another replica leads", "!!document.querySelector('.node.leader')").await?;
     let lost = "document.querySelector('#failovers').innerText.includes('Orders lost: 0')";
     page.wait_for("the failover is shown", lost).await?;
-    if let Some(file) = screenshot {
-        page.screenshot(WIDE, Path::new(&file)).await?;
+    offers(&node, "restart").await?;
+    if let Some(folder) = &screenshots {
+        page.screenshot(WIDE, &folder.join("cluster.png")).await?;
     }
     page.click(&format!("{node} [data-verb=restart]")).await?;
     page.wait_for("the replica is back", &format!("document.querySelector('{node}').classList.contains('follower')"))
         .await?;
+    for node in [&node, "#node-catalog"] {
+        offers(node, "kill pause restart").await?;
+        page.click(&format!("{node} [data-verb=pause]")).await?;
+        offers(node, "kill resume restart").await?;
+        page.click(&format!("{node} [data-verb=resume]")).await?;
+        offers(node, "kill pause restart").await?;
+    }
     let errors = page.console_errors().await?;
     ensure!(errors.is_empty(), "the browser's console has errors: {errors:?}");
     Ok(())
+}
+
+/// Fills every panel of the market, for its screenshot.
+async fn go_shopping(page: &Browser) -> Result<()> {
+    let choose =
+        async |action: &str, name: &str| page.click(&format!("[data-key={name}] [data-action={action}]")).await;
+    page.click("#views a[href$=market]").await?;
+    page.send_keys("#account", "alice").await?;
+    page.replace_text("#quantity", "2").await?;
+    for (names, action, panel) in
+        [(["BoarCo", "NorthMill"], "order", "#orders"), (["GameStart", "MenhirCo"], "hold", "#holds")]
+    {
+        choose("add", names[0]).await?;
+        choose("add", names[1]).await?;
+        page.click(&format!("[data-action={action}]")).await?;
+        page.wait_for_text(panel, names[0]).await?;
+    }
+    choose("add", "AcornWorks").await?;
+    choose("add", "TinWhistle").await?;
+    choose("buy", "HarborLight").await?;
+    page.wait_for_text("#orders", "HarborLight").await?;
+    page.wait_for_text("#positions", "HarborLight").await
 }

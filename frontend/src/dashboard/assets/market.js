@@ -1,0 +1,314 @@
+// The view Market. It uses only the public API, so it shows and does exactly what the client's token permits.
+
+import { announce, call, may, sender, serverTimeMs, showResult, startOperations, submit } from "./api.js";
+import { byId, html, show } from "./dom.js";
+
+// Lists are read again instead of following the order stream. So a page costs the same however busy the cluster is,
+// and it also sees prices and holds change.
+const REFRESH_MS = 1000;
+const REFRESH_AFTER_ERROR_MS = 5000;
+const TYPING_PAUSE_MS = 150;
+const TICK_MS = 200;
+const HOLDS_SHOWN = 5;
+const HOLD_LINES_SHOWN = 3;
+
+const account = () => byId("account").value.trim() || undefined;
+const grouped = (number) => number.toLocaleString("en-US");
+const twoDigits = (number) => String(number).padStart(2, "0");
+// Sums of cents can be too large for a floating-point number.
+const cents = (price) => BigInt(Math.round(price * 100));
+const money = (sum) => (sum < 0n ? `−${money(-sum)}` : `${grouped(sum / 100n)}.${twoDigits(sum % 100n)}`);
+const amount = ({ type, quantity, price }) => cents(price) * BigInt(type === "buy" ? quantity : -quantity);
+const total = (lines) => money(lines.reduce((sum, line) => sum + amount(line), 0n));
+const details = (...texts) => html`<small>${texts.filter(Boolean).join(" · ")}</small>`;
+const button = (action, title, subject) => html`<button data-action="${action}" aria-label="${title} ${subject}">${title}</button>`;
+const ACTIONS_TITLE = html`<span class="visually-hidden">Actions</span>`;
+const table = (titles, rows) =>
+  html`<table data-key="rows"><thead><tr>${titles.map((title) => html`<th scope="col">${title}</th>`)}</tr></thead><tbody>${rows}</tbody></table>`;
+
+// One page of a list of the API. `read(get, cursor)` requests it, `row(item)` renders an item, and `empty()` is the text
+// for no items.
+class List {
+  // Undefined until the first response.
+  items;
+  // The cursors that led from the first page to this one.
+  cursors = [];
+  dueAt = 0;
+
+  constructor(options) {
+    Object.assign(this, options);
+  }
+
+  // Discards a response that is on its way, because it may be from before the user's last action.
+  refresh(delayMs = 0) {
+    this.reading?.abort();
+    this.dueAt = performance.now() + delayMs;
+  }
+
+  turnTo(cursors, delayMs) {
+    Object.assign(this, { cursors, isTurning: true });
+    this.refresh(delayMs);
+  }
+
+  async load() {
+    this.dueAt = Infinity;
+    this.reading = new AbortController();
+    const { signal } = this.reading;
+    const get = (path, query) => call(`${path}?${new URLSearchParams(Object.entries(query).filter(([, value]) => value))}`, { signal });
+    const { data, error, cluster, next_after: after, next_before: before } = await this.read(get, this.cursors.at(-1));
+    if (signal.aborted) return;
+    // After an error, the last known items stay, unless they belong to another page or search.
+    if (data || this.isTurning) Object.assign(this, { items: data?.positions ?? data, next: after ?? before, cluster });
+    Object.assign(this, { error, isTurning: false });
+    this.dueAt = performance.now() + (error ? REFRESH_AFTER_ERROR_MS : REFRESH_MS);
+    if (this.items?.length === 0 && !this.next && this.cursors.length > 0) this.turnTo(this.cursors.slice(0, -1));
+    else render();
+  }
+
+  render() {
+    const { id, items, error, cursors, next } = this;
+    // The advice after the semicolon is for programs. This page tries again by itself.
+    const problem = error && `Cannot update the ${id}: ${error.message.split(";")[0]}`;
+    const note = items ? items.length === 0 && (next ? `No ${id} on this page.` : this.empty()) : "Loading …";
+    show(byId(`${id}-list`), html`
+      ${items?.length > 0 && table(this.titles, items.map(this.row))}
+      <p data-key="note" role="status" class="${error ? "bad" : "note"}">${problem ?? note}</p>
+      <div data-key="pages" class="buttons">${cursors.length > 0 && button("previous", "Previous", id)}${Boolean(next) && button("next", "Next", id)}</div>`);
+  }
+}
+
+const stocks = new List({
+  id: "stocks",
+  titles: ["Stock", "Price", "Available", ACTIONS_TITLE],
+  empty: () => (byId("search").value ? "No name begins with this text. Check upper and lower case." : "No stocks yet."),
+  // Names are case-sensitive. If none matches, this tries the usual spellings.
+  async read(get, after) {
+    const text = byId("search").value.trim();
+    for (const prefix of new Set([text, text.charAt(0).toUpperCase() + text.slice(1), text.toUpperCase(), text.toLowerCase()])) {
+      const page = await get("/stocks", { prefix, after, limit: 10 });
+      if (page.error?.kind === "invalid_request") break;
+      if (page.error || page.data.length > 0) return page;
+    }
+    return { data: [] };
+  },
+  row(stock) {
+    const { name, price, quantity, held, sellers, max_per_account: max } = stock;
+    const sides = possibleSides(stock);
+    const rule = { owners: "only owners sell", nobody: "cannot be sold" }[sellers];
+    return html`<tr data-key="${name}">
+      <th scope="row">${name}${details(max !== undefined && `${grouped(max)} per account`, rule, lacksAccount(stock) && "needs an account")}</th>
+      <td>${money(cents(price))}</td>
+      <td>${quantity > 0 ? grouped(quantity) : "sold out"}${details(held > 0 && `${grouped(held)} held`)}</td>
+      <td><div class="slots trading">
+        ${sides.includes("buy") && button("buy", "Buy", name)}${sides.includes("sell") && button("sell", "Sell", name)}
+        ${sides.length > 0 && button("add", "Add", `${name} to the basket`)}
+      </div></td></tr>`;
+  },
+});
+
+const lacksAccount = (stock) => !account() && (stock.sellers === "owners" || stock.max_per_account !== undefined);
+
+// The sides on which at least one unit can be traded, as far as this page knows.
+function possibleSides(stock) {
+  if (!may("trade") || lacksAccount(stock)) return [];
+  const hasAllPositions = positions.items && !positions.next && positions.cursors.length === 0;
+  const position = positions.items?.find(({ name }) => name === stock.name) ?? (hasAllPositions && { quantity: 0, held: 0 });
+  const isAtLimit = position && position.quantity + position.held >= (stock.max_per_account ?? Infinity);
+  const isFull = stock.quantity + stock.held >= (stock.max_quantity ?? Infinity);
+  const maySell = stock.sellers === "owners" ? !position || position.quantity > 0 : stock.sellers !== "nobody";
+  return [stock.quantity > 0 && !isAtLimit && "buy", maySell && !isFull && "sell"].filter(Boolean);
+}
+
+// The API hides the keys of other tokens. Only an administrator may change their baskets and orders.
+const mayChange = ({ key }) => may("admin") || (may("trade") && !key.startsWith("hidden:"));
+
+// `4:07`, `23:59:07`.
+function countdown(seconds) {
+  const minutes = Math.floor(seconds / 60);
+  return `${minutes < 60 ? minutes : `${Math.floor(minutes / 60)}:${twoDigits(minutes % 60)}`}:${twoDigits(seconds % 60)}`;
+}
+
+const holds = new List({
+  id: "holds",
+  titles: ["Basket", "Time left", ACTIONS_TITLE],
+  empty: () => `No open holds${account() ? ` of ${account()}` : ""}.`,
+  read: (get, after) => get("/baskets", { account: account(), after, limit: HOLDS_SHOWN }),
+  row(hold) {
+    const { id, lines } = hold;
+    const leftMs = Date.parse(hold.expires) - serverTimeMs();
+    const shown = lines.slice(0, HOLD_LINES_SHOWN).map(({ quantity, name }) => html`<div>${grouped(quantity)}&nbsp;×&nbsp;${name}</div>`);
+    const more = lines.length > shown.length && `and ${grouped(lines.length - shown.length)} more`;
+    return html`<tr data-key="${id}">
+      <th scope="row">${shown}${details(more, `basket ${id}`, !account() && hold.account, `total ${total(lines)}`)}</th>
+      <td><span role="timer">${leftMs > 0 ? countdown(Math.floor(leftMs / 1000)) : "expired"}</span></td>
+      <td>${leftMs > 0 && mayChange(hold) && [button("confirm", "Confirm", `basket ${id}`), button("cancel", "Cancel", `basket ${id}`)]}</td></tr>`;
+  },
+});
+
+const positions = new List({
+  id: "positions",
+  titles: ["Stock", "Owned", "Held"],
+  empty: () => (account() ? `${account()} has no positions.` : "Enter an account to see what it owns."),
+  read: (get, after) => (account() ? get(`/accounts/${encodeURIComponent(account())}`, { after, limit: 10 }) : { data: [] }),
+  row: ({ name, quantity, held }) =>
+    html`<tr data-key="${name}"><th scope="row">${name}</th><td>${grouped(quantity)}</td><td>${grouped(held)}</td></tr>`,
+});
+
+const inWords = ({ type, quantity, name, returns }) => `${returns ? "returned" : { buy: "bought", sell: "sold" }[type]} ${grouped(quantity)} ${name}`;
+
+const orders = new List({
+  id: "orders",
+  titles: ["Order", "Price", ACTIONS_TITLE],
+  empty: () => `No orders${account() ? ` of ${account()}` : ""} yet.`,
+  async read(get, before) {
+    const page = await get("/orders", { order: "desc", account: account(), before, limit: 8 });
+    // Newer orders do not push out the one with the keyboard focus.
+    const key = byId("orders").querySelector("tr:has(:focus-visible)")?.dataset.key;
+    const focused = page.cluster === this.cluster && this.items?.find(({ number }) => String(number) === key);
+    if (focused && page.data?.at(-1)?.number > focused.number) page.data.push(focused);
+    return page;
+  },
+  row(order) {
+    const { number, time, basket, returns } = order;
+    const returned = orders.items.reduce((sum, other) => sum + (other.returns === number ? other.quantity : 0), 0);
+    const origin = returns ? `from order ${returns}` : basket && `basket ${basket}`;
+    return html`<tr data-key="${number}">
+      <th scope="row">${inWords(order)}${details(`order ${number}`, time && `${time.slice(0, 10)} ${time.slice(11, 19)} UTC`, !account() && order.account, origin)}</th>
+      <td>${money(cents(order.price))}</td>
+      <td>${order.type === "buy" && returned < order.quantity && mayChange(order) && button("return", "Return", `order ${number}`)}</td></tr>`;
+  },
+});
+
+const lists = { stocks, holds, positions, orders };
+
+// The lines that the user has chosen, by name: { name, type, quantity, price, sellers, problem? }.
+const basket = new Map();
+
+function renderBasket() {
+  const lines = [...basket.values()];
+  const row = (line) => html`<tr data-key="${line.name}">
+    <th scope="row">${line.name}${details(`at ${money(cents(line.price))}`)}<small class="bad" role="alert">${line.problem}</small></th>
+    <td>
+      <select aria-label="Buy or sell ${line.name}"><option>buy</option>${line.sellers !== "nobody" && html`<option>sell</option>`}</select>
+      <input type="number" required min="1" max="${byId("quantity").max}" value="${line.quantity}" aria-label="Quantity of ${line.name}">
+    </td>
+    <td><button data-action="remove" aria-label="Remove ${line.name}">×</button></td></tr>`;
+  const holding = html`${button("hold", "Hold", "the basket")}<select id="hold-seconds" aria-label="Duration of the hold">
+    <option value="60">1 min</option><option value="600" selected>10 min</option><option value="3600">1 hour</option><option value="86400">1 day</option></select>`;
+  const content = html`${table(["Stock", "Quantity", ACTIONS_TITLE], lines.map(row))}<div class="buttons">
+    <strong role="status">Total ${total(lines)}</strong>${lines.every(({ type }) => type === "buy") && holding}
+    <button class="primary" data-action="order">Order now</button></div>`;
+  show(byId("basket-list"), lines.length > 0 ? content : html`<p class="note">Add stocks to trade them together: all lines or none.</p>`);
+}
+
+function render() {
+  for (const list of Object.values(lists)) list.render();
+  renderBasket();
+}
+
+function tick() {
+  if (!sender || document.hidden || document.body.dataset.view !== "market") return;
+  for (const list of Object.values(lists)) if (list.dueAt <= performance.now()) list.load();
+  holds.render();
+}
+
+// The price that the page shows is the limit, so nobody pays more or gets less than they saw.
+const requestLine = ({ name, type, quantity, price }) => ({ name, type, quantity, limit_price: price });
+
+function chooseStock(action, stock) {
+  if (!byId("quantity").reportValidity()) return;
+  const [{ name, price }, quantity] = [stock, byId("quantity").valueAsNumber];
+  if (action === "add") {
+    // A line starts as a buy even if the stock is sold out, so that nobody sells by accident.
+    const line = basket.get(name) ?? { name, sellers: stock.sellers, type: "buy", quantity: 0 };
+    basket.set(name, { ...line, price, quantity: line.quantity + quantity, problem: undefined });
+    announce(`added ${grouped(quantity)} ${name} to the basket`);
+  } else {
+    submit(`${action}ing ${grouped(quantity)} ${name}`, "/orders", { ...requestLine({ name, type: action, quantity, price }), account: account() });
+  }
+}
+
+function submitBasket(doing, holdSeconds) {
+  if (![...byId("basket").querySelectorAll("input")].every((input) => input.reportValidity())) return;
+  submit(doing, "/baskets", { lines: [...basket.values()].map(requestLine), account: account(), hold_seconds: holdSeconds });
+}
+
+function askForReturn({ number, name, quantity, price }) {
+  // After a restore, the same number can belong to another order.
+  const headers = { "X-Cluster-Id": orders.cluster };
+  const input = Object.assign(byId("return-quantity"), { value: "", max: quantity });
+  byId("return-title").textContent = `Return order ${number}: ${grouped(quantity)} ${name} at ${money(cents(price))}`;
+  byId("return").onsubmit = ({ submitter }) => {
+    const body = input.value ? { quantity: input.valueAsNumber } : {};
+    if (submitter.value === "return") submit(`returning order ${number}`, `/orders/${number}/returns`, body, headers);
+  };
+  byId("return").showModal();
+}
+
+function handleClick({ target, detail: clicks }) {
+  const { action } = target.dataset;
+  // The second half of a double click could hit a new price, or a row that has moved up.
+  if (!action || (clicks > 1 && !["add", "next", "previous"].includes(action))) return;
+  const [list, key] = [lists[target.closest("section").id], target.closest("tr")?.dataset.key];
+  if (["buy", "sell", "add"].includes(action)) chooseStock(action, stocks.items.find(({ name }) => name === key));
+  if (action === "remove") basket.delete(key);
+  if (action === "order") submitBasket("ordering the basket");
+  if (action === "hold") submitBasket("holding the basket", Number(byId("hold-seconds").value));
+  if (action === "confirm") submit(`confirming basket ${key}`, `/baskets/${key}/confirm`, {});
+  if (action === "cancel") submit(`cancelling basket ${key}`, `/baskets/${key}/cancel`, {});
+  if (action === "return") askForReturn(orders.items.find(({ number }) => String(number) === key));
+  if (action === "next" && !list.isTurning) list.turnTo([...list.cursors, list.next]);
+  if (action === "previous") list.turnTo(list.cursors.slice(0, -1));
+  renderBasket();
+  tick();
+}
+
+function handleInput({ target }) {
+  if (target.id === "search") stocks.turnTo([], TYPING_PAUSE_MS);
+  if (target.id === "account") for (const list of [holds, positions, orders]) list.turnTo([], TYPING_PAUSE_MS);
+  const line = basket.get(target.closest("tr")?.dataset.key);
+  if (!line) return;
+  if (target.matches("select")) line.type = target.value;
+  else line.quantity = target.validity.valid ? target.valueAsNumber : 0;
+  line.problem = undefined;
+  renderBasket();
+}
+
+function showDecision(sent, data, error) {
+  for (const [index, { name }] of (sent.lines ?? []).entries()) {
+    const [line, failure] = [basket.get(name), error?.lines?.find((failed) => failed.index === index)];
+    if (data) basket.delete(name);
+    else if (line) Object.assign(line, { problem: failure?.message, price: failure?.price ?? line.price });
+  }
+  if (error) {
+    showResult(error.lines && basket.size > 0 ? "the basket was rejected, and nothing has changed; check the marked lines" : error.message, true);
+  } else if (data.lines) {
+    showResult(`basket ${data.id} ${data.state}: total ${total(data.lines)}`, false);
+    // The oldest holds come first, so a new one can be on a later page.
+    if (data.state === "held" && holds.items?.length >= HOLDS_SHOWN) holds.turnTo([data.id - 1]);
+  } else {
+    showResult(`order ${data.number}: ${inWords(data)} at ${money(cents(data.price))}`, false);
+    const stock = stocks.items?.find(({ name, version }) => name === data.name && version < data.stock_version);
+    if (stock) stock.quantity += data.type === "buy" ? -data.quantity : data.quantity;
+  }
+  for (const list of Object.values(lists)) list.refresh();
+  render();
+  tick();
+}
+
+// Called when the token's name, scopes or account have changed.
+export function resetMarket() {
+  const isAnonymous = !sender.name && !may("trade");
+  Object.assign(byId("account"), { value: sender.account ?? "", readOnly: Boolean(sender.account) });
+  byId("account").parentElement.hidden = byId("positions").hidden = isAnonymous;
+  for (const list of Object.values(lists)) Object.assign(list, { items: undefined }).turnTo([]);
+  render();
+  tick();
+}
+
+export function startMarket() {
+  byId("market-view").addEventListener("click", handleClick);
+  byId("market-view").addEventListener("input", handleInput);
+  startOperations(showDecision);
+  setInterval(tick, TICK_MS);
+}

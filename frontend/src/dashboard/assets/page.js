@@ -1,0 +1,175 @@
+// The entry point: signs in, switches between the views, and updates the view Cluster from server-sent events.
+
+import { call, identify, may, request, sender, serverTimeMs } from "./api.js";
+import { byId, show } from "./dom.js";
+import { resetMarket, startMarket } from "./market.js";
+
+// Returns whether to try without a token, because reading may need none.
+function handleRefusal(message) {
+  if (sessionStorage.getItem("token")) {
+    sessionStorage.removeItem("token");
+    byId("sign-in-error").textContent = message;
+    return true;
+  }
+  byId("main").hidden = byId("views").hidden = byId("signed-in").hidden = true;
+  byId("sign-in").hidden = false;
+  byId("token").focus();
+  return false;
+}
+
+let shownSender;
+
+function showPermissions() {
+  document.body.classList.toggle("may-trade", may("trade"));
+  byId("main").hidden = byId("views").hidden = false;
+  byId("sign-in").hidden = may("trade") || Boolean(sender.name);
+  byId("signed-in").hidden = !sender.name;
+  byId("sender").textContent = may("trade") ? sender.name : `${sender.name} (cannot trade)`;
+  if (shownSender !== JSON.stringify(sender)) resetMarket();
+  shownSender = JSON.stringify(sender);
+}
+
+// The URL fragment names the view. It can also bring the token of a playground, because browsers do not send it to
+// servers. That token is removed from the address bar.
+function showView() {
+  const given = new URLSearchParams(location.hash.slice(1)).get("token");
+  if (given) {
+    sessionStorage.setItem("playground-token", given);
+    history.replaceState(null, "", "#/cluster");
+  }
+  document.body.classList.toggle("playground", Boolean(sessionStorage.getItem("playground-token")));
+  // The link that skips the header keeps the view.
+  if (location.hash === "#main" && document.body.dataset.view) return;
+  const view = location.hash === "#/cluster" ? "cluster" : "market";
+  document.body.dataset.view = view;
+  for (const link of byId("views").children) link.ariaCurrent = link.hash === `#/${view}` ? "page" : null;
+}
+
+// --- Events. `EventSource` cannot send a token, so this reads them from the body of a normal request. ---
+
+const STALE_AFTER_MS = 4000;
+const RECONNECT_AFTER_MS = 1000;
+
+let connection = new AbortController();
+let updatedAt = performance.now();
+let problem = "";
+
+async function readEvents(body) {
+  const reader = body.pipeThrough(new TextDecoderStream()).getReader();
+  let unread = "";
+  for (;;) {
+    const { value, done } = await reader.read();
+    if (done) return;
+    const events = (unread + value).split("\n\n");
+    unread = events.pop();
+    for (const event of events.filter((text) => text.startsWith("data: "))) {
+      const { name, html } = JSON.parse(event.slice("data: ".length));
+      // During an upgrade, an older frontend can send parts that this page does not have.
+      if (byId(`part-${name}`)) show(byId(`part-${name}`), { markup: html });
+      updatedAt = performance.now();
+    }
+    showConnection();
+  }
+}
+
+// Hidden pages do not receive events. The stream ends when the token changes, so each attempt reads the permissions.
+async function follow() {
+  connection.abort();
+  connection = new AbortController();
+  const { signal } = connection;
+  while (!signal.aborted && !document.hidden) {
+    problem = "no connection to the frontend";
+    try {
+      const error = await identify();
+      if (error?.code === 401) {
+        if (handleRefusal(error.message)) continue;
+        return;
+      }
+      if (error) throw error;
+      showPermissions();
+      const response = await request("/ui/events", { signal });
+      if (response.ok) await readEvents(response.body);
+      else problem = (await response.json()).error.message;
+    } catch {
+      // Try again.
+    }
+    await new Promise((done) => setTimeout(done, RECONNECT_AFTER_MS));
+  }
+}
+
+function showConnection() {
+  const ageMs = performance.now() - updatedAt;
+  const isStale = !byId("main").hidden && ageMs > STALE_AFTER_MS;
+  document.body.classList.toggle("stale", isStale);
+  const banner = byId("disconnected");
+  banner.hidden = !isStale;
+  const time = new Date(serverTimeMs() - ageMs).toISOString().slice(11, 19);
+  const text = isStale ? `Disconnected: ${problem}. The state of the cluster is from ${time} UTC.` : "";
+  if (banner.textContent !== text) banner.textContent = text;
+}
+
+// --- Log entries are shown below the log instead of on their own page. ---
+
+async function showEntry(link) {
+  const response = await request(link.href);
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  byId("entry").replaceChildren(page.querySelector("article") ?? "Cannot load this entry.");
+}
+
+function moveSelection(event) {
+  const next = { ArrowLeft: "previousElementSibling", ArrowRight: "nextElementSibling" }[event.key];
+  const cell = next && event.target.closest("a.cell");
+  if (!cell) return;
+  event.preventDefault();
+  cell[next]?.focus();
+}
+
+// --- The playground. ---
+
+// A restart may take a minute.
+const CONTROL_TIMEOUT_MS = 90_000;
+
+// The frontend runs one command at a time.
+async function control(verb, name) {
+  const [diagram, output] = [byId("part-cluster"), byId("playground-result")];
+  if (diagram.ariaDisabled) return;
+  diagram.ariaDisabled = "true";
+  output.textContent = `${verb} ${name} …`;
+  const headers = { "X-Playground-Token": sessionStorage.getItem("playground-token") };
+  const { data, error } = await call("/ui/control", { body: { verb, name }, headers, timeoutMs: CONTROL_TIMEOUT_MS });
+  diagram.ariaDisabled = null;
+  output.textContent = error ? error.message : data.output;
+}
+
+function handleClick(event) {
+  const target = event.target.closest("button, a.cell");
+  if (!target || event.ctrlKey || event.metaKey || event.shiftKey) return;
+  const { verb, process } = target.dataset;
+  if (verb) control(verb, process);
+  if (target.matches("a.cell")) {
+    event.preventDefault();
+    showEntry(target);
+  }
+}
+
+// The page of a single log entry has no parts.
+if (byId("part-state")) {
+  document.addEventListener("click", handleClick);
+  document.addEventListener("keydown", moveSelection);
+  document.addEventListener("visibilitychange", () => (document.hidden ? connection.abort() : follow()));
+  window.addEventListener("hashchange", showView);
+  byId("sign-out").addEventListener("click", () => {
+    sessionStorage.removeItem("token");
+    location.reload();
+  });
+  // The reload leaves nothing on the page that an earlier token could see.
+  byId("sign-in").addEventListener("submit", (event) => {
+    event.preventDefault();
+    sessionStorage.setItem("token", byId("token").value);
+    location.reload();
+  });
+  showView();
+  startMarket();
+  setInterval(showConnection, 1000);
+  follow();
+}
