@@ -45,6 +45,8 @@
 //! operation: its quantity, its version, both or neither. A call and a return in the same microsecond overlap. A sell
 //! has the same fields as a buy. Several records can share a key if they are attempts at the same trade: it takes
 //! effect once, and all attempts get the same answer.
+//!
+//! Baskets tie stocks together, so their histories have a specification and a file format of their own: see [`shop`].
 
 mod chain;
 mod check;
@@ -53,6 +55,7 @@ mod prefix;
 mod record;
 mod report;
 mod search;
+pub mod shop;
 mod specification;
 pub mod stock;
 

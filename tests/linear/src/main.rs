@@ -2,13 +2,14 @@
 
 use std::{
     error::Error,
+    fmt::Display,
     fs,
     path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
 };
 
-use bazaar_linear::{Bounds, Report, Verdict, by_stock, read};
+use bazaar_linear::{Bounds, Report, Verdict, by_stock, read, shop};
 use bazaar_service::process::{output, output::print_line};
 use clap::Parser;
 
@@ -17,9 +18,9 @@ const UNKNOWN: u8 = 2;
 
 /// Check whether recorded histories are linearizable.
 ///
-/// Prints a verdict for each stock. A history is a file with one JSON object per line; the crate's documentation
-/// describes the format. The exit code is 0 if every history is linearizable, 1 if there is a violation, and 2 if a
-/// check reached a limit or a file cannot be read.
+/// Prints a verdict for each stock, or one for a whole history of baskets. A history is a file with one JSON object per
+/// line; the crate's documentation describes the formats. The exit code is 0 if every history is linearizable, 1 if
+/// there is a violation, and 2 if a check reached a limit or a file cannot be read.
 #[derive(Debug, Parser)]
 #[command(name = "bazaar-linear", version)]
 struct Args {
@@ -59,17 +60,25 @@ fn main() -> ExitCode {
 }
 
 fn check_file(file: &Path, bounds: &Bounds) -> Result<Outcome, Box<dyn Error>> {
-    let records = read(&fs::read_to_string(file)?)?;
-    let histories = by_stock(&records)?;
-    let mut outcome = Outcome::Ok;
-    for history in histories {
-        let report = Report::on(history, bounds);
-        print_line(&report);
-        outcome = outcome.max(match report.verdict {
-            Verdict::Ok => Outcome::Ok,
-            Verdict::Unknown(_) => Outcome::Unknown,
-            Verdict::Violation(_) => Outcome::Violation,
-        });
+    let text = fs::read_to_string(file)?;
+    if text.lines().next().is_some_and(|first| serde_json::from_str::<shop::Record>(first).is_ok()) {
+        let records: Vec<shop::Record> = read(&text)?;
+        let is_reversed = |record: &shop::Record| record.response.as_ref().is_some_and(|(at, _)| *at < record.call_us);
+        if let Some(index) = records.iter().position(is_reversed) {
+            return Err(format!("record {}: the response is earlier than the call", index + 1).into());
+        }
+        return Ok(print(&Report::on_shop(&records, bounds)));
     }
-    Ok(outcome)
+    let records = read(&text)?;
+    let outcomes = by_stock(&records)?.into_iter().map(|history| print(&Report::on(history, bounds)));
+    Ok(outcomes.max().unwrap_or(Outcome::Ok))
+}
+
+fn print(report: &Report<impl Display>) -> Outcome {
+    print_line(report);
+    match report.verdict {
+        Verdict::Ok => Outcome::Ok,
+        Verdict::Unknown(_) => Outcome::Unknown,
+        Verdict::Violation(_) => Outcome::Violation,
+    }
 }

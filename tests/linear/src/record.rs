@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use thiserror::Error;
 
 use crate::{
@@ -130,7 +130,7 @@ pub struct BadRecord {
 }
 
 /// Reads one record per line.
-pub fn read(text: &str) -> Result<Vec<Recorded>, BadRecord> {
+pub fn read<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, BadRecord> {
     let record = |(line, number): (&str, usize)| {
         serde_json::from_str(line).map_err(|error| BadRecord { number, fault: Fault::Syntax(error.to_string()) })
     };

@@ -1,4 +1,4 @@
-//! Checks one stock and prints the verdict.
+//! Checks a history and prints the verdict.
 
 use std::{
     fmt,
@@ -7,34 +7,67 @@ use std::{
 
 use crate::{
     check::{Unknown, Verdict, Violation, check},
+    history::Operation,
     record::{Op, Recorded, StockHistory},
     search::{Bounds, Limit},
+    shop::{self, Shop},
+    specification::Specification,
     stock::{Answer, Shown, State, Stock},
 };
 
 /// Each list in a report shows only its newest operations.
 const OPERATIONS_SHOWN_MAX: usize = 20;
 
+/// The verdict on a history. `S` is the state of its specification.
 #[derive(Debug, Clone)]
-pub struct Report<'a> {
-    pub history: StockHistory<'a>,
-    pub verdict: Verdict<State>,
-    pub took: Duration,
+pub struct Report<S> {
+    name: String,
+    operations: usize,
+    /// Describes each operation, but only after a violation.
+    lines: Vec<String>,
+    pub verdict: Verdict<S>,
+    took: Duration,
 }
 
-impl<'a> Report<'a> {
-    pub fn on(history: StockHistory<'a>, bounds: &Bounds) -> Self {
+impl Report<State> {
+    pub fn on(history: StockHistory<'_>, bounds: &Bounds) -> Self {
+        let lines = history.records.iter().map(ToString::to_string);
+        Self::new::<Stock>(history.stock, &history.start, &history.operations, lines, bounds)
+    }
+}
+
+impl Report<Shop> {
+    pub fn on_shop(records: &[shop::Record], bounds: &Bounds) -> Self {
+        let operations = shop::operations(records);
+        let lines = operations.iter().map(|Operation { input, called, answer }| match answer {
+            Some((returned, response)) => {
+                format!("{called:>10} .. {returned:>10} us  {:?}: {response:?}", input.request)
+            }
+            None => format!("{called:>10} .. {:>13}  {:?}: no response", "", input.request),
+        });
+        Self::new::<Shop>("shop", &Shop::default(), &operations, lines, bounds)
+    }
+}
+
+impl<S: fmt::Display> Report<S> {
+    fn new<T: Specification<State = S>>(
+        name: &str,
+        start: &S,
+        operations: &[Operation<T::Input, T::Output>],
+        lines: impl Iterator<Item = String>,
+        bounds: &Bounds,
+    ) -> Self {
         let begun = Instant::now();
-        let verdict = check::<Stock>(&history.start, &history.operations, bounds);
-        Self { history, verdict, took: begun.elapsed() }
+        let verdict = check::<T>(start, operations, bounds);
+        let lines = if matches!(verdict, Verdict::Violation(_)) { lines.collect() } else { Vec::new() };
+        Self { name: name.into(), operations: operations.len(), lines, verdict, took: begun.elapsed() }
     }
 
-    fn violation(&self, f: &mut fmt::Formatter<'_>, violation: &Violation<State>) -> fmt::Result {
+    fn violation(&self, f: &mut fmt::Formatter<'_>, violation: &Violation<S>) -> fmt::Result {
         let Violation { answers, explained, last, in_progress, order, state } = violation;
-        let State { quantity, version, .. } = state;
         writeln!(f)?;
         self.operations(f, &format!("An order that explains the first {explained} answers"), order)?;
-        writeln!(f, "  After these, the stock has quantity {quantity}, version {version}.")?;
+        writeln!(f, "  After these, {state}.")?;
         self.operations(f, "In progress at the time of the violation, or never answered", in_progress)?;
         self.operations(
             f,
@@ -56,19 +89,19 @@ impl<'a> Report<'a> {
             0 => writeln!(f, "  {title}:")?,
             _ => writeln!(f, "  {title} ({hidden} older operations not shown):")?,
         }
-        operations[hidden..].iter().try_for_each(|operation| writeln!(f, "    {}", self.history.records[*operation]))
+        operations[hidden..].iter().try_for_each(|operation| writeln!(f, "    {}", self.lines[*operation]))
     }
 }
 
-impl fmt::Display for Report<'_> {
+impl<S: fmt::Display> fmt::Display for Report<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let word = match self.verdict {
             Verdict::Ok => "ok",
             Verdict::Violation(_) => "violation",
             Verdict::Unknown(_) => "unknown",
         };
-        let StockHistory { stock, operations, .. } = &self.history;
-        write!(f, "{stock}: {word}, {} operations, {:.3} s", operations.len(), self.took.as_secs_f64())?;
+        let Self { name, operations, .. } = self;
+        write!(f, "{name}: {word}, {operations} operations, {:.3} s", self.took.as_secs_f64())?;
         match &self.verdict {
             Verdict::Ok => Ok(()),
             Verdict::Violation(violation) => self.violation(f, violation),
@@ -80,6 +113,18 @@ impl fmt::Display for Report<'_> {
                 write!(f, "\n  {limit}; explained the first {explained} of {answers} answers")
             }
         }
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the stock has quantity {}, version {}", self.quantity, self.version)
+    }
+}
+
+impl fmt::Display for Shop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the state is {self:?}")
     }
 }
 

@@ -52,3 +52,17 @@ fn an_unreadable_history_exits_with_2() {
     let missing = Command::new(env!("CARGO_BIN_EXE_bazaar-linear")).arg("/nowhere").status().unwrap();
     assert_eq!(missing.code(), Some(2));
 }
+
+#[test]
+fn a_history_of_baskets_is_checked_as_a_whole() {
+    let lines = [
+        r#"{"call_us":0,"request":{"list":{"stock":"A","quantity":5,"rules":{}}},"response":[1,"done"]}"#,
+        r#"{"call_us":2,"request":{"basket":{"key":"k","account":"ann","lines":[["A",2]],"hold":true}}}"#,
+        r#"{"call_us":3,"request":{"read_basket":"k"},"response":[4,{"basket":"expired"}]}"#,
+        r#"{"call_us":5,"request":{"confirm":"k"},"response":[6,{"basket":"confirmed"}]}"#,
+    ];
+    assert_eq!(check("expired", &lines[..3], &[]).0, Some(0));
+    let (code, output) = check("expired-and-confirmed", &lines, &[]);
+    assert_eq!(code, Some(1));
+    assert!(output.contains(r#"Confirm("k"): Basket(Confirmed)"#), "{output}");
+}

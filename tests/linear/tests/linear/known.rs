@@ -211,8 +211,8 @@ fn a_record_is_one_line_of_json() {
     let line = r#"{"op":"buy","stock":"S0","client":"buyer","call_us":0,"return_us":5,"quantity":3,"key":"a","answer":{"accepted":{"version":2}}}"#;
     let record = buy(0, 3, "a").answered(5, accepted(2));
     assert_eq!(serde_json::to_string(&record).unwrap(), line);
-    assert_eq!(read(line).unwrap(), [record]);
-    assert_eq!(read("{\"op\":\"lookup\",\"stock\":\"S0\"}\n").unwrap()[0].op, Op::Lookup);
-    assert_eq!(read(&format!("{line}\n\n")).unwrap_err().number, 2);
-    assert_eq!(read(r#"{"op":"lookup","stock":"S0","colour":1}"#).unwrap_err().number, 1);
+    assert_eq!(read::<Recorded>(line).unwrap(), [record]);
+    assert_eq!(read::<Recorded>("{\"op\":\"lookup\",\"stock\":\"S0\"}\n").unwrap()[0].op, Op::Lookup);
+    assert_eq!(read::<Recorded>(&format!("{line}\n\n")).unwrap_err().number, 2);
+    assert_eq!(read::<Recorded>(r#"{"op":"lookup","stock":"S0","colour":1}"#).unwrap_err().number, 1);
 }

@@ -5,3 +5,4 @@ mod command;
 mod common;
 mod known;
 mod long;
+mod shop;
