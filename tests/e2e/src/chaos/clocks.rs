@@ -1,19 +1,24 @@
-//! Wall clocks that jump. Leases and elections must not notice, since they use the monotonic clock.
+//! Wall clocks that jump. Leases and elections must not notice, since they use the monotonic clock. Holds must neither
+//! expire early nor stay forever, since the other replicas outvote one wrong clock.
 
 use std::time::Duration;
 
 use anyhow::Result;
+use rand::RngExt;
 use tokio::time::sleep;
 
 use super::Chaos;
-use crate::wait_until;
+use crate::{Name, wait_until};
 
 const JUMPS_S: [i64; 4] = [-3_600, -30, 30, 31_536_000];
 const JUMPED_FOR: Duration = Duration::from_secs(2);
 
 impl Chaos {
     pub(super) async fn jump_clock(&mut self) -> Result<String> {
-        let (name, seconds) = (self.pick_process().await?, self.pick(&JUMPS_S));
+        // The leader's clock matters most, because the leader writes the time into the log.
+        let name =
+            if self.rng.random_bool(0.5) { Name::Replica(self.leader().await?) } else { self.pick_process().await? };
+        let seconds = self.pick(&JUMPS_S);
         let shim = self.cluster.shim()?;
         let before = shim.shifted_reads(name)?;
         shim.set_clock(name, seconds)?;

@@ -93,13 +93,14 @@ pub struct Chaos {
 
 impl Chaos {
     /// Starts clients at every frontend of a running cluster.
-    pub fn start(cluster: Cluster, seed: u64) -> Result<Self> {
+    pub async fn start(cluster: Cluster, seed: u64) -> Result<Self> {
         let mut traffic = Traffic::new()?;
         for name in cluster.names() {
             if let Name::Frontend(number) = name {
                 traffic.add_frontend(format!("frontend {number}"), cluster.url_of(name), AllowedFailures::Lost);
             }
         }
+        traffic.add_shop(&cluster.url_of(Name::Catalog)).await?;
         Ok(Self::with_traffic(cluster, traffic, seed))
     }
 
@@ -134,7 +135,7 @@ impl Chaos {
         let small = cluster.data(Name::Replica(SMALL_DISK_REPLICA));
         let Some(disk) = SmallDisk::mount(&small, SMALL_DISK_MIB)? else { return Ok(None) };
         cluster.launch_all().await?;
-        let mut chaos = Self { small_disk: Some(disk), ..Self::start(cluster, seed)? };
+        let mut chaos = Self { small_disk: Some(disk), ..Self::start(cluster, seed).await? };
         chaos.traffic.add_catalog("catalog", chaos.cluster.url_of(Name::Catalog), AllowedFailures::Lost);
         Ok(Some(chaos))
     }
@@ -258,9 +259,8 @@ impl Chaos {
         let recorder = self.traffic.recorder();
         fs::write(folder.join("history"), recorder.history().to_text())?;
         fs::write(folder.join("accepted"), recorder.records())?;
-        let operations = self.traffic.operations();
-        let lines = operations.iter().map(|operation| Ok(serde_json::to_string(operation)? + "\n"));
-        fs::write(folder.join("operations"), lines.collect::<Result<String>>()?)?;
+        fs::write(folder.join("operations"), json_lines(&self.traffic.operations())?)?;
+        fs::write(folder.join("shop-operations"), json_lines(&self.traffic.shop_records())?)?;
         if self.small_disk.is_some() {
             // Unmounting the disk removes the original.
             let small = self.cluster.data(Name::Replica(SMALL_DISK_REPLICA));
@@ -311,6 +311,10 @@ impl Chaos {
 /// Awaits a condition that must become true after a fault.
 async fn expect_recovery<T>(traffic: &Traffic, condition: impl Future<Output = Result<T>>) -> Result<T> {
     traffic.fail_fast(async { condition.await.context(Check::Recovery) }).await
+}
+
+fn json_lines(records: &[impl serde::Serialize]) -> Result<String> {
+    records.iter().map(|record| Ok(serde_json::to_string(record)? + "\n")).collect()
 }
 
 fn check_no_panic(log: &Path) -> Result<()> {

@@ -32,7 +32,7 @@ const SCARCE_TRADERS: u64 = 2;
 /// Pauses between requests. They are needed because all processes share a few processor cores.
 const TRADE_PAUSE: Duration = Duration::from_millis(4);
 const LOOKUP_PAUSE: Duration = Duration::from_millis(4);
-const PAUSE: Duration = Duration::from_millis(25);
+pub(super) const PAUSE: Duration = Duration::from_millis(25);
 /// Pauses of the steady load: for trades and lookups, and for all other requests.
 const STEADY_PAUSE: Duration = Duration::from_millis(20);
 const RARE_PAUSE: Duration = Duration::from_millis(500);
@@ -77,7 +77,7 @@ pub(super) fn spawn_steady(endpoint: &Arc<Endpoint>, clients: &mut JoinSet<()>) 
 }
 
 /// Repeats an action with increasing numbers until the traffic stops or the action fails.
-async fn repeat<F: Future<Output = Result<()>>>(
+pub(super) async fn repeat<F: Future<Output = Result<()>>>(
     endpoint: Arc<Endpoint>,
     first: u64,
     pause: Duration,

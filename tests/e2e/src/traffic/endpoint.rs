@@ -13,7 +13,7 @@ use anyhow::{Result, anyhow};
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::StatusCode;
 
-use super::clients::TRADERS;
+use super::{clients::TRADERS, shop::ShopLog};
 use crate::{
     chaos::Check,
     traffic::{
@@ -51,6 +51,9 @@ pub(super) enum Counter {
     Pages,
     OrderReads,
     Rejections,
+    ShopRequests,
+    Expiries,
+    Returns,
     RefusedLookups,
 }
 
@@ -60,6 +63,9 @@ impl Counter {
         &[Self::Trades, Self::Rejections, Self::Lookups, Self::Hits, Self::Lists, Self::Pages, Self::OrderReads];
     /// Each must be counted at the catalog.
     pub(super) const CATALOG: &[Self] = &[Self::Lookups, Self::Lists];
+
+    /// Each must be counted at least once at a frontend that has clients of the shop.
+    pub(super) const SHOP: &[Self] = &[Self::Expiries, Self::Returns];
 
     fn needs_catalog(self) -> bool {
         Self::CATALOG.contains(&self)
@@ -100,6 +106,7 @@ impl ClientErrors {
 pub(super) struct Shared {
     /// Sends no requests itself. The recorders of all endpoints share its history.
     pub(super) recorder: Recorder,
+    pub(super) shop: ShopLog,
     pub(super) errors: ClientErrors,
     pub(super) stopped: AtomicBool,
 }
@@ -190,7 +197,8 @@ impl Endpoint {
     }
 
     pub(super) fn summary(&self) -> String {
-        let counters = self.required.iter().chain([&Counter::RefusedLookups]);
+        let shop = Counter::SHOP.iter().filter(|counter| self.count(**counter) > 0);
+        let counters = self.required.iter().chain(shop).chain([&Counter::RefusedLookups]);
         let counts: Vec<_> = counters.map(|counter| format!("{} {counter:?}", self.count(*counter))).collect();
         format!(
             "{}: {}, longest pause between trades {:?}",

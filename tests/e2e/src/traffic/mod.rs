@@ -5,9 +5,11 @@ mod endpoint;
 pub mod history;
 pub mod quantities;
 pub mod recorder;
+mod shop;
 pub mod speed;
 
 use std::{
+    fmt::Display,
     fs,
     future::Future,
     sync::{
@@ -17,7 +19,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use bazaar_linear::{Bounds, Recorded, Report, Verdict, by_stock};
+use bazaar_linear::{Bounds, Recorded, Report, Verdict, by_stock, shop::Record};
 use tokio::{task::JoinSet, time::timeout};
 
 pub use self::endpoint::{AllowedFailures, Endpoint};
@@ -40,6 +42,8 @@ pub struct Traffic {
     shared: Arc<Shared>,
     endpoints: Vec<Arc<Endpoint>>,
     clients: JoinSet<()>,
+    /// The hold that lasts for the whole test, if there is a shop.
+    lasting_hold: Option<shop::Basket>,
 }
 
 impl Traffic {
@@ -48,8 +52,13 @@ impl Traffic {
     }
 
     fn with_recorder(recorder: Recorder) -> Self {
-        let shared = Shared { recorder, errors: ClientErrors::default(), stopped: AtomicBool::new(false) };
-        Self { shared: Arc::new(shared), endpoints: Vec::new(), clients: JoinSet::new() }
+        let shared = Shared {
+            recorder,
+            shop: shop::ShopLog::default(),
+            errors: ClientErrors::default(),
+            stopped: AtomicBool::new(false),
+        };
+        Self { shared: Arc::new(shared), endpoints: Vec::new(), clients: JoinSet::new(), lasting_hold: None }
     }
 
     /// Starts a light load at every frontend. Its rates depend on the cluster's latency, and little on free processor time.
@@ -78,6 +87,20 @@ impl Traffic {
         endpoint
     }
 
+    /// Lists two more stocks, and starts clients with baskets, holds, returns and accounts at every frontend.
+    pub async fn add_shop(&mut self, catalog_url: &str) -> Result<()> {
+        let frontends = self.frontends();
+        let opened =
+            timeout(WAIT_MAX, shop::open(frontends.first().context("the shop needs a frontend")?, catalog_url));
+        self.lasting_hold = Some(opened.await.context("the shop did not open in time")??);
+        frontends.iter().for_each(|endpoint| shop::spawn(endpoint, &mut self.clients));
+        Ok(())
+    }
+
+    fn frontends(&self) -> Vec<Arc<Endpoint>> {
+        self.endpoints.iter().filter(|endpoint| endpoint.required.contains(&Counter::Trades)).cloned().collect()
+    }
+
     fn open(
         &mut self,
         name: String,
@@ -94,7 +117,7 @@ impl Traffic {
     /// Waits until every frontend has accepted a trade that was sent after this call.
     pub async fn wait_new_trade(&self) -> Result<()> {
         let now = self.shared.recorder.history().now();
-        for endpoint in self.endpoints.iter().filter(|endpoint| endpoint.required.contains(&Counter::Trades)) {
+        for endpoint in self.frontends() {
             endpoint.wait_trade_after(now).await?;
         }
         Ok(())
@@ -141,21 +164,17 @@ impl Traffic {
         listed.chain(self.shared.recorder.operations()).collect()
     }
 
-    /// Checks that the history of every stock is linearizable. No other client may have traded.
+    /// Every request of the clients of the shop.
+    pub fn shop_records(&self) -> Vec<Record> {
+        self.shared.shop.records.lock().clone()
+    }
+
+    /// Checks that the histories of every stock and of the shop are linearizable. No other client may have traded.
     pub fn check_linearizability(&self) -> Result<()> {
         for history in by_stock(&self.operations())? {
-            let report = Report::on(history, &Bounds::default());
-            match report.verdict {
-                Verdict::Ok => {
-                    print_detail(&report);
-                }
-                Verdict::Violation(_) => {
-                    return Err(anyhow::Error::from(Violation(report.to_string())).context(Check::Linearizability));
-                }
-                Verdict::Unknown(_) => bail!("{report}"),
-            }
+            judge(&Report::on(history, &Bounds::default()))?;
         }
-        Ok(())
+        judge(&Report::on_shop(&self.shop_records(), &Bounds::default()))
     }
 
     /// The number of the newest accepted order.
@@ -173,10 +192,19 @@ impl Traffic {
                 endpoint.wait_count(*counter, ANSWERS_MIN).await?;
             }
         }
+        let frontends = self.frontends();
+        if self.lasting_hold.is_some() {
+            for counter in Counter::SHOP {
+                frontends[0].wait_count(*counter, 1).await?;
+            }
+        }
         self.shared.stopped.store(true, Ordering::Relaxed);
         let all_ended = timeout(WAIT_MAX, async {
             while let Some(ended) = self.clients.join_next().await {
                 ended?;
+            }
+            if let Some(hold) = &self.lasting_hold {
+                shop::close(&frontends[0], hold).await?;
             }
             anyhow::Ok(())
         });
@@ -185,9 +213,24 @@ impl Traffic {
         for endpoint in &self.endpoints {
             print_detail(endpoint.summary());
         }
-        quantities::check(self.shared.recorder.history(), cluster).await.context(Check::Quantities)?;
+        let orders = quantities::all_orders(cluster).await.context(Check::Quantities)?;
+        quantities::check(self.shared.recorder.history(), &orders).context(Check::Quantities)?;
+        self.shared.shop.check_orders(&orders).context(Check::Orders)?;
         let records = cluster.folder().join("accepted");
         fs::write(&records, self.shared.recorder.records())?;
         cluster.check(Some(&records)).await.context(Check::Orders).map(drop)
+    }
+}
+
+fn judge(report: &Report<impl Display>) -> Result<()> {
+    match report.verdict {
+        Verdict::Ok => {
+            print_detail(report);
+            Ok(())
+        }
+        Verdict::Violation(_) => {
+            Err(anyhow::Error::from(Violation(report.to_string())).context(Check::Linearizability))
+        }
+        Verdict::Unknown(_) => bail!("{report}"),
     }
 }

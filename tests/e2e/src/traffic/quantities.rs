@@ -6,7 +6,13 @@ use anyhow::{Context, Result, ensure};
 use reqwest::StatusCode;
 use serde_json::Value;
 
-use crate::{Cluster, cluster::LISTED_QUANTITY, print_detail, traffic::history::History, wait_until};
+use crate::{
+    Cluster,
+    cluster::{LISTED_QUANTITY, STOCKS},
+    print_detail,
+    traffic::history::History,
+    wait_until,
+};
 
 const PAGE_ORDERS: u64 = 1_000;
 /// The version of a stock that was never traded.
@@ -17,9 +23,8 @@ type Versions = BTreeMap<u64, i64>;
 
 /// Checks that each quantity is the listed one plus all sells and minus all buys up to its version, and that no order took
 /// more than there was.
-pub async fn check(history: &History, cluster: &Cluster) -> Result<()> {
-    let orders = all_orders(cluster).await?;
-    let expected = expected(&orders)?;
+pub fn check(history: &History, orders: &[Value]) -> Result<()> {
+    let expected = expected(orders)?;
     let shown = history.quantities();
     for ((stock, version), quantity) in &shown {
         let listed = (*version == LISTED_VERSION).then_some(i64::try_from(LISTED_QUANTITY)?);
@@ -62,7 +67,8 @@ pub async fn all_orders(cluster: &Cluster) -> Result<Vec<Value>> {
 fn expected(orders: &[Value]) -> Result<HashMap<&str, Versions>> {
     let listed = i64::try_from(LISTED_QUANTITY)?;
     let mut stocks: HashMap<&str, Versions> = HashMap::new();
-    for order in orders {
+    // Holds change the stocks of the shop without orders.
+    for order in orders.iter().filter(|order| STOCKS.iter().any(|name| order["name"] == *name)) {
         let version = order["stock_version"].as_u64().context("an order has no stock_version")?;
         let quantity = order["quantity"].as_i64().context("an order has no quantity")?;
         let change = if order["type"] == "sell" { quantity } else { -quantity };

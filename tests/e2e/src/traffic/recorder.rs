@@ -189,7 +189,36 @@ impl Recorder {
         Operation { label: format!("{what} at {}", self.name).into(), began: self.history.now() }
     }
 
+    pub(super) fn url(&self, path: &str) -> String {
+        format!("{}{path}", self.url)
+    }
+
+    /// Sends a GET, or a POST with a key and a body, which may be null. Returns the body of a success or a rejection, and
+    /// records nothing.
+    pub(super) async fn exchange(
+        &self,
+        operation: &Operation,
+        url: &str,
+        post: Option<(&str, &Value)>,
+    ) -> Result<Value, RequestError> {
+        let request = match post {
+            None => self.client.get(url),
+            Some((key, Value::Null)) => self.client.post(url).header("Idempotency-Key", key),
+            Some((key, body)) => self.client.post(url).header("Idempotency-Key", key).json(body),
+        };
+        Ok(self.send_expecting(operation, request, &[StatusCode::OK, StatusCode::CONFLICT]).await?.1)
+    }
+
     async fn send(&self, operation: &Operation, request: RequestBuilder) -> Result<(HeaderMap, Value), RequestError> {
+        self.send_expecting(operation, request, &[StatusCode::OK]).await
+    }
+
+    async fn send_expecting(
+        &self,
+        operation: &Operation,
+        request: RequestBuilder,
+        expected: &[StatusCode],
+    ) -> Result<(HeaderMap, Value), RequestError> {
         let lost = |error: reqwest::Error| {
             let kind = if error.is_timeout() { Failure::Unexpected } else { Failure::Lost };
             RequestError { kind, source: anyhow!("{}: no answer: {error:?}", operation.label) }
@@ -202,7 +231,9 @@ impl Recorder {
         let bytes = answer.bytes().await.map_err(lost)?;
         let text = || format!("{}: {status} {}", operation.label, String::from_utf8_lossy(&bytes));
         let kind = match status {
-            StatusCode::OK => return Ok((headers, serde_json::from_slice(&bytes).with_context(text)?)),
+            _ if expected.contains(&status) => {
+                return Ok((headers, serde_json::from_slice(&bytes).with_context(text)?));
+            }
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => Failure::Refused(status),
             StatusCode::CONFLICT => Failure::Rejected,
             _ => Failure::Unexpected,
@@ -298,8 +329,9 @@ impl Recorder {
         let index = headers.get("x-log-index").and_then(|value| value.to_str().ok()?.parse().ok());
         let index = index.context("the header X-Log-Index is missing or wrong")?;
         let stocks = body["data"].as_array().context("no list of stocks")?;
-        let mut observations =
-            stocks.iter().map(|stock| self.observe_stock(&operation, stock)).collect::<Result<Vec<_>>>()?;
+        // The stocks of the shop have a history of their own.
+        let stocks = stocks.iter().filter(|stock| STOCKS.iter().any(|name| stock["name"] == *name));
+        let mut observations = stocks.map(|stock| self.observe_stock(&operation, stock)).collect::<Result<Vec<_>>>()?;
         let [a, b] =
             pair.map(|name| observations.iter().find(|stock| stock.subject == name).map(|stock| stock.version));
         if a.is_none() || a != b {
@@ -349,6 +381,6 @@ impl Recorder {
     }
 }
 
-fn micros(time: Duration) -> u64 {
+pub(super) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).expect("a test ends within 500,000 years")
 }

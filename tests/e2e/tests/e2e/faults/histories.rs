@@ -11,7 +11,7 @@ const FAULTS: &[Fault] = &[Fault::Kill, Fault::Freeze];
 const FAULT_COUNT: u64 = 12;
 
 async fn check_history(seed: u64) -> Result<()> {
-    let mut chaos = Chaos::start(Cluster::start_with_frontends(3, "").await?, seed)?;
+    let mut chaos = Chaos::start(Cluster::start_with_frontends(3, "").await?, seed).await?;
     chaos.inject(FAULTS, FAULT_COUNT).await?;
     chaos.finish().await
 }
