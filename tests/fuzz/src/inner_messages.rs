@@ -3,16 +3,21 @@
 use std::ops::Bound;
 
 use bazaar_domain::{
-    Operation, Order, Rejection, Stock, StockChange,
+    Operation, Order, Rejection, Stock, StockChange, StockName,
     api::ServiceAddress,
+    basket::Basket,
     codec,
     internal::{
         CatalogToFrontend, CatalogToReplica, FrontendLease, FrontendToCatalog, InvalidatedStocks, InvalidationAck,
         InvalidationBatch, InventorySnapshot, JoinReply, JoinRequest, LeaseGrant, PublishBatch, PublishReply,
         ReplicaToCatalog, Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest,
     },
+    inventory::AccountPosition,
     order::{Decision, Outcome, StoredOutcome},
-    query::{NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Page, Query, QueryResult, StocksFrom, TypedQuery},
+    query::{
+        BasketById, FindOrders, FoundOrders, NewestOrder, OpenHolds, OrderByNumber, OrdersAfter, OutcomeByKey, Page,
+        PositionsOf, Query, QueryResult, StocksFrom, TypedQuery,
+    },
 };
 
 use super::{listing, order, outcome, round_trip, samples, selected, stock, trade, with_selector};
@@ -56,6 +61,10 @@ fn query_output(body: &[u8]) -> bool {
         | round_trip::<Option<(StoredOutcome, Option<Order>)>>(body).is_some()
         | round_trip::<Page<Order>>(body).is_some()
         | round_trip::<Page<Stock>>(body).is_some()
+        | round_trip::<Option<FoundOrders>>(body).is_some()
+        | round_trip::<Option<Basket>>(body).is_some()
+        | round_trip::<Page<Basket>>(body).is_some()
+        | round_trip::<Page<(StockName, AccountPosition)>>(body).is_some()
 }
 
 /// One message of each type.
@@ -66,6 +75,8 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
         Decision::Fresh(Outcome::Accepted { number: 1, stock_version: 2 }),
         Decision::Replayed(Outcome::Rejected(Rejection::StockNotFound)),
         Decision::KeyReused,
+        Decision::Basket(Box::new(samples::basket())),
+        Decision::Fresh(samples::rejected_basket()),
         Decision::Ordered { number: 1, stock_version: 2, price: stock().price, time: None },
     ];
     let reads = vec![
@@ -73,6 +84,17 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
         Query::Outcome(OutcomeByKey(order().key)),
         Query::Orders(OrdersAfter { after: 0, limit: 100 }),
         Query::Newest(NewestOrder),
+        Query::Find(FindOrders {
+            name: Some(stock().name),
+            account: None,
+            after: 0,
+            before: 9,
+            newest_first: true,
+            limit: 5,
+        }),
+        Query::Basket(BasketById(1)),
+        Query::Holds(OpenHolds { account: Some(samples::account()), after: 0, limit: 5 }),
+        Query::Positions(PositionsOf { account: samples::account(), after: None, limit: 5 }),
         Query::Stocks(StocksFrom { from: Bound::Included(stock().name), limit: 1 }),
     ];
     let results = vec![
@@ -81,14 +103,16 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
     ];
     let listed = samples::changes().map(listing).map(Operation::from);
     let changes = vec![StockChange { previous_version: Some(1), stock: stock() }];
-    let stocks: Vec<Stock> = vec![stock(); 2];
+    let stocks: Vec<Stock> = vec![stock(), samples::stock_with_rules()];
     let voters = vec![ServiceAddress { id: 1, service: address() }];
     let frontend = 0x0123_4567_89ab_cdef_u128;
     let names = InvalidatedStocks::Named(vec![stock().name]);
     let lease = FrontendLease::Granted(std::time::Duration::from_secs(1));
     let messages = [
-        codec::encode(&(1..4).map(trade).map(Operation::from).chain(listed).collect::<Vec<_>>()),
-        codec::encode(&Page { items: vec![order()], more: true, log_index: 7 }),
+        codec::encode(
+            &(1..4).map(trade).map(Operation::from).chain(listed).chain(samples::shop_operations()).collect::<Vec<_>>(),
+        ),
+        codec::encode(&Page { items: vec![order(), samples::order_with_account()], more: true, log_index: 7 }),
         codec::encode(&Submitted { log_index: 7, decisions }),
         codec::encode(&reads),
         codec::encode(&results),

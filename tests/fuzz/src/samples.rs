@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use bazaar_domain::{
-    Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Outcome, Quantity, Reference, Rejection, Side,
-    Stock, StockName, Timestamp, Trade, order::StoredOutcome,
+    AccountId, Cents, Command, IdempotencyKey, Listing, ListingChange, Operation, Order, Outcome, Quantity, Reference,
+    Rejection, Sellers, Side, Stock, StockName, Timestamp, Trade,
+    basket::{Basket, BasketState, PricedLine, RejectedLines},
+    operation::{Actor, NewBasket, QuantityChange, Return, Settle, Settlement, Update},
+    order::StoredOutcome,
 };
 use bazaar_order_raft::raft::types::{Entry, LogCommand, LogId, Member, RaftId, TypeConfig};
 use openraft::{EntryPayload, Membership};
@@ -31,14 +34,61 @@ pub(crate) fn listing(change: ListingChange) -> Listing {
     Listing { key: key("listing"), name: name("GameStart"), change }
 }
 
-pub(crate) fn changes() -> [ListingChange; 5] {
+pub(crate) fn changes() -> [ListingChange; 7] {
     [
         ListingChange::List { price: price(), quantity: 100, max_quantity: None },
         ListingChange::List { price: price(), quantity: 100, max_quantity: Some(200) },
         ListingChange::Reprice { price: price() },
         ListingChange::Restock { quantity: 50 },
         ListingChange::Remove,
+        ListingChange::list(price(), 100, None, Sellers::Owners, Some(2)),
+        ListingChange::Update(Update {
+            quantity: Some(QuantityChange::Lower(5)),
+            max_per_account: Some(None),
+            version: Some(2),
+            ..Update::default()
+        }),
     ]
+}
+
+pub(crate) fn account() -> AccountId {
+    AccountId::new("ann@example.org").expect("an account")
+}
+
+pub(crate) fn shop_operations() -> Vec<Operation> {
+    let (lines, actor) = (vec![trade(2).line(); 2], Actor::Bound(account()));
+    vec![
+        Operation::Trade(Trade { account: Some(account()), ..trade(1) }),
+        Operation::Basket(NewBasket {
+            key: key("hold"),
+            lines,
+            account: Some(account()),
+            reference: None,
+            hold_seconds: Some(600),
+        }),
+        Operation::Settle(Settlement { key: key("confirm"), id: 1, action: Settle::Confirm, actor, lines: 2 }),
+        Operation::Return(Return { key: key("return"), number: 1, quantity: None, actor: Actor::Token }),
+    ]
+}
+
+pub(crate) fn basket() -> Basket {
+    let Order { key, name, side, quantity, price, time: expires, reference, .. } = order();
+    let (lines, time) = (vec![PricedLine { name, side, quantity, price }], Timestamp::from_millis(1));
+    let (state, account) = (BasketState::Confirmed, Some(account()));
+    Basket { id: 1, key, state, lines, account, reference, time, expires, first_order: Some(1) }
+}
+
+pub(crate) fn rejected_basket() -> Outcome {
+    Outcome::BasketRejected(RejectedLines(vec![(1, Rejection::AccountLimit { available: 2 })]))
+}
+
+/// It needs the layout of cluster version 5, like [`order_with_account`].
+pub(crate) fn stock_with_rules() -> Stock {
+    Stock { held: 2, sellers: Sellers::Owners, max_per_account: Some(2), ..stock() }
+}
+
+pub(crate) fn order_with_account() -> Order {
+    Order { account: Some(account()), basket: Some(1), returns: Some(1), ..order() }
 }
 
 pub(crate) fn commands() -> Vec<Command> {
@@ -48,23 +98,12 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::new(vec![trade(1)]),
         Command::new((1..4).map(trade).chain([limited]).collect()),
         Command::new(listings),
+        Command::new(shop_operations()),
     ]
 }
 
 pub(crate) fn stock() -> Stock {
-    let (name, price) = (name("GameStart"), price());
-    Stock {
-        name,
-        price,
-        quantity: 97,
-        trade_volume: 3,
-        version: 2,
-        max_quantity: Some(200),
-        is_removed: false,
-        held: 0,
-        sellers: bazaar_domain::Sellers::Anyone,
-        max_per_account: None,
-    }
+    Stock { trade_volume: 3, version: 2, max_quantity: Some(200), ..Stock::new(name("GameStart"), price(), 97) }
 }
 
 pub(crate) fn order() -> Order {

@@ -3,8 +3,10 @@
 use std::path::Path;
 
 use bazaar_domain::{
-    Order, Stock, codec,
-    inventory::StockRecord,
+    Order, Stock,
+    basket::Basket,
+    codec,
+    inventory::{AccountPosition, StockRecord},
     order::StoredOutcome,
     records::{Record, digest::Digest, v1},
     version,
@@ -17,11 +19,12 @@ use bazaar_order_raft::{
         },
         types::{LogId, RaftId, StoredMembership, Vote},
     },
-    state_machine::{apply::Totals, store::Position},
+    state_machine::{apply::Totals, holds::Hold, store::Position},
 };
 
 use crate::{
-    entries, is_readable, log_id, members, order, outcome, round_trip, round_trip_bytes, selected, stock, with_selector,
+    entries, is_readable, log_id, members, order, outcome, round_trip, round_trip_bytes, samples, selected, stock,
+    with_selector,
 };
 
 /// Record types.
@@ -38,13 +41,22 @@ pub(crate) fn stored_records(bytes: &[u8]) -> bool {
         4 => meta::<LogOwner>(record),
         5 => index_of(record).is_some_and(|index| log_key(index) == record),
         6 => versioned::<Order>(record),
-        7 => round_trip::<StoredOutcome>(record).is_some(),
+        7 => round_trip::<StoredOutcome>(record).is_some() | row(record),
         8 => versioned::<StockRecord>(record),
         9 => round_trip::<Position>(record).is_some(),
         10 => round_trip::<Totals>(record).is_some(),
         11 => round_trip::<Digest>(record).is_some(),
         _ => versioned::<Stock>(record),
     }
+}
+
+/// The rows of baskets, holds, positions and the index. They share a selector with outcomes, because another number of
+/// selectors would change the meaning of the corpus.
+fn row(record: &[u8]) -> bool {
+    round_trip::<Basket>(record).is_some()
+        | round_trip::<Hold>(record).is_some()
+        | round_trip::<AccountPosition>(record).is_some()
+        | round_trip::<Vec<u64>>(record).is_some()
 }
 
 /// A record of any layout keeps its value in that layout and in the newest one.
@@ -116,5 +128,18 @@ pub(crate) fn stored_record_seeds() -> Vec<Vec<u8>> {
         with_selector(8, &StockRecord { stock: stock(), listed: 100 }.to_record(old)),
         with_selector(12, &stock().to_record(old)),
     ];
-    entries.chain(old_layouts).chain(others.iter().zip(1..).map(|(record, kind)| with_selector(kind, record))).collect()
+    let Basket { id, time, account, .. } = samples::basket();
+    let of_shop = [
+        with_selector(6, &samples::order_with_account().to_record(version::NEWEST)),
+        with_selector(7, &codec::encode(&StoredOutcome { outcome: samples::rejected_basket(), ..outcome() })),
+        with_selector(7, &codec::encode(&samples::basket())),
+        with_selector(7, &codec::encode(&Hold { id, made: time, expires: time, account })),
+        with_selector(7, &codec::encode(&AccountPosition { quantity: -3, held: 2 })),
+        with_selector(12, &samples::stock_with_rules().to_record(version::NEWEST)),
+    ];
+    entries
+        .chain(old_layouts)
+        .chain(of_shop)
+        .chain(others.iter().zip(1..).map(|(record, kind)| with_selector(kind, record)))
+        .collect()
 }

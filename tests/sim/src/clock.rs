@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bazaar_domain::MonotonicTime;
+use bazaar_domain::{MonotonicTime, Timestamp};
 
 /// The true time, in microseconds since the start of the run.
 pub type Micros = u64;
@@ -34,6 +34,23 @@ impl Clock {
     pub fn when(self, moment: MonotonicTime) -> Micros {
         let shown = u64::try_from(moment.since_origin().as_micros()).unwrap_or(u64::MAX / MILLION);
         (shown.saturating_sub(ORIGIN) * MILLION).div_ceil(self.micros_per_second)
+    }
+}
+
+/// The time of log entries. No other replica corrects it here, so apply sees the worst that a wrong clock can do.
+#[derive(Debug, Clone, Copy)]
+pub struct WallClock {
+    pub wrong_by_seconds: i64,
+    pub wrong_until: MonotonicTime,
+}
+
+impl WallClock {
+    pub const RIGHT: Self = Self { wrong_by_seconds: 0, wrong_until: MonotonicTime::ZERO };
+    const ORIGIN_SECONDS: i64 = 1_700_000_000;
+
+    pub fn read(self, now: MonotonicTime) -> Timestamp {
+        let origin = Self::ORIGIN_SECONDS + if now < self.wrong_until { self.wrong_by_seconds } else { 0 };
+        Timestamp::from_millis(origin.unsigned_abs() * 1_000).plus(now.since_origin())
     }
 }
 

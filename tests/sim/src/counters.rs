@@ -39,6 +39,13 @@ counters! {
     Order = "orders",
     /// An entry of several trades was applied for the first time.
     SharedEntry = "entries of several trades",
+    RejectedBasket = "baskets rejected",
+    ConfirmedHold = "holds confirmed",
+    CancelledHold = "holds cancelled",
+    ExpiredHold = "holds expired",
+    Sweep = "sweeps of holds",
+    Return = "returns",
+    WrongClock = "leaders with a wrong wall clock",
     /// A replica got the votes.
     Election = "elections",
     /// A replica took the whole state from another one.

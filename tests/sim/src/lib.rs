@@ -7,7 +7,7 @@
 //!
 //! | service | simulation |
 //! |---|---|
-//! | `order-raft/src`: `node/mod.rs`, `proposer/task.rs`, `catalog_sync/{task,gate}.rs` | `replica.rs` |
+//! | `order-raft/src`: `node/{mod,background}.rs`, `proposer/task.rs`, `catalog_sync/{task,gate}.rs` | `replica.rs` |
 //! | the state database and its snapshots | `state.rs` |
 //! | `catalog/src`: `catalog/`, `lease.rs` | `catalog.rs` |
 //! | `frontend/src`: `lookup/{mod,link}.rs`, `leader_client/task.rs` | `frontend.rs` |

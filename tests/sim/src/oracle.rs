@@ -1,4 +1,4 @@
-//! Checks every response against the entries as first applied and against what clients have seen.
+//! Checks every entry against the model, and every response against the entries and against what clients have seen.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,12 +6,15 @@ use std::{
 };
 
 use bazaar_domain::{
-    self, CommitStatus, ErrorKind, IdempotencyKey, Order, Outcome, Side, Stock, StockName, Trade,
+    self, CommitStatus, ErrorKind, IdempotencyKey, Operation, Order, Outcome, StockName,
+    basket::BasketState,
     order::{Decision, StoredOutcome},
     query::{OrderByNumber, OrdersAfter, OutcomeByKey, Page, Query, QueryResult, StocksFrom, TypedQuery},
 };
+use bazaar_reference::Model;
 
 use crate::{
+    counters::{Counter, Counters},
     message::Reply,
     plan::{Action, Op},
     raft::Position,
@@ -33,15 +36,10 @@ pub struct Before {
 #[derive(Debug, Default)]
 pub struct Oracle {
     notes: BTreeMap<u64, AppliedEntry>,
-    /// The versions of each stock that a client may see: those at the end of an entry.
-    stocks: BTreeMap<(StockName, u64), Stock>,
+    /// The versions of each stock that a client may see: those at the end of an entry. With quantity and log index.
+    stocks: BTreeMap<(StockName, u64), (u64, u64)>,
     outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
-    /// The key of each order.
-    orders: BTreeMap<u64, IdempotencyKey>,
-    /// The quantities that follow from the trades so far.
-    quantities: BTreeMap<StockName, u64>,
-    /// All trades that clients send, by key.
-    trades: BTreeMap<IdempotencyKey, Vec<Trade>>,
+    model: Model,
     shown: BTreeMap<StockName, u64>,
     orders_shown: u64,
     known_keys: BTreeSet<IdempotencyKey>,
@@ -54,23 +52,12 @@ fn violated(text: String) -> Verdict {
 }
 
 impl Oracle {
-    /// Starts with these stocks, and the operations that clients will send.
-    pub fn new<'a>(stocks: AppliedEntry, ops: impl Iterator<Item = &'a Op>) -> Self {
-        let mut oracle = Self::default();
-        for stock in &stocks.stocks {
-            oracle.stocks.insert((stock.name, stock.version), *stock);
-            oracle.quantities.insert(stock.name, stock.quantity);
-            oracle.shown.insert(stock.name, stock.version);
-        }
-        oracle.notes.insert(stocks.position.index, stocks);
-        ops.for_each(|op| oracle.expect(op));
+    /// Starts with the entry that lists the stocks.
+    pub fn new(stocks: AppliedEntry) -> Self {
+        let (mut oracle, index) = (Self::default(), stocks.position.index);
+        oracle.applied(stocks).expect("listings match the model");
+        oracle.show_entry(index);
         oracle
-    }
-
-    pub fn expect(&mut self, op: &Op) {
-        if let Action::Trade(trade) = &op.action {
-            self.trades.entry(trade.key.clone()).or_default().push(trade.clone());
-        }
     }
 
     /// Records an entry when the first replica applies it. Every other replica must get the same result.
@@ -85,50 +72,38 @@ impl Oracle {
                 ))
             };
         }
-        let before = self.notes.values().next_back().map_or(0, |last| last.orders);
-        let mut numbers = Vec::new();
+        let index = note.position.index;
         for (key, stored) in &note.outcomes {
             if let Some(known) = self.outcomes.insert(key.clone(), stored.clone()) {
                 return violated(format!("key {} got a second outcome: {known:?}, then {stored:?}", key.as_str()));
             }
-            if let Outcome::Accepted { number, .. } = stored.outcome {
-                numbers.push(number);
-                self.orders.insert(number, key.clone());
-                self.count(key, stored);
-            }
         }
-        numbers.sort_unstable();
-        if !numbers.iter().copied().eq(before + 1..=note.orders) {
-            return violated(format!("orders {numbers:?} follow order {before}, and there are {}", note.orders));
+        let expected = note.command.as_ref().map(|command| self.model.apply(index, command)).unwrap_or_default();
+        if note.decisions != expected.decisions {
+            return violated(format!(
+                "entry {index} was decided as {:?}, expected {:?}",
+                note.decisions, expected.decisions
+            ));
         }
-        for stock in &note.stocks {
-            if self.quantities.get(&stock.name) != Some(&stock.quantity) {
-                return violated(format!(
-                    "{stock:?} does not match the quantity from its trades: {:?}",
-                    self.quantities.get(&stock.name)
-                ));
-            }
-            self.stocks.insert((stock.name, stock.version), *stock);
+        if !note.stocks.iter().eq(expected.changes.iter().map(|change| &change.stock)) {
+            return violated(format!(
+                "entry {index} left the stocks {:?}, expected {:?}",
+                note.stocks, expected.changes
+            ));
         }
-        self.notes.insert(note.position.index, note);
+        if (note.orders, note.digest) != (self.model.orders.len() as u64, self.model.digest()) {
+            return violated(format!("the orders after entry {index} differ from those of the model"));
+        }
+        self.stocks.extend(note.stocks.iter().map(|stock| ((stock.name, stock.version), (stock.quantity, index))));
+        self.notes.insert(index, note);
         Ok(())
-    }
-
-    fn count(&mut self, key: &IdempotencyKey, stored: &StoredOutcome) {
-        let sent = self.trades.get(key).into_iter().flatten();
-        let Some(trade) = sent.into_iter().find(|trade| trade.fingerprint() == stored.fingerprint) else { return };
-        let quantity = self.quantities.entry(trade.name).or_default();
-        *quantity = match trade.side {
-            Side::Buy => quantity.wrapping_sub(trade.quantity.get()),
-            Side::Sell => quantity.wrapping_add(trade.quantity.get()),
-        };
     }
 
     /// What clients have seen before an operation begins.
     pub fn before(&self, action: &Action) -> Before {
         match action {
             Action::Lookup { stock } => Before { version: self.shown[stock], ..Before::default() },
-            Action::Trade(_) => Before::default(),
+            Action::Write(_) => Before::default(),
             Action::Read(Query::Stocks(StocksFrom { from: Bound::Included(stock), .. })) => {
                 Before { version: self.shown.get(stock).copied().unwrap_or_default(), ..Before::default() }
             }
@@ -147,27 +122,27 @@ impl Oracle {
                 let Some(view) = view else { return Err(Violation(format!("{stock} is reported as not listed"))) };
                 self.show_stock(*stock, before, view.version, view.quantity).map(|()| None)
             }
-            (Action::Trade(trade), Reply::Decided(decision)) => self.decided(trade, decision.clone()),
+            (Action::Write(operation), Reply::Decided(decision)) => self.decided(operation, decision.clone()),
             (Action::Read(read), Reply::Read(answer)) => self.read(read, before, answer).map(|()| None),
             (action, reply) => unreachable!("{reply:?} is no answer to {action}"),
         }
     }
 
-    fn decided(&mut self, trade: &Trade, decision: Decision) -> Result<Option<Position>, Violation> {
-        let Some(stored) = self.outcomes.get(&trade.key).cloned() else {
-            return Err(Violation(format!("{decision:?} under {}, which no replica has applied", trade.key.as_str())));
+    fn decided(&mut self, operation: &Operation, decision: Decision) -> Result<Option<Position>, Violation> {
+        let Some(stored) = self.outcomes.get(operation.key()).cloned() else {
+            return Err(Violation(format!(
+                "{decision:?} under {}, which no replica has applied",
+                operation.key().as_str()
+            )));
         };
-        let is_same = stored.fingerprint == trade.fingerprint();
+        let is_same = stored.fingerprint == operation.fingerprint();
         let is_true =
             if is_same { decision.outcome() == Some(stored.outcome.clone()) } else { decision == Decision::KeyReused };
         if !is_true {
-            return Err(Violation(format!("{decision:?} under {}, which has {stored:?}", trade.key.as_str())));
+            return Err(Violation(format!("{decision:?} under {}, which has {stored:?}", operation.key().as_str())));
         }
-        self.known_keys.insert(trade.key.clone());
-        if let (true, Outcome::Accepted { number, stock_version }) = (is_same, stored.outcome) {
-            self.show_version(trade.name, stock_version);
-            self.orders_shown = self.orders_shown.max(number);
-        }
+        self.known_keys.insert(operation.key().clone());
+        self.show_entry(stored.log_index);
         Ok(self.notes.get(&stored.log_index).map(|note| note.position))
     }
 
@@ -179,10 +154,10 @@ impl Oracle {
                 before.version
             ));
         }
-        if self.stocks.get(&(stock, version)).is_none_or(|actual| actual.quantity != quantity) {
+        let Some(&(_, index)) = self.stocks.get(&(stock, version)).filter(|(actual, _)| *actual == quantity) else {
             return violated(format!("{stock} never had the quantity {quantity} at version {version}"));
-        }
-        self.show_version(stock, version);
+        };
+        self.show_entry(index);
         Ok(())
     }
 
@@ -190,7 +165,7 @@ impl Oracle {
         let corrupt = |error: bazaar_domain::ApiError| Violation(error.message);
         match read {
             Query::Find(_) | Query::Basket(_) | Query::Holds(_) | Query::Positions(_) | Query::Changed(_) => {
-                unreachable!("no test sends these")
+                unreachable!("no simulated client sends {read:?}")
             }
             Query::Stocks(query) => {
                 let stocks = query.decode_output(answer).map_err(corrupt)?.items;
@@ -250,17 +225,21 @@ impl Oracle {
 
     /// Checks that an order was really made. No later answer may be older.
     fn show_order(&mut self, order: &Order) -> Verdict {
-        if self.orders.get(&order.number) != Some(&order.key) {
+        if !self.model.orders.contains(order) {
             return violated(format!("this order was never made: {order:?}"));
         }
-        self.show_version(order.name, order.stock_version);
-        self.orders_shown = self.orders_shown.max(order.number);
+        self.show_entry(order.log_index);
         Ok(())
     }
 
-    fn show_version(&mut self, stock: StockName, version: u64) {
-        let shown = self.shown.entry(stock).or_default();
-        *shown = (*shown).max(version);
+    /// After a client has seen a part of an entry, all clients must see all of it. Otherwise they could see half a basket.
+    fn show_entry(&mut self, index: u64) {
+        let note = &self.notes[&index];
+        self.orders_shown = self.orders_shown.max(note.orders);
+        for stock in &note.stocks {
+            let shown = self.shown.entry(stock.name).or_default();
+            *shown = (*shown).max(stock.version);
+        }
     }
 
     /// After the run, checks that no trade was applied whose clients were all told that it was not.
@@ -270,7 +249,7 @@ impl Oracle {
                 if error.outcome == Some(CommitStatus::NotApplied) && error.kind != ErrorKind::OutcomeUnknown)
         };
         for key in self.outcomes.keys() {
-            let of_key = |op: &Op| matches!(&op.action, Action::Trade(trade) if trade.key == *key);
+            let of_key = |op: &Op| matches!(&op.action, Action::Write(operation) if operation.key() == key);
             let mut replies_to_key =
                 ops.iter().zip(replies).filter(|(op, _)| of_key(op)).map(|(_, reply)| reply).peekable();
             if replies_to_key.peek().is_some() && replies_to_key.all(is_refused) {
@@ -284,11 +263,26 @@ impl Oracle {
         self.stocks.range((stock, 0)..=(stock, u64::MAX)).next_back().map_or(0, |((_, version), _)| *version)
     }
 
-    pub fn shared_entries(&self) -> u64 {
-        self.notes.values().filter(|note| note.position.index > 1 && note.outcomes.len() > 1).count() as u64
+    pub fn have_holds_ended(&self) -> bool {
+        self.model.holds().next().is_none()
     }
 
-    pub fn orders(&self) -> u64 {
-        self.orders.len() as u64
+    /// Counts what the applied entries have done.
+    pub fn count(&self, counters: &mut Counters) {
+        let Model { orders, baskets, .. } = &self.model;
+        let holds = |state| baskets.iter().filter(|basket| basket.expires.is_some() && basket.state == state).count();
+        let rejected = self.outcomes.values().filter(|stored| matches!(stored.outcome, Outcome::BasketRejected(_)));
+        let shared = self.notes.values().filter(|note| note.position.index > 1 && note.outcomes.len() > 1);
+        for (counter, times) in [
+            (Counter::Order, orders.len()),
+            (Counter::SharedEntry, shared.count()),
+            (Counter::RejectedBasket, rejected.count()),
+            (Counter::ConfirmedHold, holds(BasketState::Confirmed)),
+            (Counter::CancelledHold, holds(BasketState::Cancelled)),
+            (Counter::ExpiredHold, holds(BasketState::Expired)),
+            (Counter::Return, orders.iter().filter(|order| order.returns.is_some()).count()),
+        ] {
+            counters.add(counter, times as u64);
+        }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use bazaar_domain::{Cents, IdempotencyKey, Listing, ListingChange, Quantity, Side, StockName, Trade, query::Query};
+use bazaar_domain::{
+    Cents, IdempotencyKey, Listing, ListingChange, Operation, Quantity, Sellers, Side, StockName, Trade, query::Query,
+};
 
 use crate::{
     clock::{MILLI, Micros, SECOND},
@@ -13,6 +15,8 @@ use crate::{
 pub const FRONTENDS: usize = 2;
 /// Stocks that are traded.
 pub(crate) const STOCKS: [&str; 3] = ["A", "B", "C"];
+/// Only baskets trade this stock. Only owners can sell it, and an account can have few units.
+pub(crate) const TICKET: &str = "T";
 /// Initial quantity of each stock: few, so that some buys are rejected.
 const LISTED: u64 = 40;
 /// All processes, ordered by `Process::index`.
@@ -31,7 +35,7 @@ pub type OpId = usize;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     Lookup { stock: StockName },
-    Trade(Trade),
+    Write(Operation),
     Read(Query),
 }
 
@@ -91,6 +95,8 @@ pub enum FaultKind {
     Split,
     /// All replicas and the catalog crash at once.
     PowerCut,
+    /// The time that the leader writes into its entries is wrong by this much.
+    WrongClock { seconds: i64 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -167,7 +173,9 @@ pub(crate) fn listings() -> Vec<Listing> {
         name: name(text),
         change: change(stock),
     };
-    STOCKS.iter().enumerate().map(listing).collect()
+    let rules = ListingChange::list(Cents::new(100).expect("a small price"), LISTED, None, Sellers::Owners, Some(4));
+    let ticket = Listing { key: key("list-ticket"), name: name(TICKET), change: rules };
+    STOCKS.iter().enumerate().map(listing).chain([ticket]).collect()
 }
 
 pub(crate) fn stocks() -> impl Iterator<Item = StockName> {
@@ -215,16 +223,7 @@ impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lookup { stock } => write!(f, "look up {stock}"),
-            Self::Trade(trade) => {
-                write!(
-                    f,
-                    "{} {} {} with key {}",
-                    trade.side.as_str(),
-                    trade.quantity.get(),
-                    trade.name,
-                    trade.key.as_str()
-                )
-            }
+            Self::Write(operation) => write!(f, "{operation} with key {}", operation.key()),
             Self::Read(read) => write!(f, "read {read:?}"),
         }
     }
@@ -253,6 +252,7 @@ impl fmt::Display for FaultKind {
             Self::HoldLeaseRequests(from) => write!(f, "the lease requests of {from} are held back"),
             Self::Repeat(from, to) => write!(f, "messages from {from} to {to} arrive twice"),
             Self::Split => f.write_str("the other replicas are cut off from the leader and the catalog"),
+            Self::WrongClock { seconds } => write!(f, "the leader's wall clock is wrong by {seconds} s"),
             Self::PowerCut => f.write_str("all replicas and the catalog lose power"),
         }
     }

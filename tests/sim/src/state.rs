@@ -11,6 +11,7 @@ use bazaar_domain::{
 };
 use bazaar_order_raft::state_machine::{
     apply::{AppliedState, Applier, Store, StoreFault, Totals},
+    holds::Holds,
     recent::{RecentEntries, RecentEntry},
 };
 
@@ -57,6 +58,8 @@ impl Store for MemoryStore {
 #[derive(Debug, Clone, PartialEq)]
 pub struct AppliedEntry {
     pub position: Position,
+    pub command: Option<Rc<Command>>,
+    pub decisions: Vec<Decision>,
     /// The digest over all orders afterwards.
     pub digest: Digest,
     /// The number of the last order afterwards.
@@ -71,7 +74,8 @@ impl Applied {
     pub fn with_stocks(listings: Vec<Listing>) -> (Self, AppliedEntry) {
         let mut state = Self::default();
         let position = Position { term: 0, index: 1 };
-        let (_, note) = state.apply(position, Some(&Command::new(listings)), &mut RecentEntries::starting_at(0));
+        let (_, note) =
+            state.apply(position, Some(&Rc::new(Command::new(listings))), &mut RecentEntries::starting_at(0));
         (state, note)
     }
 
@@ -79,14 +83,20 @@ impl Applied {
     pub fn apply(
         &mut self,
         position: Position,
-        command: Option<&Command>,
+        command: Option<&Rc<Command>>,
         recent: &mut RecentEntries,
     ) -> (Vec<Decision>, AppliedEntry) {
         assert_eq!(position.index, self.last.index + 1, "entries are applied in order");
         self.last = position;
-        let mut note =
-            AppliedEntry { position, digest: Digest::default(), orders: 0, outcomes: Vec::new(), stocks: Vec::new() };
-        let mut decisions = Vec::new();
+        let mut note = AppliedEntry {
+            position,
+            command: command.cloned(),
+            decisions: Vec::new(),
+            digest: Digest::default(),
+            orders: 0,
+            outcomes: Vec::new(),
+            stocks: Vec::new(),
+        };
         let mut published = Vec::new();
         if let Some(command) = command {
             let mut applier = Applier::new(&mut self.state, &self.store);
@@ -97,13 +107,13 @@ impl Applied {
             self.store.orders.extend(changes.orders.into_iter().map(|(_, record)| Rc::from(record)));
             self.store.outcomes.extend(changes.outcomes);
             self.store.rows.extend(changes.rows);
-            decisions = applied.decisions;
+            note.decisions = applied.decisions;
             published.push(RecentEntry { index: position.index, changed: applied.changed, context: None });
         }
         recent.extend(published, position.index);
         note.digest = self.state.totals.digest;
         note.orders = self.state.totals.orders;
-        (decisions, note)
+        (note.decisions.clone(), note)
     }
 
     /// Number of the last order, and the digest over all.
@@ -141,6 +151,10 @@ impl Applied {
 
     fn order(&self, number: u64) -> Option<Order> {
         self.store.order(number).expect("a store in memory does not fail")
+    }
+
+    pub fn holds(&self) -> &Holds {
+        &self.state.holds
     }
 
     pub fn inventory(&self) -> InventorySnapshot {

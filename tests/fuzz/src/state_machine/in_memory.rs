@@ -150,6 +150,10 @@ impl Replica for InMemory {
         Some(range.changes)
     }
 
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
+        self.rows.read(ROWS, key)
+    }
+
     fn rows(&self) -> Vec<Row> {
         self.rows.0.iter().map(|((_, key), record)| (key.clone(), record.clone())).collect()
     }

@@ -2,8 +2,8 @@
 //! in larger batches, restarts, and installs snapshots.
 
 mod in_memory;
-mod model;
 mod plan;
+mod shop;
 mod stored;
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use arbitrary::Unstructured;
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange,
-    inventory::StockRecord,
+    inventory::{AccountPosition, StockRecord},
     order::{Decision, StoredOutcome},
     records::digest::Digest,
 };
@@ -19,13 +19,15 @@ use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     state_machine::{
         apply::{DIGEST_EVERY_ORDERS, Totals},
+        rows,
         store::Row,
     },
 };
+use bazaar_reference::{Expected, Model};
+use serde::de::DeserializeOwned;
 
 use self::{
     in_memory::InMemory,
-    model::{Expected, Model},
     plan::{Payload, Plan, Role, Step},
     stored::Stored,
 };
@@ -52,26 +54,30 @@ trait Replica {
     fn published(&self, after: u64) -> Option<Vec<StockChange>>;
     /// All stored records.
     fn rows(&self) -> Vec<Row>;
+    /// The record under one of the keys of [`rows`].
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T>;
+    /// Compares the results of queries with the model, if the replica has the real code for them.
+    fn compare_queries(&self, _model: &Model) {}
 }
 
 /// Tests the real apply with rows in memory. Returns whether there were any trades.
 pub(crate) fn state_machine(bytes: &[u8]) -> bool {
-    run::<InMemory>(bytes)
+    !run::<InMemory>(bytes).orders.is_empty()
 }
 
 /// The same with the real database, which is much slower.
 pub(crate) fn state_database(bytes: &[u8]) -> bool {
-    run::<Stored>(bytes)
+    !run::<Stored>(bytes).orders.is_empty()
 }
 
-fn run<R: Replica>(bytes: &[u8]) -> bool {
-    let Ok(plan) = Plan::read(&mut Unstructured::new(bytes)) else { return false };
+fn run<R: Replica>(bytes: &[u8]) -> Model {
+    let Ok(plan) = Plan::read(&mut Unstructured::new(bytes)) else { return Model::default() };
     let mut pair = Pair::<R>::new();
     for step in &plan.steps {
         pair.step(step);
     }
     pair.end();
-    !pair.model.orders.is_empty()
+    pair.model
 }
 
 struct Logged {
@@ -117,8 +123,11 @@ impl<R: Replica> Pair<R> {
     }
 
     fn entry(&mut self, payload: Payload) {
+        let expected = match &payload {
+            Payload::Command(command) => self.model.apply(self.log.len() as u64, command),
+            Payload::Blank | Payload::Members => Expected::default(),
+        };
         let entry = plan::entry(self.log.len(), payload);
-        let expected = self.model.apply(&entry);
         let logged = Logged { entry, expected };
         apply(&mut self.leader, std::slice::from_ref(&logged));
         self.log.push(logged);
@@ -143,7 +152,7 @@ impl<R: Replica> Pair<R> {
 
     /// Compares the state in memory with the model.
     fn compare(&self, replica: &R) {
-        assert_eq!(replica.totals(), self.model.totals());
+        assert_eq!(replica.totals(), Totals { orders: self.model.orders.len() as u64, digest: self.model.digest() });
         assert_eq!(replica.inventory(), self.model.inventory());
     }
 
@@ -155,6 +164,22 @@ impl<R: Replica> Pair<R> {
         self.follower.restart();
         self.compare(&self.follower);
         assert_eq!(self.follower.orders(), self.model.orders);
+        for basket in &self.model.baskets {
+            assert_eq!(self.follower.row(&rows::numbered(rows::BASKET, basket.id)), Some(basket.clone()));
+        }
+        for StockRecord { stock, .. } in self.model.inventory() {
+            for account in shop::accounts() {
+                let position =
+                    Some(self.model.position(&account, stock.name)).filter(|it| *it != AccountPosition::default());
+                assert_eq!(
+                    self.follower.row(&rows::position(&account, &stock.name)),
+                    position,
+                    "{account}, {}",
+                    stock.name
+                );
+            }
+        }
+        self.follower.compare_queries(&self.model);
         let stored = usize::try_from(DIGEST_EVERY_ORDERS).expect("small");
         for number in [0, 1, stored - 1, stored, stored + 1, self.model.orders.len(), self.model.orders.len() + 1] {
             assert_eq!(self.follower.digest_at(number as u64), self.model.digest_at(number), "at {number}");
@@ -183,4 +208,37 @@ fn apply<R: Replica>(replica: &mut R, log: &[Logged]) {
     let after: BTreeMap<_, _> = all.iter().map(|change| (change.stock.name, change.stock)).collect();
     let expected = after.into_iter().map(|(name, stock)| StockChange { previous_version: before[&name], stock });
     assert_eq!(published, expected.collect::<Vec<_>>(), "published from {}", first.log_id.index);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::HashSet, mem::discriminant};
+
+    use bazaar_domain::Outcome;
+
+    use super::*;
+
+    const RUNS: u32 = 100;
+    /// All but those for too many stocks and too many holds.
+    const KINDS_OF_REJECTIONS: usize = 19;
+
+    #[test]
+    fn generated_runs_match_the_model_and_reach_every_rejection() {
+        let (mut rejections, mut states, mut returns) = (HashSet::new(), HashSet::new(), 0);
+        for seed in 0..RUNS {
+            // The test runner prints this only if the check panics.
+            println!("seed {seed}");
+            let model = run::<InMemory>(&plan::shop_seed(seed));
+            for (_, stored) in model.outcomes() {
+                if let Outcome::Rejected(rejection) = stored.outcome {
+                    rejections.insert(discriminant(&rejection));
+                }
+            }
+            let holds = model.baskets.iter().filter(|basket| basket.expires.is_some());
+            states.extend(holds.map(|hold| discriminant(&hold.state)));
+            returns += model.orders.iter().filter(|order| order.returns.is_some()).count();
+        }
+        assert_eq!((rejections.len(), states.len()), (KINDS_OF_REJECTIONS, 4), "{rejections:?}, {states:?}");
+        assert!(returns >= RUNS as usize, "only {returns} returns were accepted");
+    }
 }

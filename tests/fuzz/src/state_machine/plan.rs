@@ -9,6 +9,7 @@ use bazaar_domain::{
 use bazaar_order_raft::raft::types::{Entry, LogCommand};
 use openraft::EntryPayload;
 
+use super::shop::Shop;
 use crate::{log_id, members};
 
 const STEPS_MAX: usize = 64;
@@ -19,6 +20,8 @@ const LARGE_COMMAND_TRADES: usize = 400;
 const LARGE_COMMANDS_MAX: usize = 3;
 /// Large commands are slow, so only runs that begin with this byte have them.
 const LARGE_COMMANDS_BYTE: u8 = 255;
+/// Runs that begin with this byte get their commands from [`Shop`].
+const SHOP_BYTE: u8 = 251;
 /// Keys of small commands.
 const KEYS: usize = 24;
 const NAMES: [&str; 4] = ["A", "B", "A.B_C-1234567890123456789012345", "NONE"];
@@ -56,7 +59,8 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn read(u: &mut Unstructured<'_>) -> Result<Self> {
         let (mut steps, mut large) = (Vec::new(), 0);
-        let large_max = if u.arbitrary::<u8>()? == LARGE_COMMANDS_BYTE { LARGE_COMMANDS_MAX } else { 0 };
+        let (kind, mut shop) = (u.arbitrary::<u8>()?, Shop::default());
+        let large_max = if kind == LARGE_COMMANDS_BYTE { LARGE_COMMANDS_MAX } else { 0 };
         while !u.is_empty() && steps.len() < STEPS_MAX {
             let step = match u.int_in_range(0..=15)? {
                 0 => Step::Build,
@@ -66,6 +70,7 @@ impl Plan {
                 4 | 5 => Step::Follow(u.int_in_range(1..=8)?),
                 6 => Step::Entry(Payload::Blank),
                 7 => Step::Entry(Payload::Members),
+                _ if kind == SHOP_BYTE => Step::Entry(Payload::Command(shop.command(u)?)),
                 8 if large < large_max => {
                     large += 1;
                     Step::Entry(Payload::Command(large_command(large, stock(u)?)))
@@ -177,5 +182,12 @@ pub(crate) fn command_seeds() -> Vec<Vec<u8>> {
         &[&[0], &list, &sell, &remove, &[3], &list_again, &buy],
     ];
     let every_byte = [&[0][..], &list, &buy, &(0..=255).collect::<Vec<_>>()].concat();
-    runs.iter().map(|steps| steps.concat()).chain([every_byte]).collect()
+    runs.iter().map(|steps| steps.concat()).chain([every_byte, shop_seed(0)]).collect()
+}
+
+/// Pseudorandom bytes for a run with baskets.
+pub(super) fn shop_seed(seed: u32) -> Vec<u8> {
+    let mut bytes = vec![SHOP_BYTE; 1_000];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut bytes[1..]);
+    bytes
 }

@@ -4,18 +4,25 @@ use std::{fs, path::Path, sync::Arc};
 
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange,
-    inventory::StockRecord,
+    inventory::{AccountPosition, StockRecord},
     order::{Decision, StoredOutcome},
+    query::{FindOrders, OpenHolds, PositionsOf, TypedQuery},
     records::digest::Digest,
 };
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     snapshot_dir::SnapshotDir,
-    state_machine::{State, apply::Totals, store::Row},
+    state_machine::{
+        State,
+        apply::{Store, Totals},
+        store::Row,
+    },
 };
+use bazaar_reference::Model;
+use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-use super::Replica;
+use super::{Replica, shop};
 
 pub(super) struct Stored {
     folder: TempDir,
@@ -26,6 +33,25 @@ pub(super) struct Stored {
 impl Stored {
     fn state(&self) -> &State {
         self.state.as_ref().expect("open, except during a restart")
+    }
+
+    fn query<Q: TypedQuery>(&self, query: &Q) -> Q::Output {
+        let (result, _) = self.state().read(&query.clone().into()).expect("the database works");
+        query.decode_output(&result).expect("a result can be decoded")
+    }
+
+    /// Follows the pages of a search to their end.
+    fn find_all(&self, mut query: FindOrders) -> Vec<Order> {
+        let mut orders = Vec::new();
+        loop {
+            let found = self.query(&query).expect("the index is not far behind");
+            orders.extend(found.orders);
+            match found.next {
+                Some(next) if query.newest_first => query.before = next,
+                Some(next) => query.after = next,
+                None => return orders,
+            }
+        }
     }
 
     fn open(&mut self) {
@@ -56,6 +82,7 @@ impl Replica for Stored {
 
     fn apply(&mut self, entries: &[&Entry]) -> Vec<Vec<Decision>> {
         let applied = self.state().apply(entries).expect("the database works");
+        self.state().extend_index().expect("the database works");
         applied.into_iter().map(|applied| applied.decisions).collect()
     }
 
@@ -109,6 +136,37 @@ impl Replica for Stored {
     fn published(&self, after: u64) -> Option<Vec<StockChange>> {
         let range = self.state().recent_after(after, usize::MAX)?;
         Some(range.changes)
+    }
+
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
+        self.state().flush_db().expect("the database works").row(key).expect("the database works")
+    }
+
+    fn compare_queries(&self, model: &Model) {
+        let names: Vec<_> = model.inventory().iter().map(|record| record.stock.name).collect();
+        for account in shop::accounts() {
+            let positions = names.iter().map(|name| (*name, model.position(&account, *name)));
+            let positions: Vec<_> = positions.filter(|(_, position)| *position != AccountPosition::default()).collect();
+            assert_eq!(self.query(&PositionsOf { account, after: None, limit: names.len() }).items, positions);
+        }
+        for account in shop::accounts().map(Some).into_iter().chain([None]) {
+            let holds: Vec<_> =
+                model.holds().filter(|hold| account.is_none() || hold.account == account).cloned().collect();
+            assert_eq!(self.query(&OpenHolds { account: account.clone(), after: 0, limit: 1_000 }).items, holds);
+            for name in names.iter().copied().map(Some).chain([None]) {
+                let orders = model.orders.iter().filter(|order| account.is_none() || order.account == account);
+                let mut orders: Vec<_> =
+                    orders.filter(|order| name.is_none_or(|name| name == order.name)).cloned().collect();
+                for newest_first in [false, true] {
+                    let (account, limit) = (account.clone(), 1 + orders.len() / 4);
+                    assert_eq!(
+                        self.find_all(FindOrders { name, account, after: 0, before: u64::MAX, newest_first, limit }),
+                        orders
+                    );
+                    orders.reverse();
+                }
+            }
+        }
     }
 
     fn rows(&self) -> Vec<Row> {

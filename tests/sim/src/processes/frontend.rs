@@ -104,7 +104,9 @@ impl Frontend {
     pub fn asked(&mut self, op: OpId, action: &Action, now: MonotonicTime, out: &mut Effects) {
         let event = match action {
             Action::Lookup { stock } => return self.start_lookup(op, *stock, Sharing::default(), now, out),
-            Action::Trade(trade) => Event::Operations(Input::Arrived(vec![(op as WorkId, vec![trade.clone().into()])])),
+            Action::Write(operation) => {
+                Event::Operations(Input::Arrived(vec![(op as WorkId, vec![operation.clone()])]))
+            }
             Action::Read(read) => Event::Queries(Input::Arrived(vec![(op as WorkId, vec![read.clone()])])),
         };
         self.gateway(event, now, out);

@@ -26,7 +26,7 @@ use bazaar_service::CallError;
 use rand::{RngExt, rngs::SmallRng};
 
 use crate::{
-    clock::Micros,
+    clock::{Micros, WallClock},
     counters::{Counter, Counters},
     message::{CallId, CallIds, Effects, Message, Process, Request, Response, Timer},
     processes::slot::StartContext,
@@ -38,6 +38,7 @@ use crate::{
 const QUORUM_ACK_AGE_MAX_MS: u64 = 600;
 /// How long an order read may take at the leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
+const SWEEP_EVERY: Duration = Duration::from_millis(100);
 /// Committed entries are applied within this time, in microseconds.
 const APPLY_MICROS_MAX: u64 = 400;
 /// Few, so that short runs purge the log and send snapshots.
@@ -117,6 +118,8 @@ pub struct Replica {
     calls: CallIds,
     publish_timeout: Duration,
     sync_max: Micros,
+    pub wall_clock: WallClock,
+    next_sweep: MonotonicTime,
 }
 
 impl Replica {
@@ -146,6 +149,8 @@ impl Replica {
             calls: CallIds::of(Process::Replica(own), incarnation),
             publish_timeout: leases.granted(leases.ttl()) * 3,
             sync_max,
+            wall_clock: WallClock::RIGHT,
+            next_sweep: now,
         }
     }
 
@@ -169,7 +174,7 @@ impl Replica {
         for next in state.last.index + 1..=index {
             let entry = self.raft.entry(next);
             let position = Position { term: entry.term, index: next };
-            state.apply(position, entry.command.as_deref(), &mut RecentEntries::starting_at(next - 1));
+            state.apply(position, entry.command.as_ref(), &mut RecentEntries::starting_at(next - 1));
         }
         state
     }
@@ -330,9 +335,9 @@ impl Replica {
     fn submit(&mut self, submission: Submission, now: MonotonicTime, out: &mut Effects) {
         let request = self.next_request;
         self.next_request += 1;
-        let items = submission.trades.len();
+        let (operations, items) = (submission.trades.len(), submission.trades.iter().map(Operation::weight).sum());
         self.submissions.insert(request, submission);
-        self.proposer(ProposerEvent::Submit { request, operations: items, items }, now, out);
+        self.proposer(ProposerEvent::Submit { request, operations, items }, now, out);
     }
 
     fn proposer(&mut self, event: ProposerEvent, now: MonotonicTime, out: &mut Effects) {
@@ -342,7 +347,7 @@ impl Replica {
                     let trades =
                         |request| std::mem::take(&mut self.submissions.get_mut(request).expect("it waits").trades);
                     let command = Command::new(requests.iter().flat_map(trades).collect());
-                    self.propose(proposal, command, now, out);
+                    self.propose(proposal, Command { time: Some(self.wall_clock.read(now)), ..command }, now, out);
                 }
                 ProposerEffect::Answer { request, index, decisions } => {
                     let submission = self.submissions.remove(&request).expect("each request is answered once");
@@ -421,7 +426,7 @@ impl Replica {
             let entry = self.raft.entry(index);
             let position = Position { term: entry.term, index };
             let command = entry.command.clone();
-            let (decisions, note) = self.state.apply(position, command.as_deref(), &mut self.recent);
+            let (decisions, note) = self.state.apply(position, command.as_ref(), &mut self.recent);
             out.applied(note);
             if let Some((_, proposal)) = self.proposals.remove(&index).filter(|(term, _)| *term == position.term) {
                 self.proposer(ProposerEvent::Applied { proposal, index, decisions }, now, out);
@@ -486,6 +491,7 @@ impl Replica {
     /// Runs after every event: starts syncs, applies entries, answers requests and sets the next timer.
     fn settle(&mut self, mut outgoing: Vec<Outgoing>, now: MonotonicTime, out: &mut Effects) {
         self.follow_term(now, out);
+        self.sweep_holds(now, &mut outgoing, out);
         if self.raft.begins_sync() {
             out.wake_within(self.sync_max, Timer::Synced);
         }
@@ -503,6 +509,19 @@ impl Replica {
         let wake = [Some(self.raft.wake_at()), gate].into_iter().flatten().min();
         if let Some(at) = wake {
             out.wake(at, Timer::Tick);
+        }
+    }
+
+    /// Needs no timer, because heartbeats wake a leader.
+    fn sweep_holds(&mut self, now: MonotonicTime, outgoing: &mut Vec<Outgoing>, out: &mut Effects) {
+        if now < self.next_sweep {
+            return;
+        }
+        self.next_sweep = now.plus(SWEEP_EVERY);
+        let time = self.wall_clock.read(now);
+        if self.state.holds().next_expired(time).is_some() && self.is_ready(now) {
+            out.count(Counter::Sweep);
+            self.raft.propose(Command { time: Some(time), ..Command::new(Vec::<Operation>::new()) }, now, outgoing);
         }
     }
 

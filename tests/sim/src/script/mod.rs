@@ -1,6 +1,7 @@
 //! Generates plans: network conditions, clients and faults, some random and some from `scenarios`.
 
 pub(crate) mod scenarios;
+mod shop;
 
 use std::ops::{Bound, Range};
 
@@ -56,6 +57,10 @@ impl Plan {
         }
         for _ in 0..script.rng.random_range(0..=FAULTS_MAX * times) {
             script.any_fault();
+        }
+        // The other runs spend all their operations on the races between trades and caches.
+        if seed.is_multiple_of(3) {
+            script.add_shopping();
         }
         while script.ops.len() < length.ops {
             let at = script.rng.random_range(CLIENTS_FROM..script.until);
@@ -224,7 +229,7 @@ impl Script {
             let by_key = || Action::Read(Query::Outcome(OutcomeByKey(trade.key.clone())));
             self.ask(later, if is_lookup { Action::Lookup { stock } } else { by_key() });
         }
-        self.ops.push(Op { at, frontend, action: Action::Trade(trade) });
+        self.ops.push(Op { at, frontend, action: Action::Write(trade.into()) });
     }
 
     /// One stock gets most of the traffic, so that lookups and trades meet.

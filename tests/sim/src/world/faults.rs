@@ -3,13 +3,13 @@
 use bazaar_service::CallError;
 
 use crate::{
-    clock::{MILLI, Micros, SECOND},
+    clock::{MILLI, Micros, SECOND, WallClock},
     counters::Counter,
     message::{Message, Process, Request},
     plan::{Fault, FaultKind, Network, Others, PROCESSES, Target},
     processes::{
         replica::Replica,
-        slot::{Slot, Storage},
+        slot::{Running, Slot, Storage},
     },
     raft::REPLICAS,
     world::{Event, World},
@@ -68,6 +68,14 @@ impl World<'_> {
                 self.counters.count(Counter::PowerCut);
                 for process in PROCESSES.into_iter().filter(|process| !matches!(process, Process::Frontend(_))) {
                     self.kill(process, until);
+                }
+            }
+            FaultKind::WrongClock { seconds } => {
+                let Some(leader) = self.met(Target::Leader) else { return };
+                self.counters.count(Counter::WrongClock);
+                self.trace(|| format!("{} for {millis} ms", fault.kind));
+                if let Slot { running: Ok(Running::Replica(replica)), clock, .. } = self.slot(leader) {
+                    replica.wall_clock = WallClock { wrong_by_seconds: seconds, wrong_until: clock.read(until) };
                 }
             }
             FaultKind::Split => {

@@ -124,7 +124,7 @@ impl<'a> World<'a> {
             ops: plan.ops.clone(),
             before: vec![Before::default(); plan.ops.len()],
             replies: vec![None; plan.ops.len()],
-            oracle: Oracle::new(note, plan.ops.iter()),
+            oracle: Oracle::new(note),
             counters: Counters::default(),
             // Fewer renewals than by default make runs shorter, and lapses more likely.
             leases: LeaseConfig { renew_ms: 200, ..LeaseConfig::default() },

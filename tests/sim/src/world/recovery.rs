@@ -18,6 +18,8 @@ const LEADER_WITHIN: Micros = 5 * SECOND;
 const TRADE_WITHIN: Micros = 10 * SECOND;
 /// Time limit until replicas and catalog agree.
 const AGREE_WITHIN: Micros = 5 * SECOND;
+/// Time limit until all holds have ended. In a long run, the clocks of two leaders drift three seconds apart.
+const EXPIRED_WITHIN: Micros = 10 * SECOND;
 const CHECK_INTERVAL: Micros = 50 * MILLI;
 
 impl World<'_> {
@@ -30,6 +32,7 @@ impl World<'_> {
             self.keep_catalog_down = false;
             self.start(Process::Catalog);
         }
+        self.wait_for(self.now + EXPIRED_WITHIN, "a hold is open", |world| world.oracle.have_holds_ended())?;
         self.agrees()?;
         self.frontends_show_the_newest()?;
         self.oracle.refused_trades_did_not_happen(&self.ops, &self.replies)?;
@@ -50,7 +53,7 @@ impl World<'_> {
         let until = pauses_end + TRADE_WITHIN;
         for frontend in 0..FRONTENDS {
             let stock = stocks().next().expect("there are stocks");
-            let action = Action::Trade(trade(&format!("last-{frontend}"), stock, Side::Sell, 1));
+            let action = Action::Write(trade(&format!("last-{frontend}"), stock, Side::Sell, 1).into());
             self.done(frontend, &action, until)?;
         }
         Ok(())
@@ -60,7 +63,6 @@ impl World<'_> {
     fn done(&mut self, frontend: usize, action: &Action, until: Micros) -> Result<Reply, Violation> {
         loop {
             let op = Op { at: self.now, frontend, action: action.clone() };
-            self.oracle.expect(&op);
             let id = self.ops.len();
             self.ops.push(op);
             self.before.push(Before::default());
@@ -128,8 +130,7 @@ impl World<'_> {
                 Some(Reply::Failed(_)) | None => Counter::Unanswered,
             });
         }
-        self.counters.add(Counter::Order, self.oracle.orders());
-        self.counters.add(Counter::SharedEntry, self.oracle.shared_entries());
+        self.oracle.count(&mut self.counters);
         let lapses = self.slots.iter().filter_map(Slot::frontend).map(|frontend| frontend.lapses());
         self.counters.add(Counter::Lapse, lapses.sum());
     }
