@@ -94,6 +94,24 @@ pub const MUTANTS: &[Mutant] = &[
         faults: &[Fault::Kill],
         config: "",
     },
+    Mutant {
+        name: "double-return",
+        description: "earlier returns of an order do not count",
+        faults: &[Fault::Kill],
+        config: "",
+    },
+    Mutant {
+        name: "limit-ignores-holds",
+        description: "held units do not count towards the limit of an account",
+        faults: &[Fault::Kill],
+        config: "",
+    },
+    Mutant {
+        name: "own-clock-only",
+        description: "the leader does not compare its clock with the others",
+        faults: &[Fault::ClockJump],
+        config: "",
+    },
 ];
 
 /// How a broken rule was noticed.
