@@ -2,8 +2,6 @@
 //!
 //! Invariant: for every stock, `listed + sold - bought == quantity + held`, where clients sell and buy.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -101,12 +99,18 @@ pub struct StockChange {
 impl StockChange {
     /// Combines changes that are in log order into one for each stock, sorted by name.
     pub fn merge(changes: impl IntoIterator<Item = Self>) -> Vec<Self> {
-        let mut merged = BTreeMap::new();
-        for change in changes {
+        let mut merged: Vec<Self> = changes.into_iter().collect();
+        // The sort is stable, and fast because the changes of each entry are sorted already.
+        merged.sort_by_key(|change| change.stock.name);
+        merged.dedup_by(|later, first| {
             // The first change of a stock gives the previous version, and the last one the new state.
-            merged.entry(change.stock.name).or_insert(change).stock = change.stock;
-        }
-        merged.into_values().collect()
+            let is_same = later.stock.name == first.stock.name;
+            if is_same {
+                first.stock = later.stock;
+            }
+            is_same
+        });
+        merged
     }
 }
 

@@ -1,9 +1,12 @@
 //! Applies log entries: one outcome for each key, order numbers without gaps, and a digest over all orders.
 //!
-//! The result depends only on the log. Nothing here reads a clock, draws a random number or iterates over an unordered
+//! The result depends only on the log. Nothing here reads a clock, draws a random number or uses the order of a hash
 //! map, so all replicas store the same bytes, however the entries were batched.
 
-use std::{collections::BTreeMap, fmt, iter};
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt, iter,
+};
 
 use bazaar_domain::{
     AccountId, Command, IdempotencyKey, Listing, Operation, Order, Outcome, Quantity, Rejection, Side, Stock,
@@ -11,6 +14,7 @@ use bazaar_domain::{
     inventory::{AccountPosition, Balances, StockRecord, decide_listing},
     order::{Decision, StoredOutcome},
     records::{Record, digest::Digest, v1},
+    values::NameMap,
     version::ClusterVersion,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -68,7 +72,7 @@ pub struct Totals {
 /// The part of the replicated state that is kept in memory. Orders, outcomes, baskets and positions are in the store.
 #[derive(Clone, Default)]
 pub struct AppliedState {
-    pub stocks: BTreeMap<StockName, StockRecord>,
+    pub stocks: NameMap<StockRecord>,
     pub totals: Totals,
     pub holds: Holds,
     /// The id of the newest basket.
@@ -90,9 +94,9 @@ pub struct Changes {
     pub orders: Vec<(u64, Vec<u8>)>,
     pub outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
     /// The changed stocks, each with the cluster version of its last change, which decides its layout.
-    pub stocks: BTreeMap<StockName, ClusterVersion>,
+    pub stocks: HashMap<StockName, ClusterVersion>,
     /// Records by their keys in [`rows`]. `None` deletes a row.
-    pub rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    pub rows: HashMap<Vec<u8>, Option<Vec<u8>>>,
     /// Digests to store, by order number.
     pub digests: Vec<(u64, Digest)>,
 }
@@ -115,13 +119,13 @@ pub struct Applier<'a, S> {
     index: u64,
     /// The time of the current entry.
     pub(super) time: Option<Timestamp>,
-    /// The stocks that the current entry has changed so far.
-    changed: BTreeMap<StockName, StockChange>,
+    /// The stocks that the current entry has changed so far, with their versions before it.
+    changed: HashMap<StockName, Option<u64>>,
 }
 
 impl<'a, S: Store> Applier<'a, S> {
     pub fn new(state: &'a mut AppliedState, stored: &'a S) -> Self {
-        Self { state, stored, changes: Changes::default(), index: 0, time: None, changed: BTreeMap::new() }
+        Self { state, stored, changes: Changes::default(), index: 0, time: None, changed: HashMap::new() }
     }
 
     /// Applies the command of the entry at `index`.
@@ -142,7 +146,11 @@ impl<'a, S: Store> Applier<'a, S> {
         for (operation, stored) in command.operations.iter().zip(stored) {
             decisions.push(self.decide_once(operation, stored)?);
         }
-        Ok(AppliedEntry { decisions, changed: std::mem::take(&mut self.changed).into_values().collect() })
+        let changed = sorted(&self.changed)
+            .map(|(name, &previous_version)| StockChange { previous_version, stock: self.state.stocks[name].stock })
+            .collect();
+        self.changed.clear();
+        Ok(AppliedEntry { decisions, changed })
     }
 
     /// Executes an operation unless its key is known. `stored` is what the store has under the key.
@@ -291,7 +299,7 @@ impl<'a, S: Store> Applier<'a, S> {
         assert_eq!(stock.version, previous_version.unwrap_or(0) + 1, "each change raises the version by one");
         self.changes.stocks.insert(stock.name, self.state.version);
         // The catalog needs the version from before the entry, and the stock from after it.
-        self.changed.entry(stock.name).or_insert(StockChange { previous_version, stock }).stock = stock;
+        self.changed.entry(stock.name).or_insert(previous_version);
     }
 
     /// The only way to add an order.
@@ -307,4 +315,11 @@ impl<'a, S: Store> Applier<'a, S> {
         let Order { number, stock_version, price, time, .. } = *order;
         Decision::Ordered { number, stock_version, price, time }
     }
+}
+
+/// The entries of a map in the order of their keys, which is the same on every replica, and the fastest for RocksDB.
+pub fn sorted<K: Ord, V>(map: &HashMap<K, V>) -> impl Iterator<Item = (&K, &V)> {
+    let mut entries: Vec<_> = map.iter().collect();
+    entries.sort_unstable_by_key(|(key, _)| *key);
+    entries.into_iter()
 }

@@ -4,7 +4,7 @@
 //! orders from before it existed are indexed in the same way as new ones. A row lists order numbers, and its key is
 //! the stock or the account, followed by the last of these numbers.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{collections::HashMap, ops::Range};
 
 use bazaar_domain::{
     codec,
@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use rocksdb::{Direction, IteratorMode};
 
 use super::{
-    apply::{Store, StoreFault},
+    apply::{Store, StoreFault, sorted},
     rows::INDEX,
     store::StateDb,
 };
@@ -24,7 +24,7 @@ const PROGRESS_KEY: &[u8] = &[INDEX];
 const BY_STOCK: u8 = b's';
 const BY_ACCOUNT: u8 = b'a';
 /// Orders that are indexed in one write.
-const STEP_ORDERS_MAX: usize = 16_384;
+const STEP_ORDERS_MAX: usize = 32_768;
 const ROW_ORDERS_MAX: usize = 1_024;
 /// A query first indexes the orders that are missing, unless there are more than this.
 const LAG_ORDERS_MAX: u64 = 262_144;
@@ -46,7 +46,7 @@ impl Index {
         let _guard = self.stepping.lock();
         let orders = db.orders_after(progress(db)?, STEP_ORDERS_MAX)?;
         let Some(last) = orders.last() else { return Ok(false) };
-        let mut lists: BTreeMap<(u8, &[u8]), Vec<u64>> = BTreeMap::new();
+        let mut lists: HashMap<(u8, &[u8]), Vec<u64>> = HashMap::new();
         for order in &orders {
             lists.entry((BY_STOCK, order.name.as_bytes())).or_default().push(order.number);
             if let Some(account) = &order.account {
@@ -55,7 +55,7 @@ impl Index {
         }
         // The progress is part of the same write, so a crash or a snapshot has both or neither.
         let mut rows = vec![(PROGRESS_KEY.to_vec(), codec::encode(&last.number))];
-        for ((by, name), numbers) in lists {
+        for (&(by, name), numbers) in sorted(&lists) {
             for numbers in numbers.chunks(ROW_ORDERS_MAX) {
                 rows.push((key(&prefix(by, name), numbers[numbers.len() - 1]), codec::encode(&numbers)));
             }

@@ -312,7 +312,7 @@ impl State {
             }
             Query::Stocks(query) => {
                 let inner = self.inner();
-                let stocks = inner.state.stocks.range((query.from, Bound::Unbounded)).map(|(_, record)| record.stock);
+                let stocks = inner.state.stocks.range((query.from, Bound::Unbounded)).map(|record| record.stock);
                 let page =
                     Page::new(stocks.filter(Stock::is_listed), query.limit, index_of(inner.position.last_applied));
                 Ok((query.encode_output(&page), page.log_index))

@@ -34,7 +34,7 @@ use crate::{
         types::{LogId, StoredMembership},
     },
     state_machine::{
-        apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, Store, StoreFault, Totals},
+        apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, Store, StoreFault, Totals, sorted},
         rows,
     },
 };
@@ -482,7 +482,7 @@ pub fn put_rows(
     position: &Position,
     mut write: impl FnMut(&'static str, &[u8], Option<&[u8]>),
 ) {
-    for (key, record) in &changes.rows {
+    for (key, record) in sorted(&changes.rows) {
         write(ROWS, key, record.as_deref());
     }
     let mut put = |family, key: &[u8], record: &[u8]| write(family, key, Some(record));
@@ -495,7 +495,7 @@ pub fn put_rows(
     for (key, outcome) in &changes.outcomes {
         put(OUTCOMES, key.as_str().as_bytes(), &codec::encode(outcome));
     }
-    for (name, version) in &changes.stocks {
+    for (name, version) in sorted(&changes.stocks) {
         put(STOCKS, name.as_bytes(), &state.stocks[name].to_record(*version));
     }
     for (number, digest) in &changes.digests {

@@ -10,7 +10,7 @@ use bazaar_domain::{
     records::{Record, digest::Digest},
 };
 use bazaar_order_raft::state_machine::{
-    apply::{AppliedState, Applier, Store, StoreFault, Totals},
+    apply::{AppliedState, Applier, Store, StoreFault, Totals, sorted},
     holds::Holds,
     recent::{RecentEntries, RecentEntry},
 };
@@ -102,7 +102,7 @@ impl Applied {
             let mut applier = Applier::new(&mut self.state, &self.store);
             let applied = applier.apply(position.index, command).expect("a store in memory does not fail");
             let changes = applier.changes;
-            note.stocks = changes.stocks.keys().map(|name| self.state.stocks[name].stock).collect();
+            note.stocks = sorted(&changes.stocks).map(|(name, _)| self.state.stocks[name].stock).collect();
             note.outcomes = changes.outcomes.iter().map(|(key, outcome)| (key.clone(), outcome.clone())).collect();
             self.store.orders.extend(changes.orders.into_iter().map(|(_, record)| Rc::from(record)));
             self.store.outcomes.extend(changes.outcomes);
@@ -143,7 +143,7 @@ impl Applied {
                 unreachable!("no simulated client sends {read:?}")
             }
             Query::Stocks(query) => {
-                let stocks = self.state.stocks.range((query.from, Bound::Unbounded)).map(|(_, record)| record.stock);
+                let stocks = self.state.stocks.range((query.from, Bound::Unbounded)).map(|record| record.stock);
                 (query.encode_output(&Page::new(stocks, query.limit, index)), index)
             }
         }
@@ -158,7 +158,7 @@ impl Applied {
     }
 
     pub fn inventory(&self) -> InventorySnapshot {
-        let stocks = self.state.stocks.values().map(|record| record.stock).collect();
+        let stocks = self.state.stocks.range(..).map(|record| record.stock).collect();
         InventorySnapshot { cluster_id: CLUSTER.into(), index: self.last.index, stocks }
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod escape;
 pub mod monotonic_time;
+mod name_map;
 mod names;
 mod total;
 
@@ -18,6 +19,7 @@ use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use utoipa::ToSchema;
 
 pub use self::{
+    name_map::NameMap,
     names::{AccountId, StockName},
     total::Total,
 };

@@ -125,7 +125,7 @@ impl Replica for InMemory {
     }
 
     fn inventory(&self) -> Vec<StockRecord> {
-        self.state.stocks.values().copied().collect()
+        self.state.stocks.range(..).copied().collect()
     }
 
     fn outcome(&self, key: &IdempotencyKey) -> Option<StoredOutcome> {

@@ -196,11 +196,12 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     // A wrong price with correct checksums, as after a bug or a fault in memory.
     let db = StateDb::open(&current_generation(&cluster.data(name).join("state"))?, Faults::new(None))?;
     let mut state = db.load()?;
-    for record in state.stocks.values_mut() {
-        record.stock.price = Cents::new(1)?;
+    let names: Vec<_> = state.stocks.range(..).map(|record| record.stock.name).collect();
+    for name in &names {
+        state.stocks.get_mut(name).unwrap().stock.price = Cents::new(1)?;
     }
     db.commit(
-        &Changes { stocks: state.stocks.keys().map(|name| (*name, state.version)).collect(), ..Changes::default() },
+        &Changes { stocks: names.iter().map(|name| (*name, state.version)).collect(), ..Changes::default() },
         &state,
         &db.position()?,
     )?;

@@ -1,0 +1,65 @@
+//! A map by stock name for the trade path.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    ops::{Index, RangeBounds},
+};
+
+use super::StockName;
+
+/// Finds a name by its hash, and iterates in name order. A `BTreeMap` alone would miss the processor's cache many times
+/// for each line of a basket, because names are large. Entries are never removed.
+#[derive(Debug, Clone)]
+pub struct NameMap<V> {
+    values: HashMap<StockName, V>,
+    /// The keys of `values`.
+    names: BTreeSet<StockName>,
+}
+
+impl<V> NameMap<V> {
+    pub fn len(&self) -> usize {
+        self.names.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
+    }
+
+    pub fn get(&self, name: &StockName) -> Option<&V> {
+        self.values.get(name)
+    }
+
+    pub fn get_mut(&mut self, name: &StockName) -> Option<&mut V> {
+        self.values.get_mut(name)
+    }
+
+    pub fn insert(&mut self, name: StockName, value: V) {
+        self.values.insert(name, value);
+        self.names.insert(name);
+    }
+
+    /// The values of the names in a range, in name order.
+    pub fn range(&self, range: impl RangeBounds<StockName>) -> impl Iterator<Item = &V> {
+        self.names.range(range).map(|name| &self.values[name])
+    }
+}
+
+impl<V> Default for NameMap<V> {
+    fn default() -> Self {
+        Self::from_iter([])
+    }
+}
+
+impl<V> Index<&StockName> for NameMap<V> {
+    type Output = V;
+    fn index(&self, name: &StockName) -> &V {
+        &self.values[name]
+    }
+}
+
+impl<V> FromIterator<(StockName, V)> for NameMap<V> {
+    fn from_iter<I: IntoIterator<Item = (StockName, V)>>(entries: I) -> Self {
+        let values = HashMap::from_iter(entries);
+        Self { names: values.keys().copied().collect(), values }
+    }
+}
