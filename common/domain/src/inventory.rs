@@ -136,7 +136,7 @@ pub enum Rejection {
     StockChanged { version: u64 },
     #[error("this stock has rules for accounts; name the account that trades")]
     AccountRequired,
-    #[error("limit per account exceeded: the account can buy {available} more")]
+    #[error("limit per account exceeded: it allows {available} more")]
     AccountLimit { available: u64 },
     #[error("insufficient position: the account owns {available}")]
     InsufficientPosition { available: u64 },
@@ -160,7 +160,7 @@ pub enum Rejection {
     ReturnLimit { available: u64 },
     #[error("cannot return a sell; name the number of a buy")]
     NotABuy,
-    #[error("another token made this basket or order; use that token, or one with the scope 'admin'")]
+    #[error("only the token that made this basket or order, or one with the scope 'admin', can change it")]
     OtherToken,
 }
 

@@ -94,7 +94,7 @@ const stocks = new List({
   row(stock) {
     const { name, price, quantity, held, sellers, max_per_account: max } = stock;
     const sides = possibleSides(stock);
-    const rule = { owners: "only owners sell", nobody: "cannot be sold" }[sellers];
+    const rule = { owners: "only owners sell", nobody: "no resale" }[sellers];
     return html`<tr data-key="${name}">
       <th scope="row">${name}${details(max !== undefined && `${grouped(max)} per account`, rule, lacksAccount(stock) && "needs an account")}</th>
       <td>${money(cents(price))}</td>

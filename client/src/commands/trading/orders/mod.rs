@@ -94,7 +94,7 @@ fn orders_table(orders: &[OrderView], colour: bool) -> String {
     let mut header = vec!["ORDER", "TIME", "NAME", "TYPE", "QUANTITY", "PRICE", "STOCK VERSION", "KEY"];
     let has_details = orders.iter().flat_map(details).any(|(_, value)| value.is_some());
     if has_details {
-        header.extend(["ACCOUNT", "BASKET", "RETURNS"]);
+        header.extend(["ACCOUNT", "BASKET", "RETURN OF"]);
     }
     header.push("REFERENCE");
     let mut rows = table(&header, colour);
