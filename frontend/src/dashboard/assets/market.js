@@ -265,7 +265,11 @@ function handleClick({ target, detail: clicks }) {
 
 function handleInput({ target }) {
   if (target.id === "search") stocks.turnTo([], TYPING_PAUSE_MS);
-  if (target.id === "account") for (const list of [holds, positions, orders]) list.turnTo([], TYPING_PAUSE_MS);
+  if (target.id === "account") {
+    // The buttons of the previous account's rows must not stay under the new name.
+    for (const list of [holds, positions, orders]) Object.assign(list, { items: undefined }).turnTo([], TYPING_PAUSE_MS);
+    render();
+  }
   const line = basket.get(target.closest("tr")?.dataset.key);
   if (!line) return;
   if (target.matches("select")) line.type = target.value;
@@ -275,9 +279,11 @@ function handleInput({ target }) {
 }
 
 function showDecision(sent, data, error) {
-  for (const [index, { name }] of (sent.lines ?? []).entries()) {
+  for (const [index, { name, type, quantity }] of (sent.lines ?? []).entries()) {
     const [line, failure] = [basket.get(name), error?.lines?.find((failed) => failed.index === index)];
-    if (data) basket.delete(name);
+    // Units that were added while the request was in flight stay in the basket.
+    if (data && line?.type === type && line.quantity > quantity) line.quantity -= quantity;
+    else if (data) basket.delete(name);
     else if (line) Object.assign(line, { problem: failure?.message, price: failure?.price ?? line.price });
   }
   if (error) {
@@ -309,6 +315,10 @@ export function resetMarket() {
 export function startMarket() {
   byId("market-view").addEventListener("click", handleClick);
   byId("market-view").addEventListener("input", handleInput);
+  // A key that is held down would press its button again and again, also at a new price.
+  byId("market-view").addEventListener("keydown", (event) => {
+    if (event.repeat && event.key === "Enter") event.preventDefault();
+  });
   startOperations(showDecision);
   setInterval(tick, TICK_MS);
 }

@@ -155,7 +155,8 @@ pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
             }
             Some(format!("{name}: replica {id} has {}, {process} has {}", text(shown(last)), text(copy)))
         });
-        let unknown = stocks.keys().next().map(|name| format!("{name}: {process} has it, but no replica does"));
+        let unknown = stocks.keys().next().filter(|_| copies.replicas.iter().any(|(_, inventory)| inventory.is_ok()));
+        let unknown = unknown.map(|name| format!("{name}: {process} has it, but no replica does"));
         problems.extend(difference.or(unknown));
     }
     let passed = format!("{} copies", copies.replicas.len() + 2);
@@ -307,6 +308,6 @@ mod tests {
     #[test]
     fn the_quantities_cannot_be_checked_without_a_replica() {
         let none = StockCopies { replicas: vec![], ..copies(&stock()) };
-        assert_eq!(failed(&none, &sums())[0], "listed + sold - bought = quantity + held");
+        assert_eq!(failed(&none, &sums()), ["listed + sold - bought = quantity + held"]);
     }
 }

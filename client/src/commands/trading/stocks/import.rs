@@ -179,7 +179,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
         if let Some((name, reason)) = report.rejected.first_key_value() {
             bail!(invalid(format!("{name}: {reason}; --dry-run names all such stocks")));
         }
-        let work = report.apply(caller, &catalog, cluster.as_deref(), changes);
+        let work = report.apply(caller, &catalog, cluster.as_deref(), changes, purpose);
         context.printer.wait_for("all stocks to be imported", work).await?;
     }
     context.printer.print(&report);
@@ -236,6 +236,7 @@ impl ImportReport {
         catalog: &Address,
         cluster: Option<&str>,
         changes: Vec<Listing>,
+        purpose: Purpose,
     ) -> Result<()> {
         use ErrorKind::{AlreadyListed, QuantityLimit, StockChanged, StockNotFound};
 
@@ -256,8 +257,8 @@ impl ImportReport {
             let Err(failure) = result else { continue };
             match failure.kind() {
                 // Somebody else has just added it.
-                Some(AlreadyListed) => self.unchanged.push(name),
-                Some(StockChanged | StockNotFound | QuantityLimit) => {
+                Some(AlreadyListed) if purpose == Purpose::Add => self.unchanged.push(name),
+                Some(AlreadyListed | StockChanged | StockNotFound | QuantityLimit) => {
                     self.updated.remove(&name);
                     self.rejected.insert(name, failure.to_string());
                 }
@@ -269,7 +270,7 @@ impl ImportReport {
             }
         }
         self.unchanged.sort_unstable();
-        self.added.retain(|name| self.unchanged.binary_search(name).is_err());
+        self.added.retain(|name| self.unchanged.binary_search(name).is_err() && !self.rejected.contains_key(name));
         Ok(())
     }
 }

@@ -39,6 +39,9 @@ async fn nobody_pays_more_than_the_page_showed() -> Result<()> {
     post(cluster, "boss", "/admin/stocks", json!({ "action": "reprice", "name": "S1", "price": 20 })).await?;
     page.click("[data-key=S1] [data-action=buy]").await?;
     page.wait_for_text("#result.bad", "20.00").await?;
+    let repeat = "new KeyboardEvent('keydown', {key: 'Enter', repeat: true, bubbles: true, cancelable: true})";
+    let is_pressed = page.eval(&format!("document.querySelector('[data-action=buy]').dispatchEvent({repeat})")).await?;
+    ensure!(is_pressed == false, "a key that is held down buys again");
 
     for name in ["S0", "S1", "S2"] {
         page.click(&format!("[data-key={name}] [data-action=add]")).await?;
