@@ -345,7 +345,11 @@ impl StateDb {
 
     fn order_records(&self, after: u64) -> impl Iterator<Item = Result<Box<[u8]>, StoreFault>> {
         let first = after.saturating_add(1).to_be_bytes();
-        let rows = self.db().iterator_cf(self.family(ORDERS), IteratorMode::From(&first, Direction::Forward));
+        // The index reads every order once. That must not push the filters, which trades need, out of the cache.
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        let rows =
+            self.db().iterator_cf_opt(self.family(ORDERS), options, IteratorMode::From(&first, Direction::Forward));
         rows.map(|row| row.map(|(_, value)| value).map_err(|error| self.failed(ORDERS, &error)))
     }
 
