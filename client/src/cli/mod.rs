@@ -25,7 +25,7 @@ use crate::{
     output::{exit::Exit, terminal},
 };
 
-/// Worker threads of every command except `bench`.
+/// Worker threads of most commands.
 const WORKER_THREADS: usize = 2;
 
 /// The headings in `bazaar --help`, each with the names of its commands.
@@ -154,8 +154,8 @@ impl Command {
 
 impl Cli {
     pub fn runtime(&self) -> io::Result<Runtime> {
-        if matches!(self.command, Command::Bench(_)) {
-            // The load generator has its own threads and runtimes; this one only waits for them.
+        if matches!(self.command, Command::Bench(_) | Command::Workload(_) | Command::Sweep(_)) {
+            // `bench` has its own threads. The other two would measure how long their threads take to wake each other.
             Builder::new_current_thread().enable_all().build()
         } else {
             Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()

@@ -1,6 +1,10 @@
 //! What the clients of a load have seen.
 
-use std::{collections::BTreeSet, ops::RangeBounds};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeBounds,
+    time::Duration,
+};
 
 use bazaar_domain::{IdempotencyKey, status::failover::UnixMs};
 use serde::Serialize;
@@ -15,6 +19,8 @@ use crate::{
 };
 
 const COMPLAINTS_MAX: usize = 10;
+/// The length of one step of [`RequestStats::slowest_ms`].
+pub const TIMELINE_STEP: Duration = Duration::from_millis(50);
 
 /// Counts and latencies of one type of request.
 #[derive(Debug, Default, Serialize)]
@@ -27,11 +33,16 @@ pub struct RequestStats {
     /// Latencies including retries.
     #[serde(flatten)]
     pub latencies: Latencies,
+    /// The highest latency among the requests that ended in each step since the start of the load.
+    #[serde(skip)]
+    pub slowest_ms: BTreeMap<u128, f64>,
 }
 
 impl RequestStats {
-    /// Counts a request. The caller decides whether it has failed.
-    pub fn add<T>(&mut self, request: &Attempted<T>) {
+    /// Counts a request that has ended this long after the start of the load. The caller decides whether it has failed.
+    pub fn add<T>(&mut self, request: &Attempted<T>, ended: Duration) {
+        let slowest = self.slowest_ms.entry(ended.as_millis() / TIMELINE_STEP.as_millis()).or_default();
+        *slowest = slowest.max(request.elapsed.as_secs_f64() * 1_000.0);
         self.count += 1;
         self.retries += request.retries;
         self.latencies.record(request.elapsed);

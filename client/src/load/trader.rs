@@ -63,7 +63,7 @@ impl Trader {
         let sent = retrying(self.shared.plan.retry_budget, || self.shared.frontend.lookup(name)).await;
         let mut report = self.shared.report.lock();
         report.iterations += 1;
-        report.lookup.add(&sent);
+        report.lookup.add(&sent, self.shared.start.elapsed());
         match sent.result {
             Ok(lookup) => {
                 report.cache.count(lookup.cache);
@@ -88,7 +88,7 @@ impl Trader {
         report.lock().undecided.insert(key.clone());
         let sent = retrying(plan.retry_budget, || frontend.trade(&key, body)).await;
         let mut report = report.lock();
-        report.trade.add(&sent);
+        report.trade.add(&sent, self.shared.start.elapsed());
         if !sent.result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(sent.retries > 0)) {
             report.undecided.remove(&key);
         }
@@ -131,7 +131,7 @@ impl Trader {
         for record in &self.acknowledged {
             let read = retrying(budget, || self.shared.frontend.order(record.number)).await;
             let mut report = self.shared.report.lock();
-            report.order_read.add(&read);
+            report.order_read.add(&read, self.shared.start.elapsed());
             let mismatch = match read.result {
                 Ok(order) => record.difference(&order),
                 Err(failure) if failure.kind() == Some(ErrorKind::OrderNotFound) => {

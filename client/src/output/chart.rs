@@ -30,6 +30,7 @@ text { fill: #4a545e; font-size: 12px }
 .left { text-anchor: end }
 .below, .none { text-anchor: middle }
 .grid line { stroke: #d9dee3 }
+.period rect { fill: #808a94; fill-opacity: 0.18 }
 polyline { fill: none; stroke-width: 2; stroke-linejoin: round }
 .line-0 polyline { stroke: #1f6fb2 }
 .line-0 circle { fill: #1f6fb2 }
@@ -114,12 +115,21 @@ pub struct Line {
     pub points: Vec<(f64, f64)>,
 }
 
+/// A shaded range of the x axis.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Period {
+    pub label: String,
+    pub from: f64,
+    pub to: f64,
+}
+
 #[derive(Debug, Clone, PartialEq)]
 pub struct Chart {
     title: String,
     x: Axis,
     y: Axis,
     lines: Vec<Line>,
+    pub periods: Vec<Period>,
 }
 
 impl Chart {
@@ -127,13 +137,20 @@ impl Chart {
     pub fn new(title: String, x_label: &'static str, y_label: &'static str, lines: Vec<Line>) -> Self {
         let points = lines.iter().flat_map(|line| &line.points);
         let (right, top) = points.fold((0.0, 0.0), |(right, top), (x, y)| (x.max(right), y.max(top)));
-        Self { title, x: Axis::linear(x_label, right), y: Axis::linear(y_label, top), lines }
+        Self { title, x: Axis::linear(x_label, right), y: Axis::linear(y_label, top), lines, periods: Vec::new() }
     }
 
     /// The axes and lines.
     fn plot(&self) -> Markup {
         html! {
             (self.grid())
+            @for period in &self.periods {
+                @let (from, to) = (self.x_of(period.from), self.x_of(period.to));
+                g class="period" {
+                    rect x=(from) y=(TOP) width=(tenths(to - from)) height=(HEIGHT - BOTTOM - TOP) {}
+                    text class="below" x=(f64::midpoint(from, to)) y=(TOP - 3.0) { (period.label) }
+                }
+            }
             @for (index, line) in self.lines.iter().enumerate() {
                 g class=(format!("line-{index}")) { (self.line(line)) }
             }

@@ -269,7 +269,7 @@ async fn a_sweep_measures_every_probability_and_writes_json_and_charts() {
     assert_eq!(report.points[1].hits_percent.median, 100.0);
     let json = fs::read_to_string(folder.path().join("sweep.json")).unwrap();
     assert_eq!(serde_json::from_str::<SweepReport>(&json).unwrap(), report);
-    for name in ["lookup.svg", "trade.svg", "order-read.svg"] {
+    for name in ["lookup.svg", "trade.svg", "order-read.svg", "run.svg"] {
         let svg = fs::read_to_string(folder.path().join(name)).unwrap();
         assert!(roxmltree::Document::parse(&svg).unwrap().root_element().has_tag_name("svg"), "{svg}");
     }

@@ -21,15 +21,21 @@ use crate::{
     api::admin::{Replica, wait_healthy},
     commands::operations::check,
     context::Context,
-    load::{Load, Plan, record::RecordFile, report::LoadReport},
+    load::{
+        Load, Plan,
+        record::RecordFile,
+        report::{LoadReport, RequestStats, TIMELINE_STEP},
+    },
     local_cluster::{LocalArgs, Verb, fault_guard::FaultGuard},
     output::{
-        Report, counted,
+        Report,
+        chart::{Chart, Line, Period, svg_file},
+        counted,
         exit::{CliError, Exit},
         make_folder, or_dash, table, table_text,
         terminal::live_line,
         verdicts::CheckReport,
-        write_json,
+        write_file, write_json,
     },
 };
 
@@ -97,7 +103,7 @@ pub struct FailoverArgs {
     /// Seed of the random choices.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Also write the results as JSON to this directory.
+    /// Also write the results as JSON, and a chart of latency over time, to this directory.
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
     #[command(flatten)]
@@ -115,6 +121,8 @@ struct Round {
     successor: ReplicaId,
     #[serde(flatten)]
     gap: Gap,
+    /// When the victim was out of service, in seconds since the start of the round.
+    down_s: (f64, f64),
     /// From the fault until the victim had caught up.
     away_s: f64,
     /// Failed lookups and trades.
@@ -131,6 +139,29 @@ struct FailoverReport {
     failed: u64,
     #[serde(flatten)]
     comparison: CheckReport,
+}
+
+impl FailoverReport {
+    /// An SVG file with the latencies of all rounds, one after the other.
+    fn charts(&self) -> String {
+        let chart = |name: &'static str, stats: fn(&LoadReport) -> &RequestStats| {
+            let (mut points, mut periods, mut start) = (Vec::new(), Vec::new(), 0.0);
+            for Round { victim, leader, down_s: (from, to), clients, .. } in &self.rounds {
+                let time = |step: &u128| start + *step as f64 * TIMELINE_STEP.as_secs_f64();
+                points.extend(stats(clients).slowest_ms.iter().map(|(step, slowest)| (time(step), *slowest)));
+                let label = format!("{} {victim}", if victim == leader { "leader" } else { "follower" });
+                periods.push(Period { label, from: start + from, to: start + to });
+                // The clients then verify their orders, which is left out.
+                start = clients.lookup.slowest_ms.keys().last().map_or(start, |last| time(&(last + 1)));
+            }
+            let title = format!("Slowest {name} in each {} ms", TIMELINE_STEP.as_millis());
+            let x_label = "seconds; in the shaded periods, the named replica was out of service";
+            let mut chart = Chart::new(title, x_label, "latency (ms)", vec![Line { name, points }]);
+            chart.periods = periods;
+            chart
+        };
+        svg_file("Latency over time", &[chart("trade", |of| &of.trade), chart("lookup", |of| &of.lookup)])
+    }
 }
 
 impl Report for FailoverReport {
@@ -171,6 +202,7 @@ pub async fn run(context: &Context, args: FailoverArgs) -> Result<()> {
     context.printer.print(&report);
     if let Some(folder) = &args.out {
         write_json(folder, "failover.json", &report)?;
+        write_file(folder, "failover.svg", report.charts())?;
     }
     let kept = format!("the acknowledged orders are in {}", experiment.records.display());
     if let Some(complaint) = report.rounds.iter().find_map(|round| round.clients.complaint()) {
@@ -221,6 +253,7 @@ impl Experiment<'_> {
         let victim = candidates.choose(&mut StdRng::seed_from_u64(seed)).expect("there are a leader and a follower");
 
         let mut load = Load::start(&self.context.frontend, plan).await?;
+        let start = load.now_ms();
         load.wait_for_trades(1).await?;
         sleep(HEALTHY_TIME).await;
         let fault_at = load.now_ms();
@@ -232,6 +265,8 @@ impl Experiment<'_> {
         let (successor, milestones) = self.milestones(victim.id, fault_at).await?;
 
         // The clients keep running, because the victim must also catch up under load.
+        let seconds = |time: UnixMs| (time - start).round() / 1_000.0;
+        let down_s = (seconds(fault_at), seconds(load.now_ms()));
         self.guard.restore(victim.id).await?;
         wait_healthy(&self.replicas).await?;
         let away_s = (load.now_ms() - fault_at).round() / 1_000.0;
@@ -239,7 +274,16 @@ impl Experiment<'_> {
         let clients = load.stop().await?;
         let pause = clients.longest_pause(fault).expect("trades were acknowledged before and during the fault");
         let failed = clients.lookup.failed + clients.trade.failed;
-        Ok(Round { victim: victim.id, leader, successor, gap: split(pause, milestones), away_s, failed, clients })
+        Ok(Round {
+            victim: victim.id,
+            leader,
+            successor,
+            gap: split(pause, milestones),
+            down_s,
+            away_s,
+            failed,
+            clients,
+        })
     }
 
     async fn inject(&self, victim: &Replica) -> Result<()> {

@@ -84,8 +84,9 @@ pub async fn run(context: &Context, args: SweepArgs) -> Result<()> {
     if let Some(folder) = &args.out {
         write_json(folder, "sweep.json", &report)?;
         for request in Request::ALL {
-            write_file(folder, &format!("{}.svg", request.name().replace(' ', "-")), report.charts(request))?;
+            write_file(folder, &format!("{}.svg", request.name().replace(' ', "-")), report.latency_charts(request))?;
         }
+        write_file(folder, "run.svg", report.run_chart())?;
     }
     Ok(())
 }
@@ -142,7 +143,7 @@ async fn run_load(frontend: &Frontend, cache: Cache, plan: Plan, signals: &mut S
         bail!(complaint);
     }
     match (cache, report.cache.hit + report.cache.miss) {
-        (Cache::On, 0) => bail!("the frontend of --url has no cache; start it with --cache-size 5"),
+        (Cache::On, 0) => bail!("the frontend of --url has no cache; start it without --cache-size 0"),
         (Cache::Off, 1..) => bail!("the frontend of --url-uncached has a cache; start it with --cache-size 0"),
         _ => Ok(report),
     }

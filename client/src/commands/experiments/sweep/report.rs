@@ -74,6 +74,8 @@ pub struct Point {
     pub cache: Cache,
     /// Share of the lookups that were answered from the cache.
     pub hits_percent: Spread,
+    /// The time for all lookups, trades and order reads of one measurement.
+    pub run_ms: Spread,
     /// Number of retries in all repeats.
     pub retries: u64,
     /// Without trades (0 %), only lookups.
@@ -84,6 +86,7 @@ pub struct Point {
 #[derive(Debug, Default)]
 pub(super) struct Measurements {
     hits_percent: Vec<f64>,
+    run_ms: Vec<f64>,
     retries: u64,
     /// The number of requests and their latencies in each repeat.
     latencies: BTreeMap<Request, Vec<(u64, LatencySummary)>>,
@@ -93,6 +96,7 @@ impl Measurements {
     pub(super) fn add(&mut self, report: &LoadReport) {
         let hits = report.cache.hit as f64 / report.lookup.count.max(1) as f64;
         self.hits_percent.push((hits * 1_000.0).round() / 10.0);
+        self.run_ms.push((report.elapsed_s * 1_000.0).round());
         for (request, stats) in Request::ALL.into_iter().zip([&report.lookup, &report.trade, &report.order_read]) {
             self.retries += stats.retries;
             // A repeat without such requests would count as a latency of 0.
@@ -112,8 +116,8 @@ impl Measurements {
             p99_ms: spread(repeats.iter().map(|(_, latency)| latency.p99_ms).collect()),
         };
         let latencies = self.latencies.iter().map(|(request, repeats)| (*request, combine(repeats))).collect();
-        let hits_percent = spread(self.hits_percent.clone());
-        Point { probability_percent, cache, hits_percent, retries: self.retries, latencies }
+        let (hits_percent, run_ms) = (spread(self.hits_percent.clone()), spread(self.run_ms.clone()));
+        Point { probability_percent, cache, hits_percent, run_ms, retries: self.retries, latencies }
     }
 }
 
@@ -133,19 +137,32 @@ pub struct SweepReport {
 
 impl SweepReport {
     /// An SVG file with charts of the mean and the 99th percentile.
-    pub(super) fn charts(&self, request: Request) -> String {
+    pub(super) fn latency_charts(&self, request: Request) -> String {
         let chart = |title: &str, value: fn(&RequestLatencies) -> Spread| {
-            let mut lines = BTreeMap::new();
-            for Point { probability_percent, cache, latencies, .. } in &self.points {
-                let line = lines.entry(cache).or_insert(Line { name: cache.name(), points: Vec::new() });
-                let x = f64::from(*probability_percent);
-                line.points.extend(latencies.get(&request).map(|latencies| (x, value(latencies).median)));
-            }
-            let (x, y) = ("probability of a trade after a lookup (%)", "latency (ms)");
-            Chart::new(format!("{title} per {}", request.name()), x, y, lines.into_values().collect())
+            self.chart(format!("{title} per {}", request.name()), "latency (ms)", |point| {
+                point.latencies.get(&request).map(value)
+            })
         };
         let charts = [chart("Mean", |of| of.mean_ms), chart("99th percentile", |of| of.p99_ms)];
         svg_file(&format!("Latency by probability of a trade: {}", request.name()), &charts)
+    }
+
+    /// An SVG file with the time of the whole run.
+    pub(super) fn run_chart(&self) -> String {
+        svg_file(
+            "Time of a run by probability of a trade",
+            &[self.chart("Whole run".into(), "time (ms)", |point| Some(point.run_ms))],
+        )
+    }
+
+    /// One line with the cache, and one without.
+    fn chart(&self, title: String, y_label: &'static str, value: impl Fn(&Point) -> Option<Spread>) -> Chart {
+        let mut lines = BTreeMap::new();
+        for point in &self.points {
+            let line = lines.entry(point.cache).or_insert(Line { name: point.cache.name(), points: Vec::new() });
+            line.points.extend(value(point).map(|value| (f64::from(point.probability_percent), value.median)));
+        }
+        Chart::new(title, "probability of a trade after a lookup (%)", y_label, lines.into_values().collect())
     }
 
     /// Describes how the results were measured.
@@ -183,7 +200,11 @@ impl Report for SweepReport {
                 rows.add_row(head.into_iter().chain([mean_ms, p50_ms, p99_ms].map(|spread| self.format(spread))));
             }
         }
-        format!("{}\n\n{}", table_text(&rows), self.setup())
+        let mut runs = table(&["TRADES %", "CACHE", "WHOLE RUN MS"], colour);
+        for Point { probability_percent, cache, run_ms, .. } in &self.points {
+            runs.add_row([probability_percent.to_string(), cache.name().into(), format!("{run_ms:.0}")]);
+        }
+        format!("{}\n\n{}\n\n{}", table_text(&rows), table_text(&runs), self.setup())
     }
 }
 
@@ -200,8 +221,8 @@ mod tests {
         let mut measurements = Measurements::default();
         for (lookup_ms, trade_ms) in repeats {
             let mut report = LoadReport::default();
-            (0..2).for_each(|retries| report.lookup.add(&request(retries, *lookup_ms)));
-            trade_ms.iter().for_each(|millis| report.trade.add(&request(0, *millis)));
+            (0..2).for_each(|retries| report.lookup.add(&request(retries, *lookup_ms), Duration::ZERO));
+            trade_ms.iter().for_each(|millis| report.trade.add(&request(0, *millis), Duration::ZERO));
             report.cache.hit = 1;
             measurements.add(&report);
         }

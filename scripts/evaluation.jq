@@ -1,0 +1,73 @@
+# The text of docs/evaluation.md. scripts/evaluation passes the results of 'bazaar sweep' and 'bazaar failover'.
+
+def fixed: (. * 100 | round) as $n | "\($n / 100 | floor).\($n % 100 + 100 | tostring | .[1:])";
+def span: "\(min | fixed) to \(max | fixed)";
+def row: "| \(join(" | ")) |";
+def ms($request; $figure): .latencies[$request][$figure].median;
+def cell($request): ms($request; "mean_ms") | if . then fixed else "" end;
+
+$sweep[0] as $sweep | $failover[0] as $failover
+# One object for each probability, with the points "on" and "off".
+| [$sweep.points | group_by(.probability_percent)[] | INDEX(.cache)] as $pairs
+| def gain($request; $figure): (.off | ms($request; $figure)) / (.on | ms($request; $figure));
+  def run_gain: .off.run_ms.median / .on.run_ms.median;
+  def longest(rounds): [$failover.rounds[] | select(rounds)] | if . == [] then "(not in this run)" else
+    "\(map(.clients.trade.max_ms) | max | round) ms, and the slowest lookup \(map(.clients.lookup.max_ms) | max | round) ms" end;
+"# Evaluation
+
+`scripts/evaluation` writes this page. All processes and the clients ran on one machine with \($sweep.processors) cores, with TLS and a token. [Performance](performance.md) has the rates under high load.
+
+## What the cache is worth
+
+\($sweep.clients) clients each look up one of ten stocks at random, and then trade it with a given probability. At the end they read their orders back. One cluster has a cache of \($cache_size) stocks, and another has none. They take turns; each point is the median of \($sweep.repeats) runs of \($sweep.requests) lookups.
+
+![Latency of lookups by probability of a trade, with and without the cache](evaluation/lookup.svg)
+
+![Latency of trades](evaluation/trade.svg)
+
+![Latency of order reads](evaluation/order-read.svg)
+
+![Time of the whole run](evaluation/run.svg)
+
+Mean latencies and the time of the whole run, in milliseconds ([all figures](evaluation/sweep.json)):
+
+| probability | hits | lookup, cache on | off | trade, on | off | order read, on | off | whole run, on | off |
+|---|---|---|---|---|---|---|---|---|---|
+\($pairs | map(["\(.on.probability_percent) %", "\(.on.hits_percent.median) %",
+  (("lookup", "trade", "order_read") as $request | (.on, .off) | cell($request)), (.on, .off).run_ms.median] | row) | join("\n"))
+
+### Observations
+
+- **Lookups** are \($pairs | map(gain("lookup"; "mean_ms")) | span) times as fast with the cache by their mean, and \($pairs | map(gain("lookup"; "p50_ms")) | span) times by their median. A hit saves the round trip to the catalog. The client's own work and the round trip to the frontend remain.
+- **Hits** are at least \($pairs | map(.on.hits_percent.median) | min) % of the lookups. After a trade, the frontend [fetches the new value](leases.md#the-rules) before a client asks for it. A lookup misses if it arrives just before that, or if its stock was evicted.
+- **Trades** take \($pairs[1:] | map(1 / gain("trade"; "mean_ms")) | span) times as long with the cache, because each waits until the frontend has dropped the old value.
+- **Order reads** go to the leader in both cases. They take \($pairs[1:] | map(1 / gain("order_read"; "mean_ms")) | span) times as long with the cache, which shows how noisy the measurement is.
+- **The whole run** is \($pairs | map(run_gain) | span) times as fast with the cache. \([$pairs[] | select(run_gain < 1) | "\(.on.probability_percent) %"]
+  | if . == [] then "It is never slower." else "It is slower at \(join(" and "))." end)
+
+## Crashes
+
+Five clients look up stocks and trade after half of the lookups. They do not retry. In each of \($failover.rounds | length) rounds, one replica is killed with `kill -9`, and restarted two seconds later.
+
+![The slowest trades and lookups over time, with the periods in which a replica was down](evaluation/failover.svg)
+
+### Can clients notice a crash?
+
+Only as a delay: \($failover.failed) of \([$failover.rounds[].clients | .lookup.count + .trade.count] | add) requests failed. The frontend holds trades until it has found the new leader, and sends them again with the same keys.
+
+- In the rounds that killed the leader, the slowest trade took \(longest(.victim == .leader)).
+- In the rounds that killed a follower, the slowest trade took \(longest(.victim != .leader)).
+
+### Do all replicas end with the same orders?
+
+Yes; otherwise the script fails. Each restarted replica catches up from the leader. At the end, the digests of all replicas are compared, and each of the \([$failover.rounds[].clients.accepted] | add) acknowledged orders is read again. The output below shows these checks.
+
+## Sample output
+
+```text
+$ bazaar workload --all-stocks --clients 5 --prob 0.4
+\($workload_text)```
+
+```text
+$ bazaar failover --all-stocks --clients 5 --victim random --rounds \($failover.rounds | length)
+\($failover_text)```"
