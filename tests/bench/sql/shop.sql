@@ -1,6 +1,5 @@
 -- The data that the service keeps for baskets, with the same indexes: by key, by stock and by account.
 -- There are no foreign keys, rejections are not stored, and order numbers can have gaps. All of this saves PostgreSQL work.
-DROP TABLE IF EXISTS shop_stock, shop_basket, shop_order, shop_position CASCADE;
 -- Free space in each page lets an update skip the index.
 CREATE TABLE shop_stock (
     name text PRIMARY KEY,

@@ -1,4 +1,4 @@
-//! Measures the service, then PostgreSQL, then etcd, one at a time.
+//! Measures the selected rows, each on a new cluster.
 
 use std::{env, fs::File};
 
@@ -7,18 +7,27 @@ use bazaar_service::process::output::print_line;
 
 use crate::{
     args::Args,
-    bazaar::CACHE_STOCKS,
-    measure::{machine, repeat::Timing},
-    peers::{measure_etcd, measure_postgres},
-    plan::{Row, Work, rows, select},
-    report::{document::Document, progress::report, table},
-    service::measure_service,
-    shop::measure_shop,
+    bazaar::Bazaar,
+    market,
+    measure::{
+        machine,
+        repeat::{Timing, repeat},
+        usage::settle,
+    },
+    plan::{Load, MARKET_STOCKS, Row, SHOP_STOCKS, Work, rows, select},
+    postgres::Postgres,
+    report::{
+        document::{Document, Figure},
+        point::Point,
+        progress::report,
+        table,
+    },
+    shop,
 };
 
 /// Measures the selected rows, then prints and writes the results, even after a failure.
 pub async fn run(args: Args) -> Result<()> {
-    let rows = select(rows(args.peers), &args.only)?;
+    let rows = select(rows(), &args.only)?;
     // The figures of a quick run do not matter, so it needs neither a disk nor an idle machine.
     let _lock = if args.quick {
         None
@@ -26,14 +35,25 @@ pub async fn run(args: Args) -> Result<()> {
         machine::require_disk()?;
         Some(lock()?)
     };
-    let timing = match (args.soak, args.quick) {
-        (Some(_), _) => Timing::SOAK,
-        (None, true) => Timing::QUICK,
-        (None, false) => Timing::FULL,
+    let timing = match (args.quick, args.soak) {
+        (true, _) => Timing::QUICK,
+        (false, Some(_)) => Timing::SOAK,
+        (false, None) => Timing::FULL,
     };
     let mut document = Document::new(timing)?;
-    document.notes = notes(&args);
-    measure(&args, &rows, &mut document).await;
+    let others: Vec<String> = machine::running_bazaars().iter().map(u32::to_string).collect();
+    if !others.is_empty() {
+        document.notes.push(format!("other bazaar processes were running: {}", others.join(", ")));
+    }
+    if let Some(minutes) = args.soak {
+        let result = market::soak(minutes, &mut document).await;
+        document.note_failure("soak", result);
+    } else {
+        for row in &rows {
+            let result = measure(row, !args.alone, &mut document).await;
+            document.note_failure(row.name, result);
+        }
+    }
     print_line(table::show(&document));
     let failures = document.failures.join("; ");
     if let Some(file) = args.out {
@@ -44,56 +64,64 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
-/// If one system fails, the others are still measured.
-async fn measure(args: &Args, rows: &[Row], document: &mut Document) {
-    let select = |is: fn(&Work) -> bool| rows.iter().filter(|row| is(&row.work)).collect::<Vec<_>>();
-    let service = select(|work| matches!(work, Work::Bazaar(_)));
-    let postgres = select(|work| matches!(work, Work::Postgres(_)));
-    let etcd = select(|work| matches!(work, Work::Etcd(_)));
-    if !service.is_empty() {
-        let result = measure_service(args, &service, document).await;
-        note_failure(document, "the service", result);
+/// Measures one row, then checks that the replicas agree and that the stocks match the orders.
+async fn measure(row: &Row, with_postgres: bool, document: &mut Document) -> Result<()> {
+    report(&format!("starting a new cluster for {}", row.name));
+    let is_market = matches!(row.work, Work::Rate { load: Load::Market(_), .. });
+    // Baskets never name the last stock of a shop, which is the rare one of `shop::pages`.
+    let bazaar = Bazaar::start(if is_market { MARKET_STOCKS } else { SHOP_STOCKS + 1 }).await?;
+    let timing = document.timing;
+    let size = |full, quick| if timing == Timing::QUICK { quick } else { full };
+    let term = bazaar.status().await?.term;
+    let mut figures = match row.work {
+        Work::Rate { load, goal } => {
+            let postgres = if with_postgres { Some(Postgres::start(load).await?) } else { None };
+            let point = compare(&bazaar, postgres.as_ref(), row, load, timing).await?;
+            document.add(Point { goal, ..point });
+            Vec::new()
+        }
+        Work::Expiry { lines, prepare_s } => {
+            shop::expiry(&bazaar, row.clients, size(100_000, 100), lines, size(prepare_s, 8)).await?
+        }
+        Work::Accounts => shop::accounts(&bazaar, row.clients, size(1_000_000, 2_000)).await?,
+        Work::Pages => shop::pages(&bazaar, row.clients, size(2_000_000, 2_000)).await?,
+    };
+    let elections = bazaar.status().await?.term - term;
+    if elections > 0 || !figures.is_empty() {
+        figures.push(Figure::new("elections", elections as f64).at_most(0.0));
+        document.figures.insert(row.name.into(), figures);
     }
-    for row in rows {
-        if let Work::Shop(shop) = row.work
-            && args.soak.is_none()
-        {
-            let result = measure_shop(row, shop, document).await;
-            note_failure(document, &row.name, result);
+    bazaar.check_consistency().await
+}
+
+/// The two systems take turns, so that other load on the machine affects both.
+async fn compare(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, load: Load, timing: Timing) -> Result<Point> {
+    let run = async |duration_s| match load {
+        Load::Market(market) => market::load(bazaar, row.clients, market, duration_s).await,
+        Load::Baskets { has_accounts } => shop::baskets(bazaar, row.clients, has_accounts, duration_s).await,
+    };
+    if let Some(postgres) = postgres {
+        postgres.load(row.clients, timing.warm_up_s).await?;
+    }
+    run(timing.warm_up_s).await?;
+    let (groups, stages) = (bazaar.groups().await?, bazaar.stages().await?);
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    for _ in 0..timing.repeats {
+        ours.push(repeat(&groups, run(timing.duration_s)).await?);
+        if let Some(postgres) = postgres {
+            // Otherwise each system would pay for the other's background work.
+            settle(&groups).await?;
+            theirs.push(repeat(&postgres.groups(), postgres.load(row.clients, timing.duration_s)).await?);
+            settle(&postgres.groups()).await?;
         }
     }
-    if !postgres.is_empty() {
-        let result = measure_postgres(&postgres, document).await;
-        note_failure(document, "PostgreSQL", result);
+    let mut point = Point::new(row.name, row.clients, ours).with_memory(&groups)?;
+    point.stages_us = bazaar.stages().await?.means_us_since(&stages);
+    if let Some(postgres) = postgres {
+        postgres.check_consistency().await?;
+        point.postgres = Some(Box::new(Point::new("  PostgreSQL", row.clients, theirs)));
     }
-    if !etcd.is_empty() {
-        let result = measure_etcd(&etcd, document).await;
-        note_failure(document, "etcd", result);
-    }
-}
-
-fn note_failure(document: &mut Document, system: &str, result: Result<()>) {
-    if let Err(error) = result {
-        document.failures.push(format!("{system}: {error:#}"));
-    }
-}
-
-fn notes(args: &Args) -> Vec<String> {
-    let mut notes = vec![
-        "load generators run on the same machine; each client waits for an answer before it sends again".to_owned(),
-        format!("ten stocks, which all fit into the cache ({CACHE_STOCKS}); all other settings are the defaults"),
-        "the shop rows have 4,000 stocks instead; there, the service uses TLS and a token".to_owned(),
-    ];
-    if args.peers {
-        notes.push("the bazaar checks for reused idempotency keys; PostgreSQL only for baskets, and etcd never".into());
-        notes.push("TigerBeetle is not measured, because Debian has no package for it".into());
-    }
-    let others = machine::running_bazaars();
-    if !others.is_empty() {
-        let pids: Vec<String> = others.iter().map(u32::to_string).collect();
-        notes.push(format!("other bazaar processes were running: {}", pids.join(", ")));
-    }
-    notes
+    Ok(point)
 }
 
 /// Prevents two measurements at the same time. The kernel releases the lock when the process ends.

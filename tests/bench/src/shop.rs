@@ -1,4 +1,4 @@
-//! Measures baskets, holds, accounts and pages of orders. Each row has a new cluster with TLS and a token.
+//! Measures baskets, holds, accounts and pages of orders.
 
 use std::{
     cell::Cell,
@@ -14,22 +14,17 @@ use uuid::Uuid;
 use crate::{
     bazaar::{
         Bazaar,
-        client::{Client, Limit, post_all},
+        client::{Client, Limit, drive},
     },
     measure::{
-        repeat::{Timing, repeats},
-        usage::peak_resident_mib,
+        load_result::LoadResult,
+        usage::{peak_resident_mib, settle},
     },
-    plan::{BASKET_LINES, Row, Shop},
-    report::{
-        document::{Document, Figure},
-        point::Point,
-        progress::report,
-    },
+    plan::{BASKET_LINES, SHOP_STOCKS},
+    report::document::Figure,
 };
 
-/// As in a small online shop. `sql/shop*.sql` have the same numbers.
-const STOCKS: usize = 4_000;
+/// `sql/shop-positions.sql` has the same number.
 const CUSTOMERS: usize = 4_000;
 const BATCH_TRADES: u64 = 1_000;
 /// Fewer orders leave no background work that is worth waiting for.
@@ -40,47 +35,32 @@ const PAGE_READS: usize = 201;
 const RELEASE_MAX: Duration = Duration::from_secs(300);
 const RELEASE_POLL: Duration = Duration::from_millis(50);
 
-/// Measures one row, then checks that the replicas agree and that the stocks match the orders.
-pub async fn measure_shop(row: &Row, shop: Shop, document: &mut Document) -> Result<()> {
-    report(&format!("starting a new cluster for {}", row.name));
-    // Random lines never name the last stock, which is the rare one of `pages`.
-    let bazaar = Bazaar::start_secure(STOCKS + 1).await?;
-    let timing = document.timing;
-    let size = |full, quick| if timing == Timing::QUICK { quick } else { full };
-    let term = bazaar.status().await?.term;
-    let mut figures = match shop {
-        Shop::Baskets { has_accounts } => {
-            document.add(baskets(&bazaar, row, has_accounts, timing).await?);
-            Vec::new()
-        }
-        Shop::Expiry { lines, prepare_s } => {
-            expiry(&bazaar, row.clients, size(100_000, 100), lines, size(prepare_s, 8)).await?
-        }
-        Shop::Accounts => accounts(&bazaar, row.clients, size(1_000_000, 2_000)).await?,
-        Shop::Pages => pages(&bazaar, row.clients, size(2_000_000, 2_000)).await?,
-    };
-    let last_term = bazaar.status().await?.term;
-    figures.push(Figure::new("term before", term as f64));
-    figures.push(Figure::new("term after", last_term as f64).at_most(term as f64));
-    document.figures.insert(row.name.clone(), figures);
-    bazaar.check_consistency().await
-}
-
-async fn baskets(bazaar: &Bazaar, row: &Row, has_accounts: bool, timing: Timing) -> Result<Point> {
+pub async fn baskets(bazaar: &Bazaar, clients: u64, has_accounts: bool, duration_s: u64) -> Result<LoadResult> {
     let write_body = |body: &mut String| {
-        body.push('{');
-        if has_accounts {
-            write!(body, r#""account":"customer-{}","#, random_range(0..CUSTOMERS))?;
-        }
+        *body = start_basket(has_accounts);
         finish_basket(body, BASKET_LINES)
     };
-    let load = async |seconds| post_all(bazaar, row.clients, Limit::Seconds(seconds), "/baskets", write_body).await;
-    let groups = bazaar.groups().await?;
-    Point::new(&row.name, row.clients, repeats(&groups, timing, load).await?).with_memory(&groups)
+    post_all(bazaar, clients, Limit::Seconds(duration_s), "/baskets", write_body).await
+}
+
+/// Posts the bodies that `write_body` appends to an empty string.
+async fn post_all(
+    bazaar: &Bazaar,
+    clients: u64,
+    limit: Limit,
+    path: &str,
+    write_body: impl Fn(&mut String) -> Result<()>,
+) -> Result<LoadResult> {
+    let step = async |client: &mut Client| {
+        let mut body = String::new();
+        write_body(&mut body)?;
+        client.post(path, &body).await.map(drop)
+    };
+    drive(bazaar, clients, limit, step).await
 }
 
 /// Makes holds that all expire in the second after `prepare_s`, and trades until they are released.
-async fn expiry(bazaar: &Bazaar, clients: u64, holds: u64, lines: usize, prepare_s: u64) -> Result<Vec<Figure>> {
+pub async fn expiry(bazaar: &Bazaar, clients: u64, holds: u64, lines: usize, prepare_s: u64) -> Result<Vec<Figure>> {
     let deadline = Instant::now() + Duration::from_secs(prepare_s);
     let write_body = |body: &mut String| {
         let left = deadline.checked_duration_since(Instant::now());
@@ -129,7 +109,7 @@ async fn wait_released(bazaar: &Bazaar) -> Result<()> {
     bail!("units are still held {RELEASE_MAX:?} after the deadline")
 }
 
-async fn accounts(bazaar: &Bazaar, clients: u64, accounts: u64) -> Result<Vec<Figure>> {
+pub async fn accounts(bazaar: &Bazaar, clients: u64, accounts: u64) -> Result<Vec<Figure>> {
     add_orders(bazaar, clients, accounts).await?;
     let mut replicas = bazaar.groups().await?;
     replicas.retain(|group| !["catalog", "frontend"].contains(&group.name));
@@ -142,16 +122,17 @@ async fn accounts(bazaar: &Bazaar, clients: u64, accounts: u64) -> Result<Vec<Fi
 }
 
 /// Reads the newest orders of a stock and of an account. They are the oldest of all, which is the worst case for a scan.
-async fn pages(bazaar: &Bazaar, clients: u64, orders: u64) -> Result<Vec<Figure>> {
-    let rare =
-        |body: &mut String| Ok(write!(body, r#"{{"name":"S{STOCKS}","type":"buy","quantity":1,"account":"rare"}}"#)?);
+pub async fn pages(bazaar: &Bazaar, clients: u64, orders: u64) -> Result<Vec<Figure>> {
+    let rare = |body: &mut String| {
+        Ok(write!(body, r#"{{"name":"S{SHOP_STOCKS}","type":"buy","quantity":1,"account":"rare"}}"#)?)
+    };
     post_all(bazaar, 1, Limit::Requests(PAGE_ORDERS as u64), "/orders", rare).await?;
     let (mut figures, mut added) = (Vec::new(), 0);
     for total in [BATCH_TRADES, orders] {
         add_orders(bazaar, clients, total - added).await?;
         added = total;
         let mut client = Client::connect(bazaar).await?;
-        for (owner, filter) in [("a stock", format!("name=S{STOCKS}")), ("an account", "account=rare".into())] {
+        for (owner, filter) in [("a stock", format!("name=S{SHOP_STOCKS}")), ("an account", "account=rare".into())] {
             let path = format!("/orders?{filter}&order=desc&limit={PAGE_ORDERS}");
             let mut times = Vec::new();
             for _ in 0..PAGE_READS {
@@ -173,7 +154,7 @@ async fn add_orders(bazaar: &Bazaar, clients: u64, orders: u64) -> Result<()> {
     let write_body = |body: &mut String| {
         body.push_str(r#"{"orders":["#);
         for _ in 0..BATCH_TRADES {
-            let (key, account, stock) = (Uuid::new_v4(), Uuid::new_v4(), random_range(0..STOCKS));
+            let (key, account, stock) = (Uuid::new_v4(), Uuid::new_v4(), random_range(0..SHOP_STOCKS));
             write!(body, r#"{{"key":"{key}","account":"{account}","name":"S{stock}","type":"buy","quantity":1}},"#)?;
         }
         finish_list(body);
@@ -182,7 +163,7 @@ async fn add_orders(bazaar: &Bazaar, clients: u64, orders: u64) -> Result<()> {
     let before = bazaar.status().await?.orders;
     post_all(bazaar, clients, Limit::Requests(orders / BATCH_TRADES), "/orders/batch", write_body).await?;
     if orders >= SETTLE_ORDERS_MIN {
-        bazaar.settle().await?;
+        settle(&bazaar.groups().await?).await?;
     }
     // A batch has the status 200 even if its trades are rejected.
     let added = bazaar.status().await?.orders - before;
@@ -190,11 +171,16 @@ async fn add_orders(bazaar: &Bazaar, clients: u64, orders: u64) -> Result<()> {
     Ok(())
 }
 
+/// The start of a basket's body, up to where another field can follow.
+pub fn start_basket(has_account: bool) -> String {
+    if has_account { format!(r#"{{"account":"customer-{}","#, random_range(0..CUSTOMERS)) } else { "{".into() }
+}
+
 /// Appends random lines as the last field of a basket.
-fn finish_basket(body: &mut String, lines: usize) -> Result<()> {
+pub fn finish_basket(body: &mut String, lines: usize) -> Result<()> {
     body.push_str(r#""lines":["#);
     for _ in 0..lines {
-        write!(body, r#"{{"name":"S{}","type":"buy","quantity":1}},"#, random_range(0..STOCKS))?;
+        write!(body, r#"{{"name":"S{}","type":"buy","quantity":1}},"#, random_range(0..SHOP_STOCKS))?;
     }
     finish_list(body);
     Ok(())

@@ -32,7 +32,10 @@ fn is_used(folder: &str) -> bool {
 
 /// Starts a run and waits for its first replica; returns the run and the folder of its cluster.
 fn run_with_a_replica() -> (Child, String) {
-    let mut run = Command::new(env!("CARGO_BIN_EXE_measure")).args(["--quick", "--only", "trades-16"]).spawn().unwrap();
+    let mut run = Command::new(env!("CARGO_BIN_EXE_measure"))
+        .args(["--quick", "--alone", "--only", "hot-mixed-5"])
+        .spawn()
+        .unwrap();
     let deadline = Instant::now() + WAIT_MAX;
     loop {
         for (parent, words) in processes() {
@@ -48,11 +51,11 @@ fn run_with_a_replica() -> (Child, String) {
     }
 }
 
-/// Measures these rows; returns the tables and the JSON document.
-fn quick_run(rows: &str) -> (String, Value) {
+/// Returns the tables and the JSON document.
+fn quick_run(option: &str) -> (String, Value) {
     let folder = TempDir::new().unwrap();
     let out = folder.path().join("figures/x.json");
-    let arguments = ["--quick", "--only", rows, "--out", out.to_str().unwrap()];
+    let arguments = ["--quick", "--alone", option, "--out", out.to_str().unwrap()];
     let ended = Command::new(env!("CARGO_BIN_EXE_measure")).args(arguments).output().unwrap();
     let (printed, stderr) = (String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
     assert!(ended.status.success(), "{printed}\n{stderr}");
@@ -61,7 +64,7 @@ fn quick_run(rows: &str) -> (String, Value) {
 
 #[test]
 fn a_quick_run_measures_baskets_holds_accounts_and_pages() {
-    let (printed, document) = quick_run("shop-positions-16,shop-expiry-large,shop-accounts,shop-pages");
+    let (printed, document) = quick_run("--only=shop-positions,shop-expiry-large,shop-accounts,shop-pages");
     assert!(document["points"][0]["rate_per_s"]["median"].as_f64().unwrap() > 0.0, "{printed}");
     for (row, name) in [
         ("shop-expiry-large", "first deadline to last release, s"),
@@ -75,19 +78,25 @@ fn a_quick_run_measures_baskets_holds_accounts_and_pages() {
 
 #[test]
 fn a_quick_run_measures_trades_and_writes_the_results() {
-    let (printed, document) = quick_run("trades-16");
-    assert!(printed.lines().any(|line| line.trim_start().starts_with("trades-16")), "{printed}");
+    let (printed, document) = quick_run("--only=hot-trades-64");
+    assert!(printed.lines().any(|line| line.trim_start().starts_with("hot-trades-64")), "{printed}");
 
     let point = &document["points"][0];
-    assert_eq!(point["name"], "trades-16");
+    assert_eq!(point["name"], "hot-trades-64");
     assert!(point["rate_per_s"]["median"].as_f64().unwrap() > 0.0, "{point}");
-    assert_eq!(point["errors"], 0);
     let groups = |figures: &Value| figures.as_object().unwrap().keys().cloned().collect::<BTreeSet<String>>();
     let processes = ["frontend", "catalog", "leader", "follower_a", "follower_b"].map(str::to_owned);
     assert_eq!(groups(&point["resident_mib"]), processes.clone().into());
     assert_eq!(groups(&point["cpu_us_per_operation"]), processes.into_iter().chain(["client".to_owned()]).collect());
     let written = point["written_bytes_per_operation"]["leader"].as_f64().unwrap();
     assert!(written > 50.0, "the leader must log each trade, but wrote only {written} bytes per trade");
+}
+
+#[test]
+fn a_quick_soak_has_a_row_for_each_minute_and_counts_elections() {
+    let (printed, document) = quick_run("--soak=2");
+    assert_eq!(document["points"][1]["name"], "minute-2", "{printed}");
+    assert_eq!(document["figures"]["soak"][1]["name"], "elections", "{printed}");
 }
 
 #[test]
@@ -117,5 +126,5 @@ fn an_unknown_row_is_rejected() {
     let ended = Command::new(env!("CARGO_BIN_EXE_measure")).args(["--only", "nonsense"]).output().unwrap();
     assert_eq!(ended.status.code(), Some(1));
     let stderr = String::from_utf8_lossy(&ended.stderr);
-    assert!(stderr.starts_with("error: unknown row 'nonsense'; expected one of: trades-1, "), "{stderr}");
+    assert!(stderr.starts_with("error: unknown row 'nonsense'; expected one of: hot-trades-1, "), "{stderr}");
 }

@@ -8,7 +8,7 @@ use bazaar_tests::Name;
 use super::Bazaar;
 
 /// Name, process and metric of each stage, in the order of a trade.
-pub const STAGES: [(&str, Source, &str); 12] = [
+pub const STAGES: [(&str, Source, &str); 11] = [
     ("request", Source::Frontend, "bazaar_frontend_request_seconds{type=\"trade\"}"),
     ("queue", Source::Frontend, "bazaar_frontend_gateway_queue_seconds"),
     ("call", Source::Frontend, "bazaar_frontend_gateway_call_seconds"),
@@ -19,7 +19,6 @@ pub const STAGES: [(&str, Source, &str); 12] = [
     ("apply", Source::Leader, "bazaar_order_apply_seconds"),
     ("release", Source::Leader, "bazaar_order_release_seconds"),
     ("publish", Source::Leader, "bazaar_order_publish_seconds"),
-    ("write", Source::Catalog, "bazaar_catalog_write_seconds"),
     ("invalidate", Source::Catalog, "bazaar_catalog_ack_wait_seconds"),
 ];
 

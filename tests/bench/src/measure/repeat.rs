@@ -1,4 +1,4 @@
-//! Runs a load several times and records CPU time and disk writes.
+//! Runs a load and records CPU time and disk writes.
 
 use anyhow::Result;
 use serde::Serialize;
@@ -17,7 +17,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    pub const FULL: Self = Self { warm_up_s: 2, duration_s: 8, repeats: 3 };
+    pub const FULL: Self = Self { warm_up_s: 2, duration_s: 5, repeats: 5 };
     /// One row per minute.
     pub const SOAK: Self = Self { warm_up_s: 0, duration_s: 60, repeats: 1 };
     /// Only to check that everything works.
@@ -36,20 +36,4 @@ pub async fn repeat(groups: &[Group], load: impl Future<Output = Result<LoadResu
     let before = Snapshot::take(groups)?;
     let result = load.await?;
     Ok(Repeat { result, usage: Snapshot::take(groups)?.since(&before) })
-}
-
-/// Warms up, then runs the load as often as `timing` says.
-pub async fn repeats(
-    groups: &[Group],
-    timing: Timing,
-    mut load: impl AsyncFnMut(u64) -> Result<LoadResult>,
-) -> Result<Vec<Repeat>> {
-    if timing.warm_up_s > 0 {
-        load(timing.warm_up_s).await?;
-    }
-    let mut repeats = Vec::new();
-    for _ in 0..timing.repeats {
-        repeats.push(repeat(groups, load(timing.duration_s)).await?);
-    }
-    Ok(repeats)
 }

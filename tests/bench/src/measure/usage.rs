@@ -3,9 +3,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use serde::Serialize;
 
 use crate::measure::procfs::{MachineTicks, Processes, Stat, TICKS_PER_S, field};
@@ -15,6 +16,10 @@ pub const CLIENT: &str = "client";
 
 /// Limits how often the processes are read again because one has ended meanwhile.
 const READS_MAX: usize = 20;
+/// After a load, the servers must be idle within this time.
+const SETTLE_S_MAX: u64 = 300;
+/// CPU time per second of idle servers, with a margin.
+const SETTLED_CPU_S_MAX: f64 = 0.1;
 
 /// Processes that are measured together, such as `followers`.
 #[derive(Debug, Clone)]
@@ -92,6 +97,18 @@ fn increases<'a>(
         let earlier = before.get(name).copied().unwrap_or_default();
         ((*name).to_owned(), value.saturating_sub(earlier))
     })
+}
+
+/// Waits until the processes have finished their background work, such as compactions.
+pub async fn settle(groups: &[Group]) -> Result<()> {
+    for _ in 0..SETTLE_S_MAX {
+        let before = Snapshot::take(groups)?;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if Snapshot::take(groups)?.since(&before).cpu_s.values().sum::<f64>() < SETTLED_CPU_S_MAX {
+            return Ok(());
+        }
+    }
+    bail!("the servers are still busy {SETTLE_S_MAX} s after the load has ended")
 }
 
 pub fn resident_mib(groups: &[Group]) -> Result<BTreeMap<String, f64>> {

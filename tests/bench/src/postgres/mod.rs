@@ -4,5 +4,4 @@ pub mod pgbench;
 pub mod script;
 pub mod servers;
 
-pub use script::Script;
 pub use servers::Postgres;

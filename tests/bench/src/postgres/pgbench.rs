@@ -4,13 +4,16 @@ use anyhow::{Context, Result, ensure};
 
 use crate::measure::load_result::LoadResult;
 
-/// Reads rate and failures from the output, and latencies from the transaction logs.
+/// Reads the rate from the output, and latencies from the transaction logs.
 pub fn parse(printed: &str, logs: &[String]) -> Result<LoadResult> {
     let mut latencies_us: Vec<u64> = Vec::new();
     for line in logs.iter().flat_map(|log| log.lines()) {
         latencies_us.extend(latency_us(line)?);
     }
     ensure!(!latencies_us.is_empty(), "pgbench logged no transactions; its output: {printed}");
+    // Versions before 15 do not print this number, because a failure ends the client.
+    let failed = value(printed, "number of failed transactions: ").unwrap_or(0.0);
+    ensure!(failed == 0.0, "{failed} transactions failed");
     latencies_us.sort_unstable();
     let ms = |quantile: f64| at_quantile(&latencies_us, quantile) as f64 / 1_000.0;
     Ok(LoadResult {
@@ -18,9 +21,6 @@ pub fn parse(printed: &str, logs: &[String]) -> Result<LoadResult> {
         rate_per_s: value(printed, "tps = ").context("pgbench printed no rate")?,
         p50_ms: ms(0.5),
         p99_ms: ms(0.99),
-        // Versions before 15 do not print this number, because a failure ends the client.
-        errors: value(printed, "number of failed transactions: ").unwrap_or(0.0) as u64,
-        conflicts_per_operation: None,
     })
 }
 
@@ -48,23 +48,21 @@ mod tests {
     use super::*;
 
     const PRINTED: &str = "pgbench (15.18)\ntransaction type: trade.sql\nnumber of clients: 2\n\
-        number of transactions actually processed: 3\nnumber of failed transactions: 1 (25.000%)\n\
+        number of transactions actually processed: 3\nnumber of failed transactions: 0 (0.000%)\n\
         latency average = 0.5 ms\ntps = 3530.5 (without initial connection time)\n";
 
     #[test]
-    fn rate_and_failures_come_from_the_output_and_latencies_from_the_logs() {
-        let logs = [
-            "0 1 500 0 1700000000 1\n0 2 failed 0 1700000000 2\n".to_owned(),
-            "1 1 1500 0 1 1\n1 2 700 0 1 1\n".to_owned(),
-        ];
+    fn the_rate_comes_from_the_output_and_latencies_from_the_logs() {
+        let logs = ["0 1 500 0 1700000000 1\n".to_owned(), "1 1 1500 0 1 1\n1 2 700 0 1 1\n".to_owned()];
         let found = parse(PRINTED, &logs).unwrap();
-        assert_eq!((found.operations, found.rate_per_s, found.errors), (3, 3_530.5, 1));
+        assert_eq!((found.operations, found.rate_per_s), (3, 3_530.5));
         assert_eq!((found.p50_ms, found.p99_ms), (0.7, 1.5));
     }
 
     #[test]
-    fn missing_transactions_and_invalid_logs_are_errors() {
+    fn failed_or_missing_transactions_and_invalid_logs_are_errors() {
         assert!(parse(PRINTED, &[]).is_err());
+        assert!(parse(&PRINTED.replace("0 (0.000%)", "1 (25%)"), &["0 1 500 0 1 1".to_owned()]).is_err());
         assert!(parse(PRINTED, &["0 1 x 0 1 1".to_owned()]).is_err());
         assert!(parse("nothing", &["0 1 500 0 1 1".to_owned()]).is_err());
     }

@@ -1,50 +1,40 @@
-//! The SQL scripts of the clients.
+//! The tables and the statements for each load.
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Script {
-    /// Update the stock and insert the order, as two statements in one transaction.
-    Trade,
-    /// The same in one statement.
-    Statement,
-    /// Only insert the order.
-    Insert,
-    /// Read an order by its number.
-    Read,
-    /// Buy a basket of random stocks.
-    Baskets,
-    /// The same for an account, whose positions change too.
-    Positions,
+use crate::plan::{Load, Market, ZIPF_EXPONENT};
+
+/// Creates the tables.
+pub fn schema(load: Load) -> &'static str {
+    match load {
+        Load::Market(_) => include_str!("../../sql/market.sql"),
+        Load::Baskets { .. } => include_str!("../../sql/shop.sql"),
+    }
 }
 
-/// Creates the tables with ten stocks and some orders.
-pub const SCHEMA: &str = include_str!("../../sql/schema.sql");
 /// Returns `t` if the stocks match the orders.
-pub const CONSISTENCY: &str = include_str!("../../sql/consistency.sql");
-/// Creates or replaces the tables and the function for baskets.
-pub const SHOP_SCHEMA: &str = include_str!("../../sql/shop.sql");
-/// Like [`CONSISTENCY`], for these tables.
-pub const SHOP_CONSISTENCY: &str = include_str!("../../sql/shop-consistency.sql");
-
-impl Script {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Trade => "trade",
-            Self::Statement => "statement",
-            Self::Insert => "insert",
-            Self::Read => "read",
-            Self::Baskets => "shop-baskets",
-            Self::Positions => "shop-positions",
-        }
+pub fn consistency(load: Load) -> &'static str {
+    match load {
+        Load::Market(_) => include_str!("../../sql/market-consistency.sql"),
+        Load::Baskets { .. } => include_str!("../../sql/shop-consistency.sql"),
     }
+}
 
-    pub fn text(self) -> &'static str {
-        match self {
-            Self::Trade => include_str!("../../sql/trade.sql"),
-            Self::Statement => include_str!("../../sql/statement.sql"),
-            Self::Insert => include_str!("../../sql/insert.sql"),
-            Self::Read => include_str!("../../sql/read.sql"),
-            Self::Baskets => include_str!("../../sql/shop-baskets.sql"),
-            Self::Positions => include_str!("../../sql/shop-positions.sql"),
+/// The scripts for pgbench, each with its weight.
+pub fn scripts(load: Load) -> Vec<(String, u32)> {
+    match load {
+        Load::Market(Market { stocks, trades_percent, is_skewed }) => {
+            let last = stocks - 1;
+            let choice = if is_skewed {
+                format!("random_zipfian(0, {last}, {ZIPF_EXPONENT})")
+            } else {
+                format!("random(0, {last})")
+            };
+            let script = |statement| format!("\\set stock {choice}\n{statement}");
+            vec![
+                (script(include_str!("../../sql/market-trade.sql")), trades_percent),
+                (script(include_str!("../../sql/market-lookup.sql")), 100 - trades_percent),
+            ]
         }
+        Load::Baskets { has_accounts: false } => vec![(include_str!("../../sql/shop-baskets.sql").into(), 1)],
+        Load::Baskets { has_accounts: true } => vec![(include_str!("../../sql/shop-positions.sql").into(), 1)],
     }
 }

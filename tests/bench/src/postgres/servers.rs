@@ -12,8 +12,11 @@ use anyhow::{Context, Result, bail, ensure};
 use bazaar_tests::{ports::Ports, process::Process, wait::POLL_INTERVAL, wait_until};
 use tempfile::TempDir;
 
-use super::{Script, pgbench, script::SCHEMA};
-use crate::measure::{child, load_result::LoadResult, machine, usage::Group};
+use super::{pgbench, script};
+use crate::{
+    measure::{child, load_result::LoadResult, machine, usage::Group},
+    plan::Load,
+};
 
 /// A primary and two standbys.
 const SERVERS: u16 = 3;
@@ -49,11 +52,12 @@ pub struct Postgres {
     programs: PathBuf,
     /// The command that starts PostgreSQL's programs.
     wrapper: Vec<String>,
+    load: Load,
 }
 
 impl Postgres {
-    /// Starts a new cluster, waits until commits need a standby, and creates the tables.
-    pub async fn start() -> Result<Self> {
+    /// Starts a new cluster, waits until commits need a standby, and creates the tables for this load.
+    pub async fn start(load: Load) -> Result<Self> {
         let programs = programs()?;
         let folder = TempDir::new()?;
         let owner = if machine::is_root() { Some(machine::user_ids(USER)?) } else { None };
@@ -64,7 +68,7 @@ impl Postgres {
         // Root starts PostgreSQL as its package's user.
         let wrapper = child::wrapper(owner.map(|_| USER));
         let (servers, ports) = (Vec::new(), Ports::take()?);
-        let mut cluster = Self { servers, ports, folder, programs, wrapper };
+        let mut cluster = Self { servers, ports, folder, programs, wrapper, load };
         cluster.start_all().await?;
         Ok(cluster)
     }
@@ -89,10 +93,7 @@ impl Postgres {
             "SELECT count(*) = 2 FROM pg_stat_replication WHERE sync_state = 'quorum'",
         )
         .await?;
-        for statement in SCHEMA.split_inclusive(";\n") {
-            self.sql(statement).await?;
-        }
-        Ok(())
+        self.sql(script::schema(self.load)).await.map(drop)
     }
 
     async fn start_server(&mut self, server: u16) -> Result<()> {
@@ -116,31 +117,32 @@ impl Postgres {
         vec![Group { name: "primary", pids: pids[..1].into() }, Group { name: "standbys", pids: pids[1..].into() }]
     }
 
-    pub async fn load(&self, script: Script, clients: u64, duration_s: u64) -> Result<LoadResult> {
+    pub async fn load(&self, clients: u64, duration_s: u64) -> Result<LoadResult> {
         let scratch = TempDir::new()?;
-        let file = scratch.path().join(script.name());
-        fs::write(&file, script.text())?;
-        let (file, prefix) = (file.to_string_lossy(), scratch.path().join("log").to_string_lossy().into_owned());
+        let mut files = Vec::new();
+        for (number, (text, weight)) in script::scripts(self.load).into_iter().enumerate() {
+            let file = scratch.path().join(format!("{number}.sql"));
+            fs::write(&file, text)?;
+            files.push(format!("--file={}@{weight}", file.display()));
+        }
+        let prefix = scratch.path().join("log").to_string_lossy().into_owned();
         let (port, clients, duration) = (self.port(0), clients.to_string(), duration_s.to_string());
         // pgbench rejects more threads than clients. Two threads are enough for all loads here.
         let threads = if clients == "1" { "1" } else { "2" };
-        let to = ["-h", "127.0.0.1", "-p", &port, "-U", USER, "-n", "-M", "prepared", "-f", &file];
+        let to = ["-h", "127.0.0.1", "-p", &port, "-U", USER, "-n", "-M", "prepared"];
         let load = ["-c", &clients, "-j", threads, "-T", &duration, "-l", "--log-prefix", &prefix, USER];
         let limit = Duration::from_secs(duration_s) + SLACK;
         let program = self.programs.join("pgbench");
-        let printed = child::succeeds(&child::wrapper(None), &program, to.iter().chain(&load), limit).await?;
+        let arguments = files.iter().map(String::as_str).chain(to).chain(load);
+        let printed = child::succeeds(&child::wrapper(None), &program, arguments, limit).await?;
         pgbench::parse(&printed, &logs(scratch.path())?)
     }
 
-    /// Checks that the stocks match the orders, with a query that returns `t` if they do.
-    pub async fn check_consistency(&self, query: &str) -> Result<()> {
-        let holds = self.sql(query).await?;
+    /// Checks that the stocks match the orders.
+    pub async fn check_consistency(&self) -> Result<()> {
+        let holds = self.sql(script::consistency(self.load)).await?;
         ensure!(holds == "t", "the stocks do not match the orders");
         Ok(())
-    }
-
-    pub async fn version(&self) -> Result<String> {
-        self.sql("SHOW server_version").await
     }
 
     async fn wait_for(&self, what: &str, query: &str) -> Result<()> {
@@ -148,7 +150,7 @@ impl Postgres {
     }
 
     /// Runs statements on the primary, in one transaction, and returns their output.
-    pub async fn sql(&self, text: &str) -> Result<String> {
+    async fn sql(&self, text: &str) -> Result<String> {
         self.sql_of(0, text).await
     }
 
@@ -195,7 +197,7 @@ fn programs() -> Result<PathBuf> {
     let newest = with_number.filter(|(_, path)| path.join("bin/pgbench").exists()).max();
     match newest {
         Some((_, path)) => Ok(path.join("bin")),
-        None => bail!("PostgreSQL not found; install it with: sudo apt-get install postgresql"),
+        None => bail!("PostgreSQL not found; install it with: sudo apt-get install postgresql, or use --alone"),
     }
 }
 

@@ -15,12 +15,10 @@ pub struct Document {
     pub machine: Machine,
     pub timing: Timing,
     pub notes: Vec<String>,
-    /// Orders in the store before the first row.
-    pub orders_at_start: u64,
     pub points: Vec<Point>,
     /// Results other than rates, by row.
     pub figures: BTreeMap<String, Vec<Figure>>,
-    /// Errors that ended the measurement of a system; its later rows are missing.
+    /// Errors that ended the measurement of a row.
     pub failures: Vec<String>,
 }
 
@@ -52,7 +50,6 @@ impl Document {
             machine: Machine::detect()?,
             timing,
             notes: Vec::new(),
-            orders_at_start: 0,
             points: Vec::new(),
             figures: BTreeMap::new(),
             failures: Vec::new(),
@@ -62,6 +59,12 @@ impl Document {
     pub fn add(&mut self, point: Point) {
         report_point(&point);
         self.points.push(point);
+    }
+
+    pub fn note_failure(&mut self, row: &str, result: Result<()>) {
+        if let Err(error) = result {
+            self.failures.push(format!("{row}: {error:#}"));
+        }
     }
 
     /// Replaces the file atomically, so that a failure keeps the old one.

@@ -22,11 +22,6 @@ pub struct Point {
     pub rate_per_s: Spread,
     pub p50_ms: Spread,
     pub p99_ms: Spread,
-    /// Failed operations in all repeats.
-    pub errors: u64,
-    /// Transactions per operation that failed because another client had changed the stock.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub conflicts_per_operation: Option<Spread>,
     /// CPU share of other programs and of other guests of the host, in the worst repeat.
     pub others_percent: f64,
     /// CPU share of everything on this machine.
@@ -41,9 +36,12 @@ pub struct Point {
     /// Mean time of each stage of a trade.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub stages_us: BTreeMap<String, f64>,
-    /// The size of a trade as the client sends it, in rows with single trades.
-    pub sent_bytes: Option<usize>,
-    pub repeats: Vec<Repeat>,
+    /// The same load on PostgreSQL.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub postgres: Option<Box<Point>>,
+    /// The lowest [`Self::ratio`] that meets the goal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub goal: Option<f64>,
 }
 
 impl Point {
@@ -57,8 +55,6 @@ impl Point {
             rate_per_s: spread(&|repeat| repeat.result.rate_per_s),
             p50_ms: spread(&|repeat| repeat.result.p50_ms),
             p99_ms: spread(&|repeat| repeat.result.p99_ms),
-            errors: repeats.iter().map(|repeat| repeat.result.errors).sum(),
-            conflicts_per_operation: Spread::of(repeats.iter().filter_map(|one| one.result.conflicts_per_operation)),
             others_percent: spread(&others).max,
             busy_percent: spread(&|repeat| repeat.usage.busy_percent),
             cpu_us_per_operation: per_operation(&repeats, |repeat| &repeat.usage.cpu_s, |cpu_s| cpu_s * 1e6),
@@ -69,8 +65,8 @@ impl Point {
             ),
             resident_mib: BTreeMap::new(),
             stages_us: BTreeMap::new(),
-            sent_bytes: None,
-            repeats,
+            postgres: None,
+            goal: None,
         }
     }
 
@@ -80,14 +76,9 @@ impl Point {
         Ok(self)
     }
 
-    /// Removes the bytes written, which are incomplete if processes of a group have ended.
-    pub fn without_written_bytes(mut self) -> Self {
-        self.written_bytes_per_operation.clear();
-        self
-    }
-
-    pub fn cpu_us_total(&self) -> f64 {
-        self.cpu_us_per_operation.values().sum()
+    /// The rate as a multiple of PostgreSQL's.
+    pub fn ratio(&self) -> Option<f64> {
+        Some(self.rate_per_s.median / self.postgres.as_ref()?.rate_per_s.median)
     }
 
     pub fn is_noisy(&self) -> bool {
@@ -123,25 +114,16 @@ pub(crate) mod tests {
             cpu_s: [("leader".to_owned(), leader_cpu_s), ("client".to_owned(), 0.01)].into(),
             written_bytes: [("leader".to_owned(), 500_000)].into(),
         };
-        let result = LoadResult {
-            operations: 1_000,
-            rate_per_s,
-            p50_ms: 1.0,
-            p99_ms: 7.0,
-            errors: 2,
-            conflicts_per_operation: None,
-        };
+        let result = LoadResult { operations: 1_000, rate_per_s, p50_ms: 1.0, p99_ms: 7.0 };
         Repeat { result, usage }
     }
 
     #[test]
-    fn a_row_has_medians_total_errors_and_usage_per_operation() {
+    fn a_row_has_medians_and_usage_per_operation() {
         let point =
             Point::new("trades-64", 64, vec![one(100.0, 0.02, 1.0), one(300.0, 0.04, 9.5), one(200.0, 0.03, 2.0)]);
         assert_eq!(point.rate_per_s, Spread { median: 200.0, min: 100.0, max: 300.0 });
-        assert_eq!(point.errors, 6);
         assert!((point.cpu_us_per_operation["leader"] - 30.0).abs() < 1e-9);
-        assert!((point.cpu_us_total() - 40.0).abs() < 1e-9);
         assert_eq!(point.written_bytes_per_operation["leader"].round(), 500.0);
         assert_eq!((point.others_percent, point.is_noisy()), (10.5, true), "the worst repeat counts");
     }
@@ -150,13 +132,6 @@ pub(crate) mod tests {
     fn usage_per_operation_is_finite_without_operations() {
         let mut repeat = one(0.0, 0.5, 0.0);
         repeat.result.operations = 0;
-        assert!(Point::new("x", 1, vec![repeat]).cpu_us_total().is_finite());
-    }
-
-    #[test]
-    fn empty_fields_are_not_in_the_json() {
-        let point = Point::new("trades-64", 64, vec![one(100.0, 0.02, 1.0)]);
-        let text = serde_json::to_string(&point).unwrap();
-        assert!(!text.contains("resident_mib") && !text.contains("conflicts"), "{text}");
+        assert!(Point::new("x", 1, vec![repeat]).cpu_us_per_operation["leader"].is_finite());
     }
 }

@@ -11,8 +11,7 @@ pub fn report(line: &str) {
 
 pub fn report_point(point: &Point) {
     let noise = if point.is_noisy() { "  NOISY" } else { "" };
-    let Point { name, rate_per_s, p50_ms, p99_ms, errors, others_percent, .. } = point;
-    report(&format!(
-        "{name}: {rate_per_s:.0}/s, p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms, {errors} errors, other CPU load {others_percent:.1} %{noise}"
-    ));
+    let Point { name, rate_per_s, p50_ms, p99_ms, .. } = point;
+    let ratio = point.ratio().map_or(String::new(), |ratio| format!(", {ratio:.2} times PostgreSQL"));
+    report(&format!("{name}: {rate_per_s:.0}/s, p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms{ratio}{noise}"));
 }

@@ -1,6 +1,6 @@
 //! Formats the results as text.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, iter};
 
 use comfy_table::{Table, presets};
 
@@ -9,33 +9,34 @@ use crate::{
     measure::{machine::Machine, repeat::Timing},
     report::{
         document::Document,
-        goals::{verdicts, word},
         point::{NOISE_PERCENT_MAX, Point},
     },
 };
 
 /// Groups of processes, in the order of their columns.
-const GROUPS: [&str; 10] =
-    ["frontend", "catalog", "leader", "follower_a", "follower_b", "followers", "primary", "standbys", "bare", "client"];
+const GROUPS: [&str; 8] =
+    ["frontend", "catalog", "leader", "follower_a", "follower_b", "primary", "standbys", "client"];
 
 pub fn show(document: &Document) -> String {
     let Document { machine, timing, points, notes, failures, .. } = document;
     let Machine { time, revision, cores, processor, memory_mib, kernel, file_system } = machine;
     let revision = revision.as_deref().unwrap_or("unknown");
+    let both: Vec<&Point> =
+        points.iter().flat_map(|point| iter::once(point).chain(point.postgres.as_deref())).collect();
+    let ours: Vec<&Point> = points.iter().collect();
     let stages = STAGES.map(|(name, ..)| name);
     let mut parts = vec![
         format!(
             "{time}, revision {revision}: {cores} cores ({processor}), {memory_mib} MiB, Linux {kernel}, {file_system}\n"
         ),
-        rates(points, *timing),
-        details("CPU time per operation, microseconds", &GROUPS, points, |point| &point.cpu_us_per_operation),
-        details("bytes written to disk per operation", &GROUPS, points, |point| &point.written_bytes_per_operation),
-        details("resident memory at the end of the row, MiB", &GROUPS, points, |point| &point.resident_mib),
-        details("mean time of each stage of a trade, microseconds", &stages, points, |point| &point.stages_us),
-        ratios(points),
+        rates(&both, *timing),
+        details("CPU time per operation, microseconds", &GROUPS, &both, |point| &point.cpu_us_per_operation),
+        details("bytes written to disk per operation", &GROUPS, &ours, |point| &point.written_bytes_per_operation),
+        details("resident memory at the end of the row, MiB", &GROUPS, &ours, |point| &point.resident_mib),
+        details("mean time of each stage of a trade, microseconds", &stages, &ours, |point| &point.stages_us),
         figures(document),
     ];
-    if points.iter().any(Point::is_noisy) {
+    if both.iter().any(|point| point.is_noisy()) {
         parts.push(format!(
             "NOISY: others used more than {NOISE_PERCENT_MAX} % of the CPU; measure again when it is idle"
         ));
@@ -46,7 +47,7 @@ pub fn show(document: &Document) -> String {
     parts.join("\n")
 }
 
-fn rates(points: &[Point], Timing { warm_up_s, duration_s, repeats }: Timing) -> String {
+fn rates(points: &[&Point], Timing { warm_up_s, duration_s, repeats }: Timing) -> String {
     let rows = points.iter().map(|point| {
         vec![
             point.name.clone(),
@@ -54,18 +55,21 @@ fn rates(points: &[Point], Timing { warm_up_s, duration_s, repeats }: Timing) ->
             format!("{:.0}", point.rate_per_s),
             format!("{:.2}", point.p50_ms),
             format!("{:.2}", point.p99_ms),
-            point.errors.to_string(),
             format!("{:.0}", point.busy_percent.median),
             format!("{:.1}{}", point.others_percent, if point.is_noisy() { " NOISY" } else { "" }),
-            verdicts(point, points).join("; "),
+            point.ratio().map_or(String::new(), |ratio| format!("{ratio:.2}")),
+            point
+                .ratio()
+                .zip(point.goal)
+                .map_or(String::new(), |(ratio, goal)| format!("{goal}: {}", word(ratio >= goal))),
         ]
     });
     let title = format!("median (min-max) of {repeats} runs of {duration_s} s, after {warm_up_s} s of warm-up");
-    table(&title, &["clients", "rate/s", "p50 ms", "p99 ms", "errors", "cpu %", "other load %", "goals"], rows)
+    table(&title, &["clients", "rate/s", "p50 ms", "p99 ms", "cpu %", "other load %", "x postgresql", "goal"], rows)
 }
 
 /// A table of the rows and columns that have figures.
-fn details(title: &str, columns: &[&str], points: &[Point], figures: fn(&Point) -> &BTreeMap<String, f64>) -> String {
+fn details(title: &str, columns: &[&str], points: &[&Point], figures: fn(&Point) -> &BTreeMap<String, f64>) -> String {
     let mut columns = columns.to_vec();
     columns.retain(|name| points.iter().any(|point| figures(point).contains_key(*name)));
     let rows = points.iter().filter(|point| !figures(point).is_empty()).map(|point| {
@@ -75,22 +79,8 @@ fn details(title: &str, columns: &[&str], points: &[Point], figures: fn(&Point) 
     table(title, &columns, rows)
 }
 
-/// Compares each row of PostgreSQL and etcd with the service's row that has as many clients.
-fn ratios(points: &[Point]) -> String {
-    let peers = points.iter().filter(|point| point.name.starts_with("postgres-") || point.name.starts_with("etcd-"));
-    let rows = peers.filter_map(|theirs| {
-        let kind = match theirs.name.rsplit_once('-')?.0 {
-            "postgres-read" => "reads",
-            "postgres-shop-baskets" => "shop-baskets",
-            "postgres-shop-positions" => "shop-positions",
-            _ => "trades",
-        };
-        let ours = points.iter().find(|point| point.name == format!("{kind}-{}", theirs.clients))?;
-        let pairs = [(ours.rate_per_s, theirs.rate_per_s), (theirs.p50_ms, ours.p50_ms), (theirs.p99_ms, ours.p99_ms)];
-        let ratios = pairs.map(|(one, other)| format!("{:.2}", one.median / other.median));
-        Some([ours.name.clone(), theirs.name.clone()].into_iter().chain(ratios).collect())
-    });
-    table("how many times faster the bazaar is", &["compared with", "rate", "p50", "p99"], rows)
+fn word(is_met: bool) -> &'static str {
+    if is_met { "met" } else { "MISSED" }
 }
 
 fn figures(document: &Document) -> String {
@@ -119,33 +109,26 @@ mod tests {
     #[test]
     fn the_text_has_figures_goals_ratios_and_failures_but_no_empty_tables() {
         let mut document = Document::new(Timing::QUICK).unwrap();
-        let ours =
-            [("trades-64", 2e3), ("reads-64", 50.0), ("batch-1000", 17e4), ("batch-8192", 9e4), ("lookups-64", 79.0)];
-        for (name, rate) in
-            ours.into_iter().chain(["bare-64", "postgres-read-64", "etcd-put-64"].map(|name| (name, 100.0)))
-        {
-            document.points.push(Point { sent_bytes: Some(40), ..Point::new(name, 64, vec![one(rate, 0.03, 50.0)]) });
-        }
-        for (name, rate) in [("shop-baskets-64", 290.0), ("postgres-shop-baskets-64", 100.0)] {
-            document.points.push(Point::new(name, 64, vec![one(rate, 0.03, 0.0)]));
+        let point = |name, rate| Point::new(name, 64, vec![one(rate, 0.03, 50.0)]);
+        for (name, rate) in [("fast", 300.0), ("slow", 290.0)] {
+            document.points.push(Point {
+                postgres: Some(point("theirs", 100.0).into()),
+                goal: Some(3.0),
+                ..point(name, rate)
+            });
         }
         document.figures.insert("shop-accounts".into(), vec![Figure::new("peak, MiB", 600.504).at_most(600.0)]);
-        document.failures.push("etcd: not found".into());
+        document.failures.push("soak: disk full".into());
         let text = show(&document).split_whitespace().collect::<Vec<_>>().join(" ");
         for expected in [
-            "51.0 NOISY at least 30000 per second: MISSED (2000); at most 8 ms p99: met (7.00)",
-            "CPU per trade: met (40.00); at most 12 x the trade's size written: MISSED (12.50)",
-            "at least 160000 per second: met (170000)",
-            "at least 80 % of a bare web server: MISSED (79)",
-            "ROW LEADER CLIENT trades-64 30.0 10.0",
-            "reads-64 postgres-read-64 0.50 1.00 1.00 trades-64 etcd-put-64 20.00",
-            "at least 300 % of PostgreSQL: MISSED (290)",
-            "shop-baskets-64 postgres-shop-baskets-64 2.90",
+            "51.0 NOISY 3.00 3: met theirs",
+            "2.90 3: MISSED",
+            "ROW LEADER CLIENT fast 30.0 10.0",
             "shop-accounts peak, MiB 600.5 at most 600: MISSED",
-            "FAILED: etcd: not found",
+            "FAILED: soak: disk full",
         ] {
             assert!(text.contains(expected), "'{expected}' is missing: {text}");
         }
-        assert!(!text.contains("resident memory") && !text.contains("MISSED (90000)"), "{text}");
+        assert!(!text.contains("resident memory"), "{text}");
     }
 }
