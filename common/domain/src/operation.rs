@@ -310,7 +310,7 @@ pub enum Actor {
     Bound(AccountId),
 }
 
-/// Who may sell a stock: `anyone`, only accounts that own it (`owners`), or `nobody`. Returns are always allowed.
+/// Who may sell a stock: `anyone`, only accounts that own it (`owners`), or `nobody`. `nobody` still allows returns.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Sellers {

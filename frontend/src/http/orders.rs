@@ -301,9 +301,16 @@ pub(super) async fn by_key(
     // A key means the same trade in every cluster, so this is how a client finds its orders after a restore.
     let mut reader = Reader::of_any_cluster(&app, &sender);
     let not_found = || ApiFailure::new(ErrorKind::KeyNotFound, "key not found");
-    let (stored, order) = reader.read(OutcomeByKey(key)).await?.ok_or_else(not_found)?;
+    let (stored, order) = reader.read(OutcomeByKey(key.clone())).await?.ok_or_else(not_found)?;
     let is_basket = matches!(stored.outcome, Outcome::Basket { .. } | Outcome::BasketRejected(_));
-    let memory = app.pages.reserve(if is_basket { BASKET_BYTES_MAX } else { ORDER_BYTES }).await?;
+    let memory = app.pages.reserve(if is_basket { BASKET_BYTES_MAX } else { ORDER_BYTES });
+    let (memory, (stored, order)) = if matches!(stored.outcome, Outcome::BasketRejected(_)) {
+        // The rejections of a basket are large, so they are not kept while the request waits for memory.
+        drop(stored);
+        (memory.await?, reader.read(OutcomeByKey(key)).await?.ok_or_else(not_found)?)
+    } else {
+        (memory.await?, (stored, order))
+    };
     let data = match (stored.outcome, order) {
         // A token keeps its keys when it is bound to another account, but must not see their orders and baskets.
         (_, Some(order)) if !sender.sees(order.account.as_ref()) => return Err(not_found()),

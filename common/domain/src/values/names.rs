@@ -102,6 +102,10 @@ impl AccountId {
                 "account must be 1 to 64 visible ASCII characters, with a letter or a digit".into(),
             ));
         }
+        // Proxies would reject the path of its positions, as for a stock.
+        if text.contains("../") {
+            return Err(InvalidValue("account must not contain '../'".into()));
+        }
         Ok(Self(text.into()))
     }
 
