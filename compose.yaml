@@ -113,7 +113,7 @@ services:
       - ${BAZAAR_PUBLISHED_ADDRESS:-127.0.0.1}:${BAZAAR_PUBLISHED_PORT:-8080}:8080
     environment:
       <<: *environment
-      BAZAAR_FRONTEND_CACHE_SIZE: "${BAZAAR_FRONTEND_CACHE_SIZE:-5}"
+      BAZAAR_FRONTEND_CACHE_SIZE: "${BAZAAR_FRONTEND_CACHE_SIZE:-20000}"
       BAZAAR_FRONTEND_HEALTH_CHECK_INTERVAL_MS: "${BAZAAR_FRONTEND_HEALTH_CHECK_INTERVAL_MS:-500}"
     depends_on:
       init: { condition: service_completed_successfully }

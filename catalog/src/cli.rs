@@ -1,6 +1,6 @@
 //! The command line of the catalog.
 
-use std::{path::PathBuf, process::ExitCode, sync::Arc};
+use std::{num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Arc};
 
 use crate::startup::{DATA_FORMAT, DATA_KIND, Options};
 use anyhow::{Context, Result};
@@ -37,7 +37,7 @@ struct Args {
 pub fn main() -> ExitCode {
     let args: Args = output::arguments();
     let common = args.common.clone();
-    main_with(&common, |shutdown| start(args, shutdown))
+    main_with(&common, NonZeroUsize::MIN, |shutdown| start(args, shutdown))
 }
 
 async fn start(args: Args, shutdown: CancellationToken) -> Result<()> {

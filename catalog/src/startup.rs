@@ -1,11 +1,11 @@
 //! Starts the catalog, runs it, and shuts it down in order.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use bazaar_domain::{Listing, config::ClusterConfig};
 use bazaar_service::{
-    Auth, Clock, HttpLimits, Tls, ended_early, security::tls::Identity, serve, storage::data_dir::DataDir,
+    Auth, Clock, HttpLimits, Tls, ended_early, offload, security::tls::Identity, serve, storage::data_dir::DataDir,
 };
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -17,11 +17,13 @@ use crate::{
     lease,
     ledger::Ledger,
     metrics,
-    store::RocksStore,
+    store::{RocksStore, Store},
 };
 
 pub(crate) const DATA_KIND: &str = "catalog";
 pub(crate) const DATA_FORMAT: u32 = 1;
+/// Trades do not wait for the catalog's disk, and a stock that changes many times meanwhile is written once.
+const FLUSH_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -50,13 +52,16 @@ pub async fn run(
     // A child token, so that a failure stops the catalog's tasks but not the caller's other tasks.
     let shutdown = shutdown.child_token();
     let (fatal, mut failure) = mpsc::channel(1);
-    let catalog = Arc::new(Catalog::new(ledger, clock, config.leases, Arc::new(store), shutdown.clone(), fatal));
+    let store = Arc::new(store);
+    let catalog =
+        Arc::new(Catalog::new(ledger, clock, config.leases, Arc::clone(&store) as _, shutdown.clone(), fatal.clone()));
     let leader = Arc::new(Leader::new(&config, tls.caller()));
 
     let tasks = TaskTracker::new();
     let mut lease =
         tasks.spawn(lease::run(Arc::clone(&catalog), Arc::clone(&leader), tls.connector(), shutdown.clone()));
     tasks.spawn(initial::list_stocks(Arc::clone(&catalog), Arc::clone(&leader), options.stocks, shutdown.clone()));
+    tasks.spawn(keep_flushing(Arc::clone(&store), fatal, shutdown.clone()));
     tasks.close();
     let app = http::AppState {
         catalog: Arc::clone(&catalog),
@@ -75,5 +80,16 @@ pub async fn run(
     shutdown.cancel();
     tasks.wait().await;
     catalog.close().await;
-    result
+    result.and(store.flush().map_err(Into::into))
+}
+
+async fn keep_flushing(store: Arc<RocksStore>, fatal: mpsc::Sender<anyhow::Error>, shutdown: CancellationToken) {
+    while shutdown.run_until_cancelled(tokio::time::sleep(FLUSH_EVERY)).await.is_some() {
+        let store = Arc::clone(&store);
+        if let Err(error) = offload(move || store.flush()).await {
+            // The channel is full if an earlier error already stops the catalog.
+            let _ = fatal.try_send(error.into());
+            return;
+        }
+    }
 }

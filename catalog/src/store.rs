@@ -1,21 +1,21 @@
-//! Stores the copy of the inventory on disk. Writes are not synced. After a power failure the leader publishes the lost
-//! changes again, because their log position is lost in the same write.
+//! Stores the copy of the inventory on disk. Changes collect in memory until a flush, and writes are not synced. After a
+//! crash the leader publishes the lost changes again, because their log position is lost with them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     path::{Path, PathBuf},
+    time::Instant,
 };
 
 use bazaar_domain::{
-    Stock,
+    Stock, StockName,
     codec::{self, DecodeError},
     records::Record,
     version,
 };
 use bazaar_service::process::open_files;
-use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, IteratorMode, Options, WriteBatch, WriteOptions,
-};
+use parking_lot::Mutex;
+use rocksdb::{BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, IteratorMode, Options, WriteBatch};
 use serde::{Deserialize, Serialize};
 
 use crate::ledger::{Change, InventoryCopy, StockUpdate};
@@ -52,12 +52,15 @@ const ADVICE: &str =
     "check the disk, or remove the catalog's data directory and start it again; it then gets its data from the leader";
 
 pub trait Store: Send + Sync {
-    /// Stores a change atomically. The catalog must stop after an error.
+    /// Stores a whole inventory at once, and keeps other changes for the next flush. The catalog must stop after an error.
     fn write(&self, change: &Change) -> Result<(), StoreError>;
+
+    /// Stores the kept changes atomically. Blocks. The catalog must stop after an error.
+    fn flush(&self) -> Result<(), StoreError>;
 }
 
 /// The cluster and the log index of the copy.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     pub cluster_id: String,
     pub applied: u64,
@@ -66,6 +69,11 @@ pub struct Position {
 pub struct RocksStore {
     db: DB,
     path: PathBuf,
+    /// The stocks that have changed since the last flush, and the position after those changes.
+    unwritten: Mutex<Option<(HashMap<StockName, Stock>, Position)>>,
+    /// The first failed write. Locked during a write, and before `unwritten`. Otherwise a slow flush could overwrite a
+    /// newer inventory.
+    failure: Mutex<Option<rocksdb::Error>>,
 }
 
 impl RocksStore {
@@ -74,7 +82,7 @@ impl RocksStore {
         let families = [STOCKS, META].map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         let db = DB::open_cf_descriptors(&database_options(), path, families)
             .map_err(|cause| StoreError::Database { path: path.to_owned(), action: "open", cause })?;
-        let store = Self { db, path: path.to_owned() };
+        let store = Self { db, path: path.to_owned(), unwritten: Mutex::default(), failure: Mutex::default() };
         let copy = store.load()?;
         Ok((store, copy))
     }
@@ -96,8 +104,23 @@ impl RocksStore {
         self.db.cf_handle(name).expect("opening the database creates both column families")
     }
 
-    fn put(&self, batch: &mut WriteBatch, stock: &Stock) {
-        batch.put_cf(self.family(STOCKS), stock.name.as_str(), stock.to_record(version::NEWEST));
+    /// Adds the stocks and their position to a batch, and writes it.
+    fn commit<'a>(
+        &self,
+        failure: &mut Option<rocksdb::Error>,
+        mut batch: WriteBatch,
+        stocks: impl Iterator<Item = &'a Stock>,
+        position: &Position,
+    ) -> Result<(), StoreError> {
+        let (family, started) = (self.family(STOCKS), Instant::now());
+        stocks.for_each(|stock| batch.put_cf(family, stock.name.as_bytes(), stock.to_record(version::NEWEST)));
+        batch.put_cf(self.family(META), POSITION, codec::encode(position));
+        // A failed write has lost its changes. A later one would store a position that claims to include them.
+        if failure.is_none() {
+            *failure = self.db.write(batch).err();
+        }
+        crate::metrics::WRITE_SECONDS.histogram().record(started.elapsed());
+        failure.clone().map_or(Ok(()), |cause| Err(self.failed("write", cause)))
     }
 
     fn failed(&self, action: &'static str, cause: rocksdb::Error) -> StoreError {
@@ -111,19 +134,32 @@ impl RocksStore {
 
 impl Store for RocksStore {
     fn write(&self, change: &Change) -> Result<(), StoreError> {
-        let mut batch = WriteBatch::default();
+        let position = Position { cluster_id: change.cluster_id.clone(), applied: change.through };
         match &change.update {
-            StockUpdate::Changed(stocks) => stocks.iter().for_each(|stock| self.put(&mut batch, stock)),
+            StockUpdate::Changed(stocks) => {
+                let mut unwritten = self.unwritten.lock();
+                let (mut changed, _) = unwritten.take().unwrap_or_default();
+                changed.extend(stocks.iter().map(|stock| (stock.name, *stock)));
+                *unwritten = Some((changed, position));
+                Ok(())
+            }
             StockUpdate::All(stocks) => {
+                let mut failure = self.failure.lock();
+                *self.unwritten.lock() = None;
+                let mut batch = WriteBatch::default();
                 batch.delete_range_cf(self.family(STOCKS), &[][..], AFTER_ALL_NAMES);
-                stocks.values().for_each(|stock| self.put(&mut batch, stock));
+                self.commit(&mut failure, batch, stocks.values(), &position)
             }
         }
-        let position = Position { cluster_id: change.cluster_id.clone(), applied: change.through };
-        batch.put_cf(self.family(META), POSITION, codec::encode(&position));
-        let mut options = WriteOptions::default();
-        options.set_sync(false);
-        self.db.write_opt(batch, &options).map_err(|cause| self.failed("write", cause))
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        let mut failure = self.failure.lock();
+        let Some((changed, position)) = self.unwritten.lock().take() else { return Ok(()) };
+        // RocksDB inserts sorted keys faster.
+        let mut stocks: Vec<&Stock> = changed.values().collect();
+        stocks.sort_unstable_by_key(|stock| &stock.name);
+        self.commit(&mut failure, WriteBatch::default(), stocks.into_iter(), &position)
     }
 }
 
@@ -183,11 +219,13 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_read_back_at_the_next_start() {
+    fn the_next_start_has_the_stocks_and_the_position_of_the_last_flush() {
         let folder = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(folder.path()).unwrap();
         store.write(&change(5, StockUpdate::Changed(vec![stock("A", 1), stock("B", 2)]))).unwrap();
         store.write(&change(9, StockUpdate::Changed(vec![stock("B", 7)]))).unwrap();
+        store.flush().unwrap();
+        store.write(&change(10, StockUpdate::Changed(vec![stock("B", 8)]))).unwrap();
         drop(store);
         let (_store, copy) = RocksStore::open(folder.path()).unwrap();
         assert_eq!((copy.cluster_id.as_deref(), copy.applied), (Some("c1"), 9));
@@ -200,11 +238,28 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(folder.path()).unwrap();
         store.write(&change(5, StockUpdate::Changed(vec![stock("A", 1), stock("zz", 2)]))).unwrap();
+        store.flush().unwrap();
+        store.write(&change(6, StockUpdate::Changed(vec![stock("A", 2)]))).unwrap();
         let whole = BTreeMap::from([stock("B", 3), stock("zz", 8)].map(|stock| (stock.name, stock)));
-        store.write(&change(6, StockUpdate::All(whole.clone()))).unwrap();
+        store.write(&change(7, StockUpdate::All(whole.clone()))).unwrap();
+        store.flush().unwrap();
         drop(store);
         let (_store, copy) = RocksStore::open(folder.path()).unwrap();
-        assert_eq!((copy.applied, copy.stocks), (6, whole));
+        assert_eq!((copy.applied, copy.stocks), (7, whole));
+    }
+
+    #[test]
+    fn nothing_is_written_after_a_failed_write() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut store, _) = RocksStore::open(folder.path()).unwrap();
+        let read_only = DB::open_cf_for_read_only(&Options::default(), folder.path(), [STOCKS, META], false).unwrap();
+        let writable = std::mem::replace(&mut store.db, read_only);
+        store.write(&change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
+        assert!(store.flush().is_err());
+        store.db = writable;
+        store.write(&change(6, StockUpdate::Changed(vec![stock("B", 1)]))).unwrap();
+        assert!(store.flush().is_err());
+        assert_eq!(store.load().unwrap(), InventoryCopy::default());
     }
 
     #[test]
@@ -212,6 +267,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(folder.path()).unwrap();
         store.write(&change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
+        store.flush().unwrap();
         let record = stock("A", 1).to_record(version::NEWEST);
         store.db.put_cf(store.family(STOCKS), "A", &record[..record.len() - 1]).unwrap();
         drop(store);

@@ -2,6 +2,7 @@
 
 use std::{
     net::SocketAddr,
+    num::NonZeroUsize,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::Arc,
@@ -48,10 +49,14 @@ struct Args {
     /// Address of the admin listener, for metrics.
     #[arg(long, env = "BAZAAR_FRONTEND_ADMIN", value_name = "ADDRESS")]
     admin: Option<SocketAddr>,
+    /// Number of threads for connections, TLS and JSON. The default is the number of cores minus one, and at
+    /// least 1.
+    #[arg(long, env = "BAZAAR_FRONTEND_THREADS", value_name = "N")]
+    threads: Option<NonZeroUsize>,
     /// Maximum number of cached stocks; 0 disables the cache.
     #[arg(long, env = "BAZAAR_FRONTEND_CACHE_SIZE", value_name = "STOCKS")]
     cache_size: Option<usize>,
-    /// Log file for cache changes: each line lists the cached stocks.
+    /// Log file for cache changes: each line lists the cached stocks, up to 100.
     #[arg(long, env = "BAZAAR_FRONTEND_CACHE_LOG", value_name = "FILE")]
     cache_log: Option<PathBuf>,
     /// Interval between health checks of the leader, in milliseconds.
@@ -82,7 +87,10 @@ struct Args {
 
 pub fn main() -> ExitCode {
     let args: Args = output::arguments();
-    main_with(&args.common, async |shutdown| {
+    // One core is left to a replica on the same machine. On two cores, a second thread makes trades slower.
+    let spare_cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() - 1);
+    let threads = args.threads.or(NonZeroUsize::new(spare_cores)).unwrap_or(NonZeroUsize::MIN);
+    main_with(&args.common, threads, async |shutdown| {
         let config = configured(&args)?;
         let playground = playground(&args, &config)?;
         if args.common.check {

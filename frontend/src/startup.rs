@@ -97,6 +97,7 @@ pub async fn run(
     let woken = Arc::clone(&streams);
     let link = LinkTask {
         lookups: Arc::clone(&lookups),
+        gateway: gateway.clone(),
         dialer: Dialer::new(tls.connector(), "the catalog".into(), config.catalog.service.to_string()),
         queue,
         public: public_address,

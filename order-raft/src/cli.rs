@@ -1,6 +1,6 @@
 //! The command line of the order replica.
 
-use std::{path::PathBuf, process::ExitCode, sync::Arc};
+use std::{num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Arc};
 
 use anyhow::Result;
 use bazaar_domain::Address;
@@ -95,7 +95,7 @@ pub fn main() -> ExitCode {
     }
     let args: Args = output::arguments();
     let common = args.common.clone();
-    main_with(&common, async |shutdown| {
+    main_with(&common, NonZeroUsize::MIN, async |shutdown| {
         let config = args.common.load_config()?;
         let id = args.id;
         let own = config.replica(id)?.clone();

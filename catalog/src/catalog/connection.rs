@@ -1,12 +1,12 @@
-//! Serves the connection of one frontend: renewals, acknowledgements and cache misses.
+//! Serves the connection of one frontend: renewals, acknowledgements, cache misses and prefetches.
 
 use std::{sync::Arc, time::Duration};
 
 use bazaar_domain::{
-    ApiError, ErrorKind,
+    ApiError, ErrorKind, Stock,
     internal::{
-        CatalogToFrontend, FETCHES_MAX, Fetch, FrontendLease, FrontendToCatalog, Serving, SubscribeReply,
-        SubscribeRequest,
+        CatalogToFrontend, FETCHES_MAX, Fetch, FrontendLease, FrontendToCatalog, PREFETCHES_MAX, Reading, Serving,
+        SubscribeReply, SubscribeRequest,
     },
 };
 use bazaar_service::{link::Link, server::fair::Client};
@@ -37,7 +37,19 @@ impl Catalog {
         let Some((FrontendToCatalog::Hello { frontend, public }, _)) = link.receive().await else { return };
         let location = Location { public, host };
         self.frontends.lock().connect(frontend, location.clone(), link.sender(), self.clock.now());
-        while let Some((message, cause)) = link.receive().await {
+        let mut exposed = self.exposed.subscribe();
+        // Other messages pass a waiting prefetch, because another frontend can delay the exposure for a whole lease.
+        let mut prefetch: Option<(u64, Vec<Fetch>)> = None;
+        loop {
+            if let Some((index, fetches)) = prefetch.take_if(|(index, _)| *index <= *exposed.borrow_and_update()) {
+                let (cluster_id, readings) = self.fetch(frontend, &location, &fetches);
+                link.send(&CatalogToFrontend::Prefetched { index, cluster_id, readings }, None);
+            }
+            let received = tokio::select! {
+                received = link.receive() => received,
+                _ = exposed.changed(), if prefetch.is_some() => continue,
+            };
+            let Some((message, cause)) = received else { return };
             match message {
                 FrontendToCatalog::Renew { asked_at, request, lists_stall } => {
                     self.frontends.lock().set_lists_stall(frontend, lists_stall);
@@ -50,8 +62,12 @@ impl Catalog {
                 }
                 FrontendToCatalog::Fetch(fetches) if fetches.len() > FETCHES_MAX => return,
                 FrontendToCatalog::Fetch(fetches) => {
-                    let fetched = cause.scope(async { self.fetch(frontend, &location, &fetches) }).await;
-                    link.send(&fetched, None);
+                    let (cluster_id, readings) = cause.scope(async { self.fetch(frontend, &location, &fetches) }).await;
+                    link.send(&CatalogToFrontend::Fetched { cluster_id, readings }, None);
+                }
+                FrontendToCatalog::Prefetch { names, .. } if names.len() > PREFETCHES_MAX => return,
+                FrontendToCatalog::Prefetch { index, names } => {
+                    prefetch = Some((index, names.into_iter().map(|name| Fetch { name, for_cache: true }).collect()));
                 }
                 FrontendToCatalog::Leave(request) => {
                     self.update(|ledger, _| ledger.unsubscribe(request));
@@ -83,7 +99,13 @@ impl Catalog {
         renewed
     }
 
-    fn fetch(&self, frontend: u128, location: &Location, fetches: &[Fetch]) -> CatalogToFrontend {
+    /// Returns the cluster of the copy, and a reading for each lookup.
+    fn fetch(
+        &self,
+        frontend: u128,
+        location: &Location,
+        fetches: &[Fetch],
+    ) -> (Option<String>, Vec<Reading<Option<Stock>>>) {
         // If a suspended frontend caches nothing more, it stops delaying trades even before its lease has ended.
         let may_cache = !self.frontends.lock().is_suspended(location);
         self.update(|ledger, now| {
@@ -94,7 +116,7 @@ impl Catalog {
                 if for_cache && may_cache { ledger.lookup(frontend, name, now) } else { ledger.peek(name, now) }
             };
             let readings = fetches.iter().map(read).collect();
-            CatalogToFrontend::Fetched { cluster_id: ledger.cluster_id().map(ToOwned::to_owned), readings }
+            (ledger.cluster_id().map(ToOwned::to_owned), readings)
         })
     }
 }

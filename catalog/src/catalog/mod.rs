@@ -26,7 +26,7 @@ use bazaar_service::{
     telemetry::{request_log, traces::Span},
 };
 use parking_lot::{RwLock, RwLockReadGuard};
-use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
+use tokio::sync::{Mutex, Notify, Semaphore, mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use uuid::Uuid;
 
@@ -60,6 +60,8 @@ pub(crate) struct Catalog {
     pub(crate) has_first_stocks: AtomicBool,
     /// An acknowledgement has arrived, or may no longer be needed because its session has ended.
     acks_changed: Notify,
+    /// The log index of the last change that was exposed since the start.
+    exposed: watch::Sender<u64>,
     /// The copy was cleared for another cluster.
     pub(crate) was_reset: Notify,
     tasks: TaskTracker,
@@ -87,6 +89,7 @@ impl Catalog {
             publishes: Arc::new(Semaphore::new(PUBLISHES_MAX)),
             has_first_stocks: AtomicBool::new(false),
             acks_changed: Notify::new(),
+            exposed: watch::Sender::new(0),
             was_reset: Notify::new(),
             tasks: TaskTracker::new(),
             shutdown,
@@ -198,10 +201,7 @@ impl Catalog {
             metrics::PUBLISH_GAPS.counter().increment(1);
         }
         if change.through > applied {
-            // The write is small and not synced, so it does not need a blocking thread.
-            let started = std::time::Instant::now();
             store.write(&change).map_err(|error| self.fail(error.into()))?;
-            metrics::WRITE_SECONDS.histogram().record(started.elapsed());
             metrics::APPLIED_ITEMS.counter().increment(batch.changes.len() as u64);
         }
         let waited = self.expose(change).await;
@@ -233,6 +233,7 @@ impl Catalog {
         }
         self.has_first_stocks.store(false, Ordering::Release);
         self.update(|ledger, now| ledger.reset(new_incarnation(), cluster_id.to_owned(), now));
+        self.exposed.send_replace(0);
         self.was_reset.notify_one();
     }
 
@@ -277,6 +278,7 @@ impl Catalog {
             metrics::ACK_WAIT_SECONDS.histogram().record(started.elapsed());
         }
         let index = self.read().exposed();
+        self.exposed.send_replace(index);
         let (id, took) = (RequestId::current(), started.elapsed());
         let request = id.as_ref().map(RequestId::as_str);
         if request_log::is_slow(took) && request_log::may_log() {
@@ -331,6 +333,10 @@ mod tests {
     impl Store for FullDisk {
         fn write(&self, _change: &Change) -> Result<(), StoreError> {
             Err(StoreError::Record { path: PathBuf::from("copy"), key: "A".into(), cause: DecodeError::Empty })
+        }
+
+        fn flush(&self) -> Result<(), StoreError> {
+            Ok(())
         }
     }
 

@@ -333,7 +333,9 @@ impl Ledger {
             // From now on, the next change of this stock needs an invalidation (R12).
             known.cached.insert(name);
         }
-        Reading { value, index: self.exposed, cacheable, serving }
+        // The pending change leaves a cacheable stock as it is. With the exposed index, the frontend would take the response
+        // for one that the pending invalidation has overtaken (R9), and under load a change is nearly always pending.
+        Reading { value, index: if cacheable { self.applied } else { self.exposed }, cacheable, serving }
     }
 
     /// Reads one exposed stock for somebody who does not cache it.

@@ -119,9 +119,26 @@ async fn a_trade_is_exposed_only_after_the_subscribed_frontend_has_acknowledged_
     assert_eq!(body(before).await["data"]["quantity"], 100);
     assert!(!publish.is_finished());
 
+    // A prefetch waits for the exposure, and does not hold up other lookups.
+    link.send(&FrontendToCatalog::Prefetch { index: pushed.index, names: vec![name] }, None);
+    link.send(
+        &FrontendToCatalog::Fetch(vec![Fetch { name: StockName::new("BoarCo").unwrap(), for_cache: true }]),
+        None,
+    );
+    let Some((CatalogToFrontend::Fetched { readings, .. }, _)) = link.receive().await else { panic!("no stocks") };
+    assert_eq!(
+        (readings[0].cacheable, readings[0].index),
+        (true, 2),
+        "the invalidation does not keep it out of the cache"
+    );
+
     let ack = InvalidationAck { frontend, incarnation: pushed.incarnation, session, batch: pushed.batch };
     link.send(&FrontendToCatalog::Acknowledge(ack), None);
     assert_eq!(publish.await.unwrap().exposed, 2);
+    let Some((CatalogToFrontend::Prefetched { index, readings, .. }, _)) = link.receive().await else {
+        panic!("no prefetch")
+    };
+    assert_eq!((index, readings[0].value.unwrap().quantity, readings[0].cacheable), (2, 70, true));
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 70);
     catalog.stop().await;
 }

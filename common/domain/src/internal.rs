@@ -242,6 +242,12 @@ pub enum FrontendToCatalog {
     Fetch(Vec<Fetch>),
     /// The last message. The catalog closes the connection.
     Leave(UnsubscribeRequest),
+    /// At most [`PREFETCHES_MAX`] lookups for the cache, which the catalog reads once it has exposed `index`. It replaces
+    /// an earlier one that still waits. Needs cluster version 5.
+    Prefetch {
+        index: u64,
+        names: Vec<StockName>,
+    },
 }
 
 /// What the catalog sends over a frontend's connection.
@@ -259,6 +265,12 @@ pub enum CatalogToFrontend {
         cluster_id: Option<String>,
         readings: Vec<Reading<Option<Stock>>>,
     },
+    /// The response to [`FrontendToCatalog::Prefetch`], with its `index`.
+    Prefetched {
+        index: u64,
+        cluster_id: Option<String>,
+        readings: Vec<Reading<Option<Stock>>>,
+    },
 }
 
 /// A lookup that a frontend's cache cannot serve.
@@ -273,7 +285,7 @@ pub struct Fetch {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reading<T> {
     pub value: T,
-    /// The exposed log index of the value.
+    /// A log index at which the stock had this value: the exposed one, or for a cacheable value the applied one.
     pub index: u64,
     /// Whether the frontend may cache the value: a single stock of which no change is pending.
     pub cacheable: bool,
@@ -325,6 +337,8 @@ impl Serving {
 
 /// Most lookups in one [`FrontendToCatalog::Fetch`].
 pub const FETCHES_MAX: usize = 256;
+/// Most names in one [`FrontendToCatalog::Prefetch`]. So many of the longest fit into a frame from a frontend.
+pub const PREFETCHES_MAX: usize = 960;
 
 /// Where the catalog connects to a replica, with a [`CatalogHello`], and a frontend to the catalog.
 pub const LINK_PATH: &str = "/link";

@@ -10,7 +10,7 @@
 //! | 2 | time, limit price, required version and reference; removal of stocks |
 //! | 3 | a full trade volume rejects no trade |
 //! | 4 | [`crate::Operation`]; apply normalizes keys; new layouts of orders and stocks |
-//! | 5 | baskets, holds, returns, accounts; rules and updates of stocks; longer names |
+//! | 5 | baskets, holds, returns, accounts; rules and updates of stocks; longer names; prefetches |
 
 pub type ClusterVersion = u8;
 

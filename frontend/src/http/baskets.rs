@@ -132,7 +132,8 @@ async fn settle(app: &App, path: IdPath, request: Request, action: Settle) -> Re
 /// Responds with the basket or its rejection, and holds `memory` until that is sent. Fails if the result is unknown.
 async fn execute(app: &App, head: &TradeHead, operation: Operation, memory: Share) -> Result<Response, ApiFailure> {
     let is_new = matches!(operation, Operation::Basket(_));
-    let decision = app.gateway.execute(vec![operation]).await?.pop().expect("there is one decision for each operation");
+    let decision =
+        app.gateway.execute(vec![operation], None).await?.pop().expect("there is one decision for each operation");
     let (is_replay, cluster) = (decision.is_replay(), app.gateway.cluster());
     app.streams.wake();
     let result: Result<Basket, ApiError> = match (decision.outcome(), decision) {

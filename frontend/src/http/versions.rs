@@ -58,7 +58,7 @@ pub(super) async fn execute(
     mut named: Option<Arc<str>>,
 ) -> Result<Decided, ApiError> {
     if trades.iter().all(|trade| trade.stock_version.is_none()) {
-        return submit(gateway, trades).await;
+        return submit(gateway, trades, None).await;
     }
     let mut was_sent = false;
     // Each further round needs another change of the cluster.
@@ -84,13 +84,13 @@ async fn execute_once(
     }
     if is_own(named.as_deref(), current.as_deref()) {
         // If the cluster changes while the trades wait, even versions that named no cluster are those of the old one.
-        *named = current;
-        return submit(gateway, trades).await;
+        named.clone_from(&current);
+        return submit(gateway, trades, current).await;
     }
     for chunk in trades.chunks_mut(KEY_READS_MAX) {
         try_join_all(chunk.iter_mut().map(|trade| void_version(gateway, trade))).await?;
     }
-    submit(gateway, trades).await
+    submit(gateway, trades, current).await
 }
 
 /// Makes the leader reject a trade that requires a version of another cluster, and store that under its key. But a trade
@@ -105,9 +105,9 @@ async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiErr
     Ok(())
 }
 
-async fn submit(gateway: &Gateway, trades: Vec<Trade>) -> Result<Decided, ApiError> {
+async fn submit(gateway: &Gateway, trades: Vec<Trade>, checked: Option<Arc<str>>) -> Result<Decided, ApiError> {
     let voided = (0..trades.len()).filter(|position| trades[*position].stock_version == Some(NO_VERSION)).collect();
-    let decisions = gateway.execute(trades.into_iter().map(Operation::Trade).collect()).await?;
+    let decisions = gateway.execute(trades.into_iter().map(Operation::Trade).collect(), checked).await?;
     Ok(Decided { decisions, cluster: gateway.cluster(), voided })
 }
 
@@ -120,15 +120,17 @@ pub(super) async fn execute_return(
     request: Return,
     named: Option<Arc<str>>,
 ) -> Result<Decided, ApiError> {
-    if named.is_some() && named != gateway.cluster() {
+    let mut current = gateway.cluster();
+    if current.is_none() || (named.is_some() && named != current) {
         // The read also makes the gateway find a cluster that the client already knows. If the backup contains the key,
         // the request goes on: the leader only repeats the first result.
-        let (current, stored) = gateway.query_with_cluster(OutcomeByKey(request.key.clone())).await?;
-        if named != current && stored.is_none() {
+        let stored;
+        (current, stored) = gateway.query_with_cluster(OutcomeByKey(request.key.clone())).await?;
+        if named.is_some() && named != current && stored.is_none() {
             let message = "the order number belongs to another cluster; find the order in this one by its key";
             return Err(ApiError::new(ErrorKind::WrongCluster, message));
         }
     }
-    let decisions = gateway.execute(vec![Operation::Return(request)]).await?;
+    let decisions = gateway.execute(vec![Operation::Return(request)], current).await?;
     Ok(Decided { decisions, cluster: gateway.cluster(), voided: Vec::new() })
 }

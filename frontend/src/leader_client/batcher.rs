@@ -17,8 +17,6 @@ use super::{outages::TradeCounts, state::Effect};
 
 /// Concurrent calls to the leader, per queue.
 pub const CONCURRENT_CALLS_MAX: usize = 2;
-/// A call with at most this many requests does not delay the next one.
-pub const SMALL_CALL_REQUESTS_MAX: usize = 4;
 /// Calls of this total size can fill a narrow link for longer than a health check may take.
 const BULK_SIZE_MIN: usize = 256;
 /// Timeout of a call to the leader, in addition to the time that distance and size explain.
@@ -188,14 +186,10 @@ impl<I: Item> Batcher<I> {
         self.is_waiting() && (self.calls.is_empty() || has_room)
     }
 
-    /// Whether every running call is small, or no larger than the next one would be. Under load this leads to few large
-    /// calls; otherwise requests are sent immediately.
+    /// Whether the next call would be as large as every running one. A log entry costs the replicas as much as dozens of
+    /// trades in it, so smaller calls make all clients wait longer.
     fn is_batch_large_enough(&self) -> bool {
-        let open = |call: &Call<I>| call.requests.len() - call.expired;
-        self.calls
-            .values()
-            .map(open)
-            .all(|requests| requests <= SMALL_CALL_REQUESTS_MAX || self.waiting.len() >= requests)
+        self.calls.values().all(|call| self.waiting.len() >= call.requests.len() - call.expired)
     }
 
     /// Sends as many waiting requests as fit into one call. `travel` is the time that it may spend on the network.

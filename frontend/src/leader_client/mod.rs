@@ -85,15 +85,20 @@ impl Gateway {
         self.status.lock().cluster.clone()
     }
 
-    /// Executes each operation at most once, and returns one decision for each, in order. Retries until the deadline. Required
-    /// versions must be those of [`Self::cluster`] at the time of the call.
+    /// Executes each operation at most once, and returns one decision for each, in order. Retries until the deadline. `checked`
+    /// is the [`Self::cluster`] to which required versions and order numbers belong. The caller must pass the value that
+    /// it has compared them with, because the cluster can change at any moment.
     ///
     /// # Errors
     /// `overloaded`, `no_leader`, `no_quorum` or `upgrading` if this attempt had no effect; `outcome_unknown`; or
     /// `wrong_cluster` if a trade requires a version and the cluster has changed.
-    pub(crate) async fn execute(&self, operations: Vec<Operation>) -> Result<Vec<Decision>, ApiError> {
+    pub(crate) async fn execute(
+        &self,
+        operations: Vec<Operation>,
+        checked: Option<Arc<str>>,
+    ) -> Result<Vec<Decision>, ApiError> {
         self.require_version(operations.iter().map(Operation::min_version).max().unwrap_or_default()).await?;
-        self.submit(&self.inboxes.operations, operations).await
+        self.submit(&self.inboxes.operations, operations, checked).await
     }
 
     /// Whether the current or the last leader has reported a cluster version below this one.
@@ -101,11 +106,16 @@ impl Gateway {
         self.status.lock().cluster_version.is_some_and(|current| current < version)
     }
 
+    /// Whether the cluster is known to have this version. Until a leader was found, this and [`Self::is_before`] are false.
+    pub(crate) fn has_reached(&self, version: ClusterVersion) -> bool {
+        self.status.lock().cluster_version >= Some(version)
+    }
+
     /// The leader could only reject the whole call, with the requests of other clients in it.
     async fn require_version(&self, needed: ClusterVersion) -> Result<(), ApiError> {
         if needed > version::OLDEST && self.cluster().is_none() {
             // This frontend has just started, and does not know the version yet. A read waits for a leader, as a trade does.
-            self.submit(&self.inboxes.queries, vec![NewestOrder.into()]).await?;
+            self.submit(&self.inboxes.queries, vec![NewestOrder.into()], None).await?;
         }
         let version = self.status.lock().cluster_version.unwrap_or(version::OLDEST);
         if needed > version { Err(ApiError::upgrading()) } else { Ok(()) }
@@ -118,7 +128,7 @@ impl Gateway {
     pub(crate) async fn query<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output, ApiError> {
         let sent = query.clone().into();
         self.require_version(sent.min_version()).await.map_err(|error| ApiError { outcome: None, ..error })?;
-        query.decode_output(&self.submit(&self.inboxes.queries, vec![sent]).await?[0])
+        query.decode_output(&self.submit(&self.inboxes.queries, vec![sent], None).await?[0])
     }
 
     /// Like [`Self::query`], and also returns the cluster that has responded.
@@ -168,9 +178,8 @@ impl Gateway {
         &self,
         inbox: &mpsc::UnboundedSender<Submission<I>>,
         items: Vec<I>,
+        cluster: Option<Arc<str>>,
     ) -> Result<Vec<I::Response>, ApiError> {
-        // Before anything can wait: this is the cluster against which the caller has checked the required versions.
-        let cluster = self.cluster();
         let places = self.take_places(&items).await?;
         let (reply, response) = oneshot::channel();
         inbox.send((items, PendingResponse::new(reply, places, cluster))).map_err(|_| stopping())?;

@@ -89,7 +89,7 @@ impl Lane for Query {
 /// A client's request that has no response yet.
 pub(super) struct PendingResponse<I: Item> {
     arrived: Instant,
-    /// The gateway's cluster when the request was submitted.
+    /// The cluster to which the versions and order numbers in the request belong.
     cluster: Option<Arc<str>>,
     /// For logs and traces.
     context: Option<RequestContext>,
@@ -249,6 +249,8 @@ impl Driver {
                     Some(event) = contact_events.recv() => event,
                     Some(done) = self.tasks.join_next() => match done {
                         Ok(event) => event,
+                        // The runtime is shutting down.
+                        Err(error) if error.is_cancelled() => return,
                         Err(error) => std::panic::resume_unwind(error.into_panic()),
                     },
                     () = tokio::time::sleep_until(self.clock.instant(wake).into()) => Event::Tick,

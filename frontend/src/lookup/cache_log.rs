@@ -8,6 +8,8 @@ use tokio::{fs::File, io::AsyncWriteExt, sync::mpsc};
 
 /// Lines are dropped when more are queued, so that a slow disk does not slow down lookups.
 const QUEUED_LINES_MAX: usize = 1_024;
+/// The log is for watching a small cache. With all names of a large one, each change would take milliseconds.
+const LINE_NAMES_MAX: usize = 100;
 
 #[derive(Debug, Clone)]
 pub(crate) struct CacheLog {
@@ -28,8 +30,8 @@ impl CacheLog {
         Ok(Self { lines })
     }
 
-    pub(crate) fn append(&self, names: Vec<StockName>) {
-        if self.lines.try_send(names).is_err() {
+    pub(crate) fn append(&self, names: impl Iterator<Item = StockName>) {
+        if self.lines.try_send(names.take(LINE_NAMES_MAX).collect()).is_err() {
             crate::metrics::CACHE_LOG_DROPPED.counter().increment(1);
         }
     }

@@ -6,6 +6,7 @@ use bazaar_domain::{
     MonotonicTime,
     api::position::is_cluster_id,
     internal::{CatalogToFrontend, FETCHES_MAX, FrontendToCatalog, LINK_PATH, SubscribeRequest, UnsubscribeRequest},
+    version::ClusterVersion,
 };
 use bazaar_service::{
     RequestContext,
@@ -15,17 +16,23 @@ use bazaar_service::{
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::lookup::{Lookups, catalog_client::QueuedFetch};
+use crate::{
+    leader_client::Gateway,
+    lookup::{Lookups, catalog_client::QueuedFetch},
+};
 
 /// If the catalog does not confirm in this time, the lease expires on its own.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Messages with lookups that wait for a response. Further lookups are combined into the next one.
 const FETCH_MESSAGES_MAX: usize = 128;
+/// Before this cluster version, the catalog may be a program that closes the connection after a prefetch.
+const PREFETCH_VERSION: ClusterVersion = 5;
 
 type CatalogLink = Link<FrontendToCatalog, CatalogToFrontend>;
 
 pub(crate) struct LinkTask {
     pub(crate) lookups: Arc<Lookups>,
+    pub(crate) gateway: Gateway,
     pub(crate) dialer: Dialer,
     pub(crate) queue: mpsc::Receiver<QueuedFetch>,
     /// The address of the public listener.
@@ -63,6 +70,8 @@ impl LinkTask {
         let mut renewals = ticks(self.renew_every);
         let mut in_flight = VecDeque::new();
         let mut queued = Vec::new();
+        // The log index and the ticket of the newest prefetch.
+        let mut prefetch = None;
         let mut was_leased = false;
         loop {
             tokio::select! {
@@ -95,15 +104,28 @@ impl LinkTask {
                     }
                     Some((CatalogToFrontend::Invalidate(batch), cause)) => {
                         let ack = cause.scope(async { lookups.invalidate(&batch) }).await;
+                        // Before the acknowledgement, so that the catalog responds as soon as it exposes the change.
+                        if let Some((ticket, names)) = lookups.to_prefetch(&batch)
+                            && self.gateway.has_reached(PREFETCH_VERSION)
+                        {
+                            prefetch = Some((batch.index, ticket));
+                            link.send(&FrontendToCatalog::Prefetch { index: batch.index, names }, None);
+                        }
                         link.send(&FrontendToCatalog::Acknowledge(ack), None);
                         (self.on_change)();
                     }
                     Some((CatalogToFrontend::Fetched { cluster_id, readings }, _)) => {
                         let Some((fetches, _span)) = in_flight.pop_front() else { return };
-                        let cluster: Option<Arc<str>> = cluster_id.filter(|id| is_cluster_id(id)).map(Arc::from);
+                        let cluster = valid_cluster(cluster_id);
                         for (fetch, reading) in fetches.into_iter().zip(readings) {
                             // The client may have disconnected, or the leader was quicker.
                             let _ = fetch.reply.send((reading, cluster.clone()));
+                        }
+                    }
+                    Some((CatalogToFrontend::Prefetched { index, cluster_id, readings }, _)) => {
+                        // The response to an earlier prefetch is older than the ticket, and must not be judged by it (R9).
+                        if let Some((_, ticket)) = prefetch.take_if(|(newest, _)| *newest == index) {
+                            lookups.refill(ticket, readings, valid_cluster(cluster_id).as_ref());
                         }
                     }
                 },
@@ -118,6 +140,10 @@ impl LinkTask {
         link.send(&FrontendToCatalog::Leave(request), None);
         let _ = tokio::time::timeout(LEAVE_TIMEOUT, async { while link.receive().await.is_some() {} }).await;
     }
+}
+
+fn valid_cluster(id: Option<String>) -> Option<Arc<str>> {
+    id.filter(|id| is_cluster_id(id)).map(Arc::from)
 }
 
 /// Sends lookups in one message, and returns the span that their traces share.

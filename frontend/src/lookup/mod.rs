@@ -17,8 +17,9 @@ use std::{
 
 use ::metrics::Counter;
 use bazaar_domain::{
-    ApiError, MonotonicTime, StockName,
-    internal::{Fetch, FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, SubscribeReply},
+    ApiError, MonotonicTime, Stock, StockName,
+    api::StockView,
+    internal::{Fetch, FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, Reading, SubscribeReply},
 };
 use bazaar_service::{Clock, RequestId, process::supervise::AbortOnPanic};
 use parking_lot::{Mutex, MutexGuard};
@@ -203,6 +204,19 @@ impl Lookups {
             "invalidating stocks"
         );
         self.change(|state, now| state.cache.invalidate(self.frontend, batch, now))
+    }
+
+    fn to_prefetch(&self, batch: &InvalidationBatch) -> Option<(Ticket, Vec<StockName>)> {
+        self.state().cache.to_prefetch(batch)
+    }
+
+    /// Offers prefetched stocks to the cache.
+    fn refill(&self, ticket: Ticket, readings: Vec<Reading<Option<Stock>>>, cluster: Option<&Arc<str>>) {
+        for Reading { value, index, cacheable, .. } in readings {
+            let Some(stock) = value else { continue };
+            let response = Arc::new(StockResponse::new(StockView::from(&stock), index, cluster.cloned()));
+            self.change(|state, now| state.cache.refill(ticket, &response, cacheable, now));
+        }
     }
 
     /// Drops a stock for an operator. Returns whether it was cached.

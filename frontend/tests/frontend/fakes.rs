@@ -72,6 +72,8 @@ pub(crate) struct World {
     /// The frontend's newest connection, and the public address that it has named.
     pub(crate) link: Option<(LinkSender<CatalogToFrontend>, SocketAddr)>,
     pub(crate) ack: Option<InvalidationAck>,
+    /// The last prefetch. The fake does not respond to it.
+    pub(crate) prefetch: Option<(u64, Vec<StockName>)>,
     /// The catalog keeps its connection, but ignores all messages.
     pub(crate) catalog_is_silent: bool,
     pub(crate) subscribed: Option<SubscribeRequest>,
@@ -157,6 +159,7 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         refused_keys: BTreeSet::new(),
         link: None,
         ack: None,
+        prefetch: None,
         catalog_is_silent: false,
         subscribed: None,
         unsubscribed: None,
@@ -333,6 +336,7 @@ async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Respons
                 FrontendToCatalog::Fetch(fetches) => {
                     tokio::spawn(cause.scope(fetch(Arc::clone(&shared), link.sender(), fetches)));
                 }
+                FrontendToCatalog::Prefetch { index, names } => world.prefetch = Some((index, names)),
                 FrontendToCatalog::Leave(request) => {
                     world.unsubscribed = Some(request);
                     return;

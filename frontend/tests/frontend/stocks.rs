@@ -244,6 +244,23 @@ async fn an_answer_older_than_an_invalidation_is_returned_but_not_cached() {
 }
 
 #[tokio::test]
+async fn an_invalidated_stock_is_prefetched_unless_the_catalog_may_be_an_old_program() {
+    for cluster_version in [4, 5] {
+        let bazaar = start("", 60_000).await;
+        bazaar.shared.world().cluster_version = cluster_version;
+        bazaar.until_ready().await;
+        let is_hit = || async { (bazaar.get("/stocks/GameStart").await.header("x-cache") == "hit").then_some(()) };
+        bazaar_tests::wait_until("the stock is cached", is_hit).await.unwrap();
+        let names = vec!["GameStart".parse().unwrap()];
+        let stocks = InvalidatedStocks::Named(names.clone());
+        let batch = InvalidationBatch { incarnation: 1, session: 1, batch: 1, index: 6, stocks };
+        bazaar.shared.world().link.as_ref().unwrap().0.send(&CatalogToFrontend::Invalidate(batch), None);
+        bazaar.until("the acknowledgement", |world| world.ack.is_some()).await;
+        assert_eq!(bazaar.shared.world().prefetch, (cluster_version == 5).then_some((6, names)));
+    }
+}
+
+#[tokio::test]
 async fn during_an_upgrade_the_catalog_gets_no_name_that_it_may_not_know() {
     let bazaar = start("", 60_000).await;
     bazaar.shared.world().cluster_version = 4;

@@ -42,6 +42,8 @@ pub struct Bounds {
     pub has_slow_fetches: bool,
     /// Whether lookups share the fetches of others.
     pub has_joins: bool,
+    /// Whether frontends prefetch invalidated stocks. The catalog may respond at any time, also before the exposure.
+    pub has_prefetches: bool,
     /// Number of ticks that one process's clock misses.
     pub missed_ticks: u32,
 }
@@ -70,6 +72,7 @@ impl Bounds {
             has_late_grants: false,
             has_slow_fetches: false,
             has_joins: false,
+            has_prefetches: false,
             missed_ticks: 0,
         }
     }

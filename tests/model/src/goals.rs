@@ -40,6 +40,8 @@ goals! {
     HitNewValue,
     /// a cache rejected a fill
     FillRefused,
+    /// a cache stored a prefetched value
+    Prefetched,
     /// a full cache evicted a stock
     Evicted,
     /// an ack was accepted

@@ -124,6 +124,18 @@ pub fn all() -> Vec<Scenario> {
             goals: &[Goal::Shared, Goal::HitNewValue],
         },
         Scenario {
+            name: "prefetches",
+            about: "two trades; the frontend prefetches each new value, and the responses are late",
+            bounds: Bounds { has_prefetches: true, trades: vec![0, 0], ticks: 2, ..base() },
+            goals: &[Goal::Prefetched, Goal::FillRefused, Goal::HitNewValue],
+        },
+        Scenario {
+            name: "other-stocks",
+            about: "one of two cached stocks is fetched while a change of the other is pending",
+            bounds: Bounds { has_prefetches: true, stocks: 2, cache_size: 2, trades: vec![0, 1], ticks: 0, ..base() },
+            goals: &[Goal::Prefetched, Goal::HitNewValue],
+        },
+        Scenario {
             name: "late-grants",
             about: "grants reach the catalog late",
             bounds: Bounds { has_late_grants: true, ticks: 3, ..base() },

@@ -53,6 +53,8 @@ pub struct InFlightFetch {
     pub stock: usize,
     /// The cache's state when the fetch was sent.
     pub ticket: Ticket,
+    /// No lookup waits for a prefetch.
+    pub is_prefetch: bool,
     /// The lowest version that the lookup may return.
     pub must_see: u64,
     /// The catalog's response, and whether it may be cached.
@@ -61,7 +63,7 @@ pub struct InFlightFetch {
 
 impl Hash for InFlightFetch {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.stock, self.ticket, self.must_see).hash(state);
+        (self.stock, self.ticket, self.is_prefetch, self.must_see).hash(state);
         let seen = |answer: &StockResponse| (answer.log_index, answer.stock.version);
         self.answer.as_ref().map(|(answer, cacheable)| (seen(answer), cacheable)).hash(state);
     }
@@ -82,7 +84,7 @@ pub struct Waiter {
 #[derive(Debug, Clone, Hash)]
 pub struct Frontend {
     pub cache: Cache,
-    /// At most one per stock.
+    /// At most one per stock, and any number of prefetches.
     pub flights: Vec<InFlightFetch>,
     pub waiters: Vec<Waiter>,
 }

@@ -46,7 +46,7 @@ impl State {
             Action::Expose => self.expose(record),
             Action::Restart { copy } => self.restart(copy, bounds),
             Action::RequestLease(frontend) => self.request_lease(frontend, bounds),
-            Action::Deliver { position, duplicate } => self.deliver(position, duplicate, record),
+            Action::Deliver { position, duplicate } => self.deliver(position, duplicate, bounds, record),
             Action::Lookup { frontend, stock } => self.start_lookup(frontend, stock, bounds),
             Action::AnswerFetch { frontend, flight } => self.answer_fetch(frontend, flight),
             Action::ReceiveFetch { frontend, flight } => self.receive_fetch(frontend, flight, bounds, record),
@@ -148,7 +148,7 @@ impl State {
             self.network().send(message);
             return Some(());
         }
-        self.take_message(message, record)
+        self.take_message(message, bounds, record)
     }
 
     fn publish(&mut self, previous: u64, through: u64, bounds: &Bounds, record: &mut Record) -> Option<()> {
@@ -222,13 +222,13 @@ impl State {
         Some(())
     }
 
-    fn deliver(&mut self, position: usize, duplicate: bool, record: &mut Record) -> Option<()> {
+    fn deliver(&mut self, position: usize, duplicate: bool, bounds: &Bounds, record: &mut Record) -> Option<()> {
         self.spent.repeats += u32::from(duplicate);
         let message = self.network().take(position, duplicate);
-        self.take_message(message, record)
+        self.take_message(message, bounds, record)
     }
 
-    fn take_message(&mut self, message: Message, record: &mut Record) -> Option<()> {
+    fn take_message(&mut self, message: Message, bounds: &Bounds, record: &mut Record) -> Option<()> {
         match message {
             Message::Grant { asked_at, duration, floor } => {
                 let now = self.now(Owner::Catalog);
@@ -242,6 +242,19 @@ impl State {
                 let now = self.now(Owner::Frontend(frontend));
                 let ack = self.frontend(frontend).cache.invalidate(frontend as u128, &batch, now);
                 self.network().send(Message::Ack(ack));
+                let known = self.frontend(frontend);
+                if bounds.has_prefetches
+                    && let Some((ticket, names)) = known.cache.to_prefetch(&batch)
+                {
+                    let stocks = (0..bounds.stocks).filter(|stock| names.contains(&name(*stock)));
+                    known.flights.extend(stocks.map(|stock| InFlightFetch {
+                        stock,
+                        ticket,
+                        is_prefetch: true,
+                        must_see: 0,
+                        answer: None,
+                    }));
+                }
             }
             Message::Ack(ack) => self.take_ack(ack, record),
         }
@@ -291,14 +304,14 @@ impl State {
         let must_see = self.shown.versions[stock];
         let known = self.frontend(frontend);
         let Lookup::Miss(ticket) = known.cache.lookup(&name(stock), now) else { return None };
-        if known.flights.iter().any(|flight| flight.stock == stock) {
+        if known.flights.iter().any(|flight| flight.stock == stock && !flight.is_prefetch) {
             if !bounds.has_joins || !known.waiters.is_empty() {
                 return None;
             }
             known.waiters.push(Waiter { stock, must_see, sharing: Sharing::default(), is_waiting: true });
             return Some(());
         }
-        known.flights.push(InFlightFetch { stock, ticket, must_see, answer: None });
+        known.flights.push(InFlightFetch { stock, ticket, is_prefetch: false, must_see, answer: None });
         if bounds.has_slow_fetches {
             return Some(());
         }
@@ -326,8 +339,13 @@ impl State {
         let known = self.frontend(frontend);
         let landed = known.flights.remove(flight);
         let (answer, cacheable) = landed.answer?;
-        let is_full = known.cache.names().len() == bounds.cache_size;
-        let is_new = !known.cache.names().contains(&answer.stock.name);
+        if landed.is_prefetch {
+            let kept = known.cache.refill(landed.ticket, &answer, cacheable, now);
+            record.goals.add(if kept { Goal::Prefetched } else { Goal::FillRefused });
+            return Some(());
+        }
+        let is_full = known.cache.names().count() == bounds.cache_size;
+        let is_new = !known.cache.names().any(|name| name == answer.stock.name);
         let kept = known.cache.fill(landed.ticket, &answer, cacheable, now);
         record.note(|| format!("version {} is {}", answer.stock.version, if kept { "cached" } else { "not cached" }));
         match kept {
@@ -367,7 +385,7 @@ impl State {
         let known = self.frontend(frontend);
         let Waiter { stock, must_see, .. } = known.waiters[waiter];
         match known.cache.lookup(&name(stock), now) {
-            Lookup::Miss(_) if known.flights.iter().any(|flight| flight.stock == stock) => {
+            Lookup::Miss(_) if known.flights.iter().any(|flight| flight.stock == stock && !flight.is_prefetch) => {
                 known.waiters[waiter].is_waiting = true;
             }
             // It fetches like any new lookup.

@@ -80,7 +80,7 @@ impl Default for FrontendConfig {
             internal: local(8081),
             internal_advertised: None,
             admin: local(8082),
-            cache_size: 5,
+            cache_size: 20_000,
             cache_log: None,
             health_check_interval_ms: 500,
             trade_deadline_ms: 10_000,

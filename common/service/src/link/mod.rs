@@ -24,7 +24,11 @@ use axum::{
     http::{Method, StatusCode, Version, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{ApiError, codec, limits::INTERNAL_BODY_BYTES_MAX};
+use bazaar_domain::{
+    ApiError, codec,
+    internal::PREFETCHES_MAX,
+    limits::{INTERNAL_BODY_BYTES_MAX, STOCK_NAME_BYTES_MAX},
+};
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -59,6 +63,8 @@ const ROUND_TRIP_SAMPLES: usize = 6;
 const QUEUED_FRAMES_MAX: usize = 1_024;
 /// The largest frame from a holder. Only granters send lists of all stocks.
 const HOLDER_FRAME_BYTES_MAX: usize = 64 * 1024;
+// A name is stored with its length, and the rest of the frame is short.
+const _: () = assert!(PREFETCHES_MAX * (STOCK_NAME_BYTES_MAX + 1) + 64 <= HOLDER_FRAME_BYTES_MAX);
 const READ_BYTES: usize = 16 * 1024;
 const REQUEST_ID_BYTES_MAX: usize = 256;
 

@@ -1,4 +1,4 @@
-//! Runs expensive work on other threads, such as a response with all stocks. The runtime has only one thread, which must
+//! Runs expensive work on other threads, such as a response with all stocks. The runtime's threads must
 //! answer heartbeats and renew leases in time.
 
 use std::{future, panic::resume_unwind};

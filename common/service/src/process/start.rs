@@ -4,6 +4,7 @@ use std::{
     future::Future,
     io::{IsTerminal, Write},
     net::IpAddr,
+    num::NonZeroUsize,
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Command, ExitCode},
@@ -154,9 +155,9 @@ pub(super) fn warn_if_loopback(address: &Address, resolved: IpAddr, what: &str) 
     }
 }
 
-/// Runs a process on a single-threaded runtime (ADR 0009). SIGTERM and SIGINT cancel the token that `run` receives. An
+/// Runs a process whose tasks share this many threads (ADR 0009). SIGTERM and SIGINT cancel the token that `run` receives. An
 /// error is printed on one line, and the exit code is 1.
-pub fn main_with<F, Fut>(common: &CommonArgs, run: F) -> ExitCode
+pub fn main_with<F, Fut>(common: &CommonArgs, threads: NonZeroUsize, run: F) -> ExitCode
 where
     F: FnOnce(CancellationToken) -> Fut,
     Fut: Future<Output = Result<()>>,
@@ -164,7 +165,8 @@ where
     let _flush_at_end = FlushAtEnd;
     let result = common.start_logs().and_then(|()| {
         open_files::raise_limit(CONNECTIONS_MIN)?;
-        let runtime = Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?;
+        let mut builder = if threads.get() == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
+        let runtime = builder.worker_threads(threads.get()).enable_all().build().context("cannot start the runtime")?;
         let result = runtime.block_on(async {
             let shutdown = CancellationToken::new();
             cancel_on_signal(shutdown.clone())?;

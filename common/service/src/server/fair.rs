@@ -88,7 +88,13 @@ struct State {
     held: HashMap<Client, usize>,
     /// Only queues in which requests wait. The first request of a queue holds its lock and competes for free units, so a
     /// client gains nothing from sending many. Each request has a connection, which bounds their number.
-    queues: HashMap<QueueKey, Arc<tokio::sync::Mutex<()>>>,
+    queues: HashMap<QueueKey, Queue>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    first: Arc<tokio::sync::Mutex<()>>,
+    waiters: usize,
 }
 
 impl Pool {
@@ -136,9 +142,14 @@ impl Pool {
     }
 
     async fn wait(&self, key: QueueKey, units: usize) -> Share {
-        let queue = Arc::clone(self.state().queues.entry(key.clone()).or_default());
-        let waiter = Waiter { pool: self, key, queue };
-        let _first = waiter.queue.lock().await;
+        let first = {
+            let mut state = self.state();
+            let queue = state.queues.entry(key.clone()).or_default();
+            queue.waiters += 1;
+            Arc::clone(&queue.first)
+        };
+        let waiter = Waiter { pool: self, key };
+        let _first = first.lock().await;
         loop {
             // Created before the attempt, so that no release is missed.
             let released = self.0.released.notified();
@@ -178,14 +189,14 @@ impl Pool {
 struct Waiter<'a> {
     pool: &'a Pool,
     key: QueueKey,
-    queue: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut state = self.pool.state();
-        // The other reference is the one in `queues`.
-        if Arc::strong_count(&self.queue) == 2 {
+        let queue = state.queues.get_mut(&self.key).expect("a queue exists while a request waits in it");
+        queue.waiters -= 1;
+        if queue.waiters == 0 {
             state.queues.remove(&self.key);
         }
     }

@@ -47,7 +47,7 @@ async fn livez() -> &'static str {
     responses((status = 200, description = "The metrics.", body = String, content_type = METRICS_MEDIA_TYPE)),
 )]
 async fn metrics(State(update_gauges): State<UpdateGauges>) -> Result<impl IntoResponse, ApiFailure> {
-    // The process's metrics are read from files, which would block the runtime's only thread.
+    // The process's metrics are read from files, which would block a thread of the runtime.
     let rendered = tokio::task::spawn_blocking(move || {
         update_gauges();
         let mut text = metrics_handle().render();

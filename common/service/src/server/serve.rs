@@ -271,7 +271,7 @@ impl Server {
         let has_had_turn = AtomicBool::new(false);
         let service = service_fn(|request| {
             has_request.store(true, Ordering::Relaxed);
-            // hyper would handle many pipelined requests in one poll, while all other connections wait for the only
+            // hyper would handle many pipelined requests in one poll, while other connections wait for the
             // thread. So a connection yields before its second request in the same poll.
             let must_yield = has_had_turn.swap(true, Ordering::Relaxed);
             async move {

@@ -174,7 +174,7 @@ impl Traces {
 
     /// Sends the remaining spans.
     pub(crate) async fn stop(self) {
-        // On another thread, because the runtime's only thread sends them.
+        // On another thread, because the runtime sends them, and may have only one.
         let stopping = tokio::task::spawn_blocking(move || self.0.shutdown_with_timeout(FLUSH_TIMEOUT));
         match tokio::time::timeout(FLUSH_TIMEOUT, stopping).await {
             Ok(Ok(Ok(()))) => {}

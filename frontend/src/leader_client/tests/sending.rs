@@ -3,7 +3,6 @@
 use bazaar_domain::limits::BATCH_TRADES_MAX;
 
 use super::*;
-use crate::leader_client::batcher::SMALL_CALL_REQUESTS_MAX;
 
 #[test]
 fn a_trade_is_sent_immediately_if_no_call_is_running() {
@@ -40,7 +39,7 @@ fn trades_that_arrive_while_two_calls_are_running_share_the_next_one() {
 #[test]
 fn while_a_large_call_is_running_the_next_one_waits_until_it_is_as_large() {
     let mut harness = Harness::with_leader();
-    let many = SMALL_CALL_REQUESTS_MAX + 1;
+    let many = 2;
     harness.submit((0..many).map(|number| one_trade(&format!("first-{number}"))).collect());
     assert_eq!(harness.calls.len(), 1);
     harness.submit((1..many).map(|number| one_trade(&format!("second-{number}"))).collect());
@@ -50,9 +49,9 @@ fn while_a_large_call_is_running_the_next_one_waits_until_it_is_as_large() {
 }
 
 #[test]
-fn while_a_small_call_is_running_a_trade_is_sent_immediately() {
+fn while_a_single_trade_is_under_way_the_next_is_sent_immediately() {
     let mut harness = Harness::with_leader();
-    harness.submit((0..SMALL_CALL_REQUESTS_MAX).map(|number| one_trade(&format!("first-{number}"))).collect());
+    harness.trade("first");
     harness.trade("alone");
     assert_eq!((harness.calls.len(), harness.keys(1)), (2, vec!["alone".to_owned()]));
 }
@@ -60,7 +59,7 @@ fn while_a_small_call_is_running_a_trade_is_sent_immediately() {
 #[test]
 fn waiting_trades_are_sent_when_a_large_call_ends() {
     let mut harness = Harness::with_leader();
-    harness.submit((0..=SMALL_CALL_REQUESTS_MAX).map(|number| one_trade(&format!("first-{number}"))).collect());
+    harness.submit(vec![one_trade("a"), one_trade("b")]);
     harness.trade("alone");
     assert_eq!(harness.calls.len(), 1);
     harness.call_succeeds();

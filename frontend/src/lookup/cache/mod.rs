@@ -1,4 +1,4 @@
-//! LRU cache for stocks. It returns entries only while it has a lease from the catalog (rules R8, R9 and R11 in
+//! LRU cache for stocks. It returns entries only while it has a lease from the catalog (rules R8, R9, R11 and R16 in
 //! docs/leases.md).
 //!
 //! A session is an unbroken series of leases. When the lease lapses, the next session starts with an empty cache.
@@ -16,7 +16,7 @@ use axum::http::HeaderValue;
 use bazaar_domain::{
     MonotonicTime, Position, StockName,
     api::{Data, StockView},
-    internal::{FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, SubscribeReply},
+    internal::{FrontendLease, InvalidatedStocks, InvalidationAck, InvalidationBatch, PREFETCHES_MAX, SubscribeReply},
     limits::STOCKS_MAX,
 };
 use bazaar_service::server::extract::json_line;
@@ -25,6 +25,10 @@ use lru::LruCache;
 
 #[cfg(test)]
 mod tests;
+
+/// A stock that changes more often than this without a lookup leaves the cache, so that its trades stop waiting for
+/// invalidations. If a third of all requests are trades, that costs one hit in 243.
+const UNREAD_CHANGES_MAX: u8 = 4;
 
 /// A stock with the parts of an HTTP response, so that a cache hit serializes nothing.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -106,9 +110,17 @@ pub struct CacheCounts {
 }
 
 #[derive(Debug, Clone)]
+struct Entry {
+    /// `None` after an invalidation. The entry keeps its place in the LRU order for the new value.
+    response: Option<Arc<StockResponse>>,
+    /// Invalidations since the last lookup.
+    unread_changes: u8,
+}
+
+#[derive(Debug, Clone)]
 pub struct Cache {
     /// `None` if the cache is off.
-    entries: Option<LruCache<StockName, Arc<StockResponse>>>,
+    entries: Option<LruCache<StockName, Entry>>,
     /// Invariant: grows by one when a lease lapses or is returned, and never changes otherwise.
     session: u64,
     lease_end: Option<MonotonicTime>,
@@ -132,7 +144,7 @@ impl Cache {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.entries.as_ref().map_or(0, LruCache::len)
+        self.responses().count()
     }
 
     pub(crate) fn capacity(&self) -> usize {
@@ -152,14 +164,15 @@ impl Cache {
     /// Checks the lease, then reads the entry (R11). `now` must have been read after the request arrived.
     pub fn lookup(&mut self, name: &StockName, now: MonotonicTime) -> Lookup {
         self.notice_lapse(now);
-        let ticket = Ticket { session: self.session, leased: self.lease_end.is_some(), epoch: self.epoch };
-        match &mut self.entries {
-            Some(entries) if ticket.leased => match entries.get(name) {
-                Some(response) => Lookup::Hit(Arc::clone(response)),
-                None => Lookup::Miss(ticket),
-            },
-            _ => Lookup::Bypass(ticket),
-        }
+        let ticket = self.ticket();
+        let Some(entries) = self.entries.as_mut().filter(|_| ticket.leased) else { return Lookup::Bypass(ticket) };
+        let Some(entry) = entries.get_mut(name) else { return Lookup::Miss(ticket) };
+        entry.unread_changes = 0;
+        entry.response.clone().map_or(Lookup::Miss(ticket), Lookup::Hit)
+    }
+
+    fn ticket(&self) -> Ticket {
+        Ticket { session: self.session, leased: self.lease_end.is_some(), epoch: self.epoch }
     }
 
     /// Offers a fetched response to the cache. Returns whether the cache stored it (R9). `ticket` must be older than the
@@ -184,13 +197,38 @@ impl Cache {
             return false;
         }
         let Some(entries) = &mut self.entries else { return false };
-        // Another fetch may have stored a newer response meanwhile.
-        if entries.peek(&response.stock.name).is_some_and(|cached| cached.log_index > response.log_index) {
-            return false;
+        let name = response.stock.name;
+        match entries.peek_mut(&name) {
+            // Another fetch has stored a newer response meanwhile.
+            Some(Entry { response: Some(cached), .. }) if cached.log_index > response.log_index => return false,
+            // Only lookups change the LRU order.
+            Some(entry) => entry.response = Some(Arc::clone(response)),
+            None => drop(entries.put(name, Entry { response: Some(Arc::clone(response)), unread_changes: 0 })),
         }
-        entries.put(response.stock.name, Arc::clone(response));
         self.counts.changes += 1;
         true
+    }
+
+    /// Which of the stocks that `batch` has just invalidated to fetch before a client asks for them (R16).
+    pub fn to_prefetch(&self, batch: &InvalidationBatch) -> Option<(Ticket, Vec<StockName>)> {
+        let InvalidatedStocks::Named(names) = &batch.stocks else { return None };
+        let wanted: Vec<_> = names.iter().filter(|name| self.awaits(name)).take(PREFETCHES_MAX).copied().collect();
+        if wanted.is_empty() { None } else { Some((self.ticket(), wanted)) }
+    }
+
+    /// Like [`Self::fill`], for a stock from [`Self::to_prefetch`]. If it was evicted meanwhile, it must not evict another.
+    pub fn refill(
+        &mut self,
+        ticket: Ticket,
+        response: &Arc<StockResponse>,
+        cacheable: bool,
+        now: MonotonicTime,
+    ) -> bool {
+        self.awaits(&response.stock.name) && self.fill(ticket, response, cacheable, now)
+    }
+
+    fn awaits(&self, name: &StockName) -> bool {
+        self.entries.as_ref().and_then(|entries| entries.peek(name)).is_some_and(|entry| entry.response.is_none())
     }
 
     /// Drops stocks that are about to change and returns the acknowledgement. A batch for another session drops
@@ -203,11 +241,7 @@ impl Cache {
             self.floor = self.floor.max(batch.index);
             match &batch.stocks {
                 InvalidatedStocks::All => self.clear(),
-                InvalidatedStocks::Named(names) => {
-                    for name in names {
-                        self.remove(name);
-                    }
-                }
+                InvalidatedStocks::Named(names) => names.iter().for_each(|name| self.drop_value(name)),
             }
         }
         InvalidationAck { frontend, incarnation: batch.incarnation, session: self.session, batch: batch.batch }
@@ -251,8 +285,12 @@ impl Cache {
     }
 
     /// The cached names, most recently used first.
-    pub fn names(&self) -> Vec<StockName> {
-        self.entries.iter().flat_map(|entries| entries.iter().map(|(name, _)| *name)).collect()
+    pub fn names(&self) -> impl Iterator<Item = StockName> {
+        self.responses().map(|response| response.stock.name)
+    }
+
+    fn responses(&self) -> impl Iterator<Item = &Arc<StockResponse>> {
+        self.entries.iter().flatten().filter_map(|(_, entry)| entry.response.as_ref())
     }
 
     /// Every operation calls this first. A timer would not do: a process that was paused could serve a lookup before the
@@ -280,8 +318,18 @@ impl Cache {
         }
     }
 
+    fn drop_value(&mut self, name: &StockName) {
+        let Some(entry) = self.entries.as_mut().and_then(|entries| entries.peek_mut(name)) else { return };
+        self.counts.changes += u64::from(entry.response.take().is_some());
+        entry.unread_changes += 1;
+        if entry.unread_changes > UNREAD_CHANGES_MAX {
+            self.remove(name);
+        }
+    }
+
+    /// Returns whether the stock had a value.
     fn remove(&mut self, name: &StockName) -> bool {
-        let removed = self.entries.as_mut().is_some_and(|entries| entries.pop(name).is_some());
+        let removed = self.entries.as_mut().and_then(|entries| entries.pop(name)?.response).is_some();
         self.counts.changes += u64::from(removed);
         removed
     }
@@ -291,8 +339,9 @@ impl Cache {
 impl Hash for Cache {
     fn hash<H: Hasher>(&self, state: &mut H) {
         (self.session, self.lease_end, self.floor, self.epoch).hash(state);
-        for (name, response) in self.entries.iter().flatten() {
-            (name, response.log_index, response.stock.version).hash(state);
+        for (name, Entry { response, unread_changes }) in self.entries.iter().flatten() {
+            let value = response.as_ref().map(|response| (response.log_index, response.stock.version));
+            (name, value, unread_changes).hash(state);
         }
     }
 }

@@ -59,9 +59,59 @@ fn is_hit(cache: &mut Cache, text: &str, now: u64) -> bool {
     matches!(cache.lookup(&name(text), at(now)), Lookup::Hit(_))
 }
 
+fn names(cache: &Cache) -> Vec<StockName> {
+    cache.names().collect()
+}
+
 fn fill(cache: &mut Cache, text: &str, log_index: u64, now: u64) -> bool {
     let ticket = ticket(cache, text, now);
     cache.fill(ticket, &response(text, 1, log_index), true, at(now))
+}
+
+/// Invalidates a stock at a log index, and offers its new value if the cache wants it. Returns whether it was stored.
+fn change(cache: &mut Cache, text: &str, index: u64) -> bool {
+    let batch = batch(1, index, &[text]);
+    cache.invalidate(9, &batch, at(3));
+    cache
+        .to_prefetch(&batch)
+        .is_some_and(|(ticket, _)| cache.refill(ticket, &response(text, index, index), true, at(3)))
+}
+
+#[test]
+fn a_changed_stock_is_prefetched_and_keeps_its_place_in_the_lru_order() {
+    let mut cache = leased();
+    assert!(fill(&mut cache, "A", 5, 2) && fill(&mut cache, "B", 5, 2));
+    assert!(change(&mut cache, "A", 6) && !change(&mut cache, "uncached", 7));
+    assert_eq!(names(&cache), [name("B"), name("A")]);
+    assert!(matches!(cache.lookup(&name("A"), at(4)), Lookup::Hit(hit) if hit.stock.version == 6));
+}
+
+#[test]
+fn a_stock_that_nobody_looks_up_is_no_longer_prefetched() {
+    let (mut cache, mut indexes) = (leased(), 6..);
+    assert!(fill(&mut cache, "A", 5, 2));
+    for is_looked_up in [true, false] {
+        assert!(indexes.by_ref().take(UNREAD_CHANGES_MAX.into()).all(|index| change(&mut cache, "A", index)));
+        assert!(!is_looked_up || is_hit(&mut cache, "A", 3));
+    }
+    assert!(!change(&mut cache, "A", 99));
+}
+
+#[test]
+fn a_prefetch_is_rejected_after_an_eviction_a_drop_or_the_next_change() {
+    let disturbances: [fn(&mut Cache); 3] = [
+        |cache| assert!(fill(cache, "B", 6, 3) && fill(cache, "C", 6, 3)),
+        |cache| assert!(!cache.drop_stock(&name("A"), at(3))),
+        |cache| _ = cache.invalidate(9, &batch(1, 7, &["A"]), at(3)),
+    ];
+    for disturb in disturbances {
+        let (mut cache, batch) = (leased(), batch(1, 6, &["A"]));
+        assert!(fill(&mut cache, "A", 5, 2));
+        cache.invalidate(9, &batch, at(3));
+        let (ticket, _) = cache.to_prefetch(&batch).unwrap();
+        disturb(&mut cache);
+        assert!(!cache.refill(ticket, &response("A", 2, 6), true, at(4)) && !is_hit(&mut cache, "A", 4));
+    }
 }
 
 #[test]
@@ -90,7 +140,7 @@ fn the_least_recently_used_stock_is_evicted() {
     assert!(fill(&mut cache, "A", 5, 2) && fill(&mut cache, "B", 5, 2));
     assert!(is_hit(&mut cache, "A", 3));
     assert!(fill(&mut cache, "C", 5, 4));
-    assert_eq!(cache.names(), [name("C"), name("A")]);
+    assert_eq!(names(&cache), [name("C"), name("A")]);
 }
 
 #[test]
@@ -107,7 +157,7 @@ fn after_a_lapse_the_next_session_starts_empty() {
     assert!(fill(&mut cache, "A", 5, 2));
     assert_eq!(cache.session(at(LEASE_MS)), 2);
     assert_eq!(cache.counts().lapses, 1);
-    assert!(cache.names().is_empty());
+    assert!(names(&cache).is_empty());
     cache.lease_reply(&reply(2, LEASE_MS), at(LEASE_MS), at(LEASE_MS + 1));
     assert!(!is_hit(&mut cache, "A", LEASE_MS + 2));
 }
@@ -205,7 +255,7 @@ fn an_invalidation_of_all_stocks_drops_everything() {
     let mut cache = leased();
     assert!(fill(&mut cache, "A", 5, 2) && fill(&mut cache, "B", 5, 2));
     cache.invalidate(9, &InvalidationBatch { stocks: InvalidatedStocks::All, ..batch(1, 6, &[]) }, at(3));
-    assert!(cache.names().is_empty());
+    assert!(names(&cache).is_empty());
 }
 
 #[test]
@@ -326,7 +376,7 @@ proptest! {
                     if meant == session {
                         floor = floor.max(index);
                         for stock in if names.is_empty() { stocks.to_vec() } else { names } {
-                            prop_assert!(!cache.names().contains(&name(stock)));
+                            prop_assert!(cache.names().all(|cached| cached != name(stock)));
                         }
                     }
                 }

@@ -320,6 +320,8 @@ impl Cluster {
         let (binary, arguments) = self.arguments(name, bootstrap);
         let log = self.data(name).with_extension("log");
         let mut prefix = self.network.as_ref().map_or(vec![], |network| network.command_prefix(Self::host(name)));
+        // Several threads, as on the machines of users, however few cores this one has.
+        prefix.extend(["env", "BAZAAR_FRONTEND_THREADS=3"].map(String::from));
         prefix.extend(wrapper.iter().map(|word| (*word).to_owned()));
         prefix.push("env".into());
         prefix.extend(self.mutant.map(|mutant| format!("BAZAAR_MUTANT={mutant}")));

@@ -52,6 +52,8 @@ hold! {
     answers_never_go_back_with_inventories: "inventories",
     answers_never_go_back_when_a_wrong_copy_is_repaired: "wrong-copy",
     answers_never_go_back_with_shared_fetches: "shared-fetches",
+    answers_never_go_back_with_prefetches: "prefetches",
+    answers_never_go_back_while_another_stock_changes: "other-stocks",
     answers_never_go_back_with_late_grants: "late-grants",
     answers_never_go_back_with_a_slow_clock: "slow-clock",
     answers_never_go_back_with_two_leaders_and_a_slow_clock: "slow-clock-of-leaders",

@@ -39,6 +39,7 @@ enum Purpose {
     Trades(batcher::CallId),
     Reads(batcher::CallId),
     Fetch(OpId),
+    Prefetch(Ticket),
 }
 
 #[derive(Debug)]
@@ -117,6 +118,12 @@ impl Frontend {
             Message::Call(call, Request::Invalidate(batch)) => {
                 let ack = self.cache.invalidate(self.incarnation, &batch, now);
                 out.answer(from, call, Ok(Response::Acknowledged(ack)));
+                // The real catalog holds a prefetch back until the exposure. Here it can also arrive too early.
+                let Some((ticket, names)) = self.cache.to_prefetch(&batch) else { return };
+                for name in names {
+                    let request = Request::Stock(self.incarnation, name);
+                    self.call(Process::Catalog, request, LOOKUP_TIMEOUT, Purpose::Prefetch(ticket), now, out);
+                }
             }
             Message::Answer(call, result) => self.answered(call, result, now, out),
             message => unreachable!("{from} does not send {message:?} to a frontend"),
@@ -176,6 +183,12 @@ impl Frontend {
                 self.gateway(Event::Queries(Input::CallDone { call, result }), now, out);
             }
             Some(Purpose::Fetch(op)) => self.fetched(op, result, now, out),
+            Some(Purpose::Prefetch(ticket)) => {
+                if let Ok(Response::Stock(StockReply { stock: Some(stock), index, cacheable })) = result {
+                    let response = Arc::new(StockResponse::new(StockView::from(&stock), index, None));
+                    self.cache.refill(ticket, &response, cacheable, now);
+                }
+            }
             None => {}
         }
     }

@@ -59,6 +59,25 @@ async fn a_holder_that_freezes_again_and_again_is_suspended_until_it_stops() -> 
 }
 
 #[tokio::test]
+async fn after_a_trade_every_frontend_caches_the_new_value_without_a_lookup() -> Result<()> {
+    let cluster = Cluster::start_with_frontends(2, "").await?;
+    for frontend in [Name::Frontend(1), SECOND] {
+        wait_cached(&cluster, frontend).await?;
+    }
+    cluster.trade("k", "S1", "buy", 1).await?;
+    for frontend in [Name::Frontend(1), SECOND] {
+        wait_until(format!("{frontend} has prefetched S1"), || async {
+            let metrics = cluster.client().get(cluster.metrics_url(frontend)).send().await.ok()?.text().await.ok()?;
+            metrics.lines().any(|line| line == "bazaar_frontend_cache_entries 1").then_some(())
+        })
+        .await?;
+        let response = cluster.client().get(format!("{}/stocks/S1", cluster.url_of(frontend))).send().await?;
+        ensure!(response.headers()["x-cache"] == "hit" && response.text().await?.contains("\"version\":2"));
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn the_catalog_lists_a_lost_frontend_and_forgets_a_stopped_one() -> Result<()> {
     let mut cluster = Cluster::start_with_frontends(2, "").await?;
     wait_cached(&cluster, Name::Frontend(1)).await?;
