@@ -23,6 +23,7 @@ use clap::Parser;
 
 /// With more instances on one machine, their ports would reach those of the order replicas.
 const INSTANCES_MAX: i64 = 50;
+const THREADS_MAX: i64 = 1_024;
 /// Each instance adds this to the configured ports.
 const INSTANCE_PORT_STEP: u16 = 100;
 
@@ -51,8 +52,8 @@ struct Args {
     admin: Option<SocketAddr>,
     /// Number of threads for connections, TLS and JSON. The default is the number of cores minus one, and at
     /// least 1.
-    #[arg(long, env = "BAZAAR_FRONTEND_THREADS", value_name = "N")]
-    threads: Option<NonZeroUsize>,
+    #[arg(long, env = "BAZAAR_FRONTEND_THREADS", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=THREADS_MAX))]
+    threads: Option<u16>,
     /// Maximum number of cached stocks; 0 disables the cache.
     #[arg(long, env = "BAZAAR_FRONTEND_CACHE_SIZE", value_name = "STOCKS")]
     cache_size: Option<usize>,
@@ -89,7 +90,7 @@ pub fn main() -> ExitCode {
     let args: Args = output::arguments();
     // One core is left to a replica on the same machine. On two cores, a second thread makes trades slower.
     let spare_cores = std::thread::available_parallelism().map_or(0, |cores| cores.get() - 1);
-    let threads = args.threads.or(NonZeroUsize::new(spare_cores)).unwrap_or(NonZeroUsize::MIN);
+    let threads = NonZeroUsize::new(args.threads.map_or(spare_cores, usize::from)).unwrap_or(NonZeroUsize::MIN);
     main_with(&args.common, threads, async |shutdown| {
         let config = configured(&args)?;
         let playground = playground(&args, &config)?;

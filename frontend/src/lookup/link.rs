@@ -70,7 +70,7 @@ impl LinkTask {
         let mut renewals = ticks(self.renew_every);
         let mut in_flight = VecDeque::new();
         let mut queued = Vec::new();
-        // The log index and the ticket of the newest prefetch.
+        // The log index, the ticket and the names of the newest prefetch.
         let mut prefetch = None;
         let mut was_leased = false;
         loop {
@@ -108,7 +108,7 @@ impl LinkTask {
                         if let Some((ticket, names)) = lookups.to_prefetch(&batch)
                             && self.gateway.has_reached(PREFETCH_VERSION)
                         {
-                            prefetch = Some((batch.index, ticket));
+                            prefetch = Some((batch.index, ticket, names.clone()));
                             link.send(&FrontendToCatalog::Prefetch { index: batch.index, names }, None);
                         }
                         link.send(&FrontendToCatalog::Acknowledge(ack), None);
@@ -124,8 +124,8 @@ impl LinkTask {
                     }
                     Some((CatalogToFrontend::Prefetched { index, cluster_id, readings }, _)) => {
                         // The response to an earlier prefetch is older than the ticket, and must not be judged by it (R9).
-                        if let Some((_, ticket)) = prefetch.take_if(|(newest, _)| *newest == index) {
-                            lookups.refill(ticket, readings, valid_cluster(cluster_id).as_ref());
+                        if let Some((_, ticket, names)) = prefetch.take_if(|(newest, ..)| *newest == index) {
+                            lookups.refill(ticket, names.into_iter().zip(readings), valid_cluster(cluster_id).as_ref());
                         }
                     }
                 },

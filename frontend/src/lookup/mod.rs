@@ -211,9 +211,17 @@ impl Lookups {
     }
 
     /// Offers prefetched stocks to the cache.
-    fn refill(&self, ticket: Ticket, readings: Vec<Reading<Option<Stock>>>, cluster: Option<&Arc<str>>) {
-        for Reading { value, index, cacheable, .. } in readings {
-            let Some(stock) = value else { continue };
+    fn refill(
+        &self,
+        ticket: Ticket,
+        readings: impl Iterator<Item = (StockName, Reading<Option<Stock>>)>,
+        cluster: Option<&Arc<str>>,
+    ) {
+        for (name, Reading { value, index, cacheable, .. }) in readings {
+            let Some(stock) = value else {
+                self.state().cache.cancel_refill(&name);
+                continue;
+            };
             let response = Arc::new(StockResponse::new(StockView::from(&stock), index, cluster.cloned()));
             self.change(|state, now| state.cache.refill(ticket, &response, cacheable, now));
         }

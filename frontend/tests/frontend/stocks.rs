@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bazaar_domain::internal::{CatalogToFrontend, InvalidatedStocks, InvalidationBatch};
+use bazaar_domain::internal::{CatalogToFrontend, InvalidatedStocks, InvalidationBatch, Reading, Serving};
 use bazaar_service::Caller;
 use tokio::sync::Notify;
 
@@ -249,15 +249,39 @@ async fn an_invalidated_stock_is_prefetched_unless_the_catalog_may_be_an_old_pro
         let bazaar = start("", 60_000).await;
         bazaar.shared.world().cluster_version = cluster_version;
         bazaar.until_ready().await;
-        let is_hit = || async { (bazaar.get("/stocks/GameStart").await.header("x-cache") == "hit").then_some(()) };
-        bazaar_tests::wait_until("the stock is cached", is_hit).await.unwrap();
-        let names = vec!["GameStart".parse().unwrap()];
-        let stocks = InvalidatedStocks::Named(names.clone());
-        let batch = InvalidationBatch { incarnation: 1, session: 1, batch: 1, index: 6, stocks };
-        bazaar.shared.world().link.as_ref().unwrap().0.send(&CatalogToFrontend::Invalidate(batch), None);
-        bazaar.until("the acknowledgement", |world| world.ack.is_some()).await;
-        assert_eq!(bazaar.shared.world().prefetch, (cluster_version == 5).then_some((6, names)));
+        cache(&bazaar, "GameStart").await;
+        invalidate(&bazaar, "GameStart").await;
+        let expected = (cluster_version == 5).then(|| (6, vec!["GameStart".parse().unwrap()]));
+        assert_eq!(bazaar.shared.world().prefetch, expected);
     }
+}
+
+#[tokio::test]
+async fn a_removed_stock_frees_its_place_in_the_cache() {
+    let bazaar = bazaar_with("cache_size = 2").await;
+    cache(&bazaar, "BoarCo").await;
+    cache(&bazaar, "GameStart").await;
+    invalidate(&bazaar, "GameStart").await;
+    let readings = vec![Reading { value: None, index: 6, cacheable: false, serving: Serving::Yes }];
+    let prefetched = CatalogToFrontend::Prefetched { index: 6, cluster_id: None, readings };
+    bazaar.shared.world().link.as_ref().unwrap().0.send(&prefetched, None);
+    bazaar.shared.world().log_index = 6;
+    cache(&bazaar, "MenhirCo").await;
+    assert_eq!(bazaar.get("/stocks/BoarCo").await.header("x-cache"), "hit");
+}
+
+async fn cache(bazaar: &Bazaar, name: &str) {
+    let path = format!("/stocks/{name}");
+    let is_hit = || async { (bazaar.get(&path).await.header("x-cache") == "hit").then_some(()) };
+    bazaar_tests::wait_until("the stock is cached", is_hit).await.unwrap();
+}
+
+/// Announces a change at log index 6.
+async fn invalidate(bazaar: &Bazaar, name: &str) {
+    let stocks = InvalidatedStocks::Named(vec![name.parse().unwrap()]);
+    let batch = InvalidationBatch { incarnation: 1, session: 1, batch: 1, index: 6, stocks };
+    bazaar.shared.world().link.as_ref().unwrap().0.send(&CatalogToFrontend::Invalidate(batch), None);
+    bazaar.until("the acknowledgement", |world| world.ack.is_some()).await;
 }
 
 #[tokio::test]

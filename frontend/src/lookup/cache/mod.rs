@@ -227,6 +227,13 @@ impl Cache {
         self.awaits(&response.stock.name) && self.fill(ticket, response, cacheable, now)
     }
 
+    /// Frees the place of a stock for which a prefetch has found no value, because it was removed.
+    pub(crate) fn cancel_refill(&mut self, name: &StockName) {
+        if self.awaits(name) {
+            self.remove(name);
+        }
+    }
+
     fn awaits(&self, name: &StockName) -> bool {
         self.entries.as_ref().and_then(|entries| entries.peek(name)).is_some_and(|entry| entry.response.is_none())
     }
