@@ -11,10 +11,11 @@ $sweep[0] as $sweep | $failover[0] as $failover
 | [$sweep.points | group_by(.probability_percent)[] | INDEX(.cache)] as $pairs
 | def gain($request; $figure): (.off | ms($request; $figure)) / (.on | ms($request; $figure));
   def run_gain: .off.run_ms.median / .on.run_ms.median;
-  def longest(rounds): [$failover.rounds[] | select(rounds)] | if . == [] then "(not in this run)" else
-    "\(map(.clients.trade.max_ms) | max | round) ms, and the slowest lookup \(map(.clients.lookup.max_ms) | max | round) ms" end;
+  def longest($victim; rounds): [$failover.rounds[] | select(rounds)] | if . == [] then "No round killed \($victim)." else
+    "In the rounds that killed \($victim), the slowest trade took \(map(.clients.trade.max_ms) | max | round) ms, "
+    + "and the slowest lookup \(map(.clients.lookup.max_ms) | max | round) ms." end;
 "# Evaluation
-
+\(if $quick == "" then "" else "\n**This was a quick run: its figures and observations mean nothing.**\n" end)
 `scripts/evaluation` writes this page. All processes and the clients ran on one machine with \($sweep.processors) cores, with TLS and a token. [Performance](performance.md) has the rates under high load.
 
 ## What the cache is worth
@@ -43,7 +44,7 @@ Mean latencies and the time of the whole run, in milliseconds ([all figures](eva
 - **Trades** take \($pairs[1:] | map(1 / gain("trade"; "mean_ms")) | span) times as long with the cache, because each waits until the frontend has dropped the old value.
 - **Order reads** go to the leader in both cases. They take \($pairs[1:] | map(1 / gain("order_read"; "mean_ms")) | span) times as long with the cache, which shows how noisy the measurement is.
 - **The whole run** is \($pairs | map(run_gain) | span) times as fast with the cache. \([$pairs[] | select(run_gain < 1) | "\(.on.probability_percent) %"]
-  | if . == [] then "It is never slower." else "It is slower at \(join(" and "))." end)
+  | if . == [] then "It is never slower." else "It is slower at \(join(", "))." end)
 
 ## Crashes
 
@@ -55,8 +56,8 @@ Five clients look up stocks and trade after half of the lookups. They do not ret
 
 Only as a delay: \($failover.failed) of \([$failover.rounds[].clients | .lookup.count + .trade.count] | add) requests failed. The frontend holds trades until it has found the new leader, and sends them again with the same keys.
 
-- In the rounds that killed the leader, the slowest trade took \(longest(.victim == .leader)).
-- In the rounds that killed a follower, the slowest trade took \(longest(.victim != .leader)).
+- \(longest("the leader"; .victim == .leader))
+- \(longest("a follower"; .victim != .leader))
 
 ### Do all replicas end with the same orders?
 
@@ -70,4 +71,6 @@ $ bazaar workload --all-stocks --clients 5 --prob 0.4
 
 ```text
 $ bazaar failover --all-stocks --clients 5 --victim random --rounds \($failover.rounds | length)
-\($failover_text)```"
+\($failover_text)```
+
+`FROM` and `TO` are the leader before and after the crash. `TOTAL MS` is the time in which no trade at all was answered; a single trade can take longer. The median in the last line covers all rounds, also those that killed a follower."

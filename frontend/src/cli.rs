@@ -104,7 +104,8 @@ pub fn main() -> ExitCode {
             internal: bind(&config.frontend.internal.into(), "the frontend's internal listener", &config).await?,
             admin: bind(&config.frontend.admin.into(), "the frontend's admin listener", &config).await?,
         };
-        tracing::info!(public = %config.frontend.public, "accepting requests");
+        let cache_size = config.frontend.cache_size;
+        tracing::info!(public = %config.frontend.public, threads, cache_size, "accepting requests");
         let options = Options { playground, ..Options::default() };
         run(options, listeners, Arc::new(config), shutdown).await
     })
