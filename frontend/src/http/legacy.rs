@@ -18,7 +18,10 @@ use bazaar_service::{
     security::auth::Sender,
     server::extract::{accept_media_type, parse_json},
 };
-use serde::{Deserialize, Serialize, de::IgnoredAny};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{self, IgnoredAny},
+};
 use serde_json::json as json_value;
 
 use super::{
@@ -98,9 +101,16 @@ pub(crate) async fn lookup(
 #[serde(deny_unknown_fields)]
 struct LegacyTradeBody {
     stock_name: StockName,
+    #[serde(deserialize_with = "side_in_any_case")]
     trade_type: Side,
     quantity: Quantity,
     account: Option<AccountId>,
+}
+
+/// Existing clients write `Buy` and `Sell`.
+fn side_in_any_case<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Side, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    text.to_ascii_lowercase().parse().map_err(|error| de::Error::custom(format_args!("{error}, got {text:?}")))
 }
 
 /// A body with one of these fields has the legacy form.
@@ -147,6 +157,7 @@ fn trade_failure(error: &ApiError) -> Response {
 struct TradeForm {
     name: StockName,
     quantity: Quantity,
+    #[serde(deserialize_with = "side_in_any_case")]
     order_type: Side,
     account: Option<AccountId>,
 }

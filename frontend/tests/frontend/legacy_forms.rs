@@ -48,6 +48,21 @@ async fn a_trade_with_the_legacy_fields() {
 }
 
 #[tokio::test]
+async fn the_legacy_forms_take_the_side_in_any_case() {
+    let bazaar = bazaar().await;
+    for side in ["Buy", "SELL", "bUy"] {
+        let json = format!(r#"{{"stock_name":"GameStart","trade_type":"{side}","quantity":1}}"#);
+        let form = format!("name=GameStart&quantity=1&order_type={side}");
+        for (path, body) in [("/orders", json), ("/order", form)] {
+            let answer = send(bazaar.post_to(path).body(body)).await;
+            assert_eq!(answer.status, 200, "{path}, {side}: {}", answer.text);
+        }
+    }
+    let current = bazaar.post("/orders", r#"{"name":"GameStart","type":"Buy","quantity":1}"#).await;
+    assert_eq!(current.status, 400, "the current form has one spelling");
+}
+
+#[tokio::test]
 async fn a_failed_trade_with_the_legacy_fields() {
     let bazaar = bazaar_with("trade_deadline_ms = 200").await;
     let trade =
