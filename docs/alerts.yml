@@ -152,7 +152,7 @@ groups:
           description: It is down, or has no lease from a leader. Frontends answer only cached stocks, until their leases end. Start the catalog, or restore a leader.
           runbook_url: docs/operations.md#when-something-breaks
       - alert: InvalidationsFail
-        expr: sum(rate(bazaar_catalog_push_retries_total[5m])) > 1 or max(bazaar_catalog_shunned_frontends) > 0
+        expr: max(bazaar_catalog_suspended_frontends) > 0
         for: 1m
         labels: { severity: warn }
         annotations:

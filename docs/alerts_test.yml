@@ -118,8 +118,7 @@ tests:
     interval: 15s
     input_series:
       - { series: 'bazaar_catalog_serving{instance="c"}', values: '1x4 0x20' }
-      - { series: 'bazaar_catalog_shunned_frontends{instance="c"}', values: '0x4 1x20' }
-      - { series: 'bazaar_catalog_push_retries_total{instance="c"}', values: '0x24' }
+      - { series: 'bazaar_catalog_suspended_frontends{instance="c"}', values: '0x4 1x20' }
       - { series: 'bazaar_frontend_cache_leased{instance="f"}', values: '1x4 0x20' }
       - { series: 'bazaar_frontend_cache_capacity{instance="f"}', values: '5x24' }
       - { series: 'bazaar_frontend_cache_leased{instance="off"}', values: '0x24' }

@@ -113,8 +113,9 @@ cargo_release() {
 # Runs tests with cargo nextest, or with cargo test if nextest is not installed.
 run_tests() {
   if cargo nextest --version >/dev/null 2>&1; then
-    # Many tests spend their time waiting for processes, so run one more than there are processors.
-    cargo_release 'nextest run' --no-fail-fast --test-threads $(($(nproc) + 1)) "$@"
+    # Many tests spend their time waiting for processes, so run more than there are processors. With many more, the
+    # idle clusters take the time that the busy ones need.
+    cargo_release 'nextest run' --no-fail-fast --test-threads $(($(nproc) * 2)) "$@"
   else
     cargo_release test --no-fail-fast "$@"
   fi

@@ -44,6 +44,9 @@ async fn start(args: Args, shutdown: CancellationToken) -> Result<()> {
     let config = args.common.load_config()?;
     let file = args.stocks.unwrap_or_else(|| args.common.beside_config(&config.catalog.stocks));
     let stocks = parse_stocks(&read_config_file(&file)?).with_context(|| file.display().to_string())?;
+    for listing in &stocks {
+        listing.name.check_listable().with_context(|| file.display().to_string())?;
+    }
     let service = args.service.unwrap_or_else(|| config.catalog.service.clone());
     if args.common.check {
         DataDir::check(&args.data, DATA_KIND, DATA_FORMAT)?;

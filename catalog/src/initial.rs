@@ -1,7 +1,6 @@
 //! Lists the stocks of `stocks.toml` at the first start, through the order log.
 
 use std::{
-    convert::Infallible,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -10,45 +9,34 @@ use bazaar_domain::{
     Listing, Rejection, StockName,
     order::{Decision, Outcome},
 };
+use bazaar_service::link::replicas::Replicas;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     catalog::Catalog,
-    leader::{Leader, new_key},
+    leader::{self, new_key},
     ledger::Serving,
 };
 
 /// Most listing changes in one log entry.
 const CHUNK_LISTINGS_MAX: usize = 1_000;
-/// After this time, a warning is logged and the chunk is submitted again.
-const SUBMIT_DEADLINE: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Most warnings about stocks that were added to the file later.
 const ADDED_LATER_MAX: usize = 20;
 /// Interval between two checks whether the copy is current.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// Waits until the copy is current, and lists the stocks if the copy is empty. Repeats this after a switch to another
-/// cluster.
+/// Waits until the copy is current, and lists the stocks if the copy is empty.
 pub(crate) async fn list_stocks(
     catalog: Arc<Catalog>,
-    leader: Arc<Leader>,
-    mut stocks: Vec<Listing>,
+    replicas: Arc<Replicas>,
+    stocks: Vec<Listing>,
     shutdown: CancellationToken,
 ) {
-    // This is not an error, because the file of an existing cluster can have such a name.
-    let skip = |reason: &_| tracing::warn!(%reason, "skipping a stock of the stocks file");
-    stocks.retain(|listing| listing.name.check_listable().inspect_err(skip).is_ok());
-    let listing = async {
-        loop {
-            list_missing(&catalog, &leader, &stocks, &shutdown).await;
-            catalog.was_reset.notified().await;
-        }
-    };
-    let _: Option<Infallible> = shutdown.run_until_cancelled(listing).await;
+    shutdown.run_until_cancelled(list_missing(&catalog, &replicas, &stocks, &shutdown)).await;
 }
 
-async fn list_missing(catalog: &Catalog, leader: &Leader, stocks: &[Listing], shutdown: &CancellationToken) {
+async fn list_missing(catalog: &Catalog, replicas: &Replicas, stocks: &[Listing], shutdown: &CancellationToken) {
     // Before that, stocks that were listed earlier may be missing from the copy.
     while catalog.read().serving(catalog.clock.now()) != Serving::Yes {
         tokio::time::sleep(CHECK_EVERY).await;
@@ -57,11 +45,12 @@ async fn list_missing(catalog: &Catalog, leader: &Leader, stocks: &[Listing], sh
     let records = catalog.read().record_count();
     let missing = missing_chunks(stocks, records, is_known);
     for chunk in &missing {
-        submit(leader, chunk, shutdown).await;
+        submit(replicas, chunk, shutdown).await;
     }
     if missing.is_empty() {
         for listing in stocks.iter().filter(|listing| !is_known(listing.name)).take(ADDED_LATER_MAX) {
-            let (stock, command) = (listing.name, listing.command_line());
+            let stock = listing.name;
+            let command = listing.command_line();
             tracing::warn!(
                 "{stock} is in the stocks file but not listed, because the file is used only at the first start; to list \
                  it, run: {command}"
@@ -82,10 +71,10 @@ fn missing_chunks(stocks: &[Listing], records: usize, is_known: impl Fn(StockNam
     if records == 0 || missing.len() < chunks.len() { missing } else { Vec::new() }
 }
 
-async fn submit(leader: &Leader, chunk: &[Listing], shutdown: &CancellationToken) {
+async fn submit(replicas: &Replicas, chunk: &[Listing], shutdown: &CancellationToken) {
     let mut listings = chunk.to_vec();
     while !listings.is_empty() {
-        match leader.submit_within(&listings, None, SUBMIT_DEADLINE, shutdown).await {
+        match leader::submit(replicas, &listings, shutdown).await {
             Ok(submitted) => listings = listings.into_iter().zip(submitted.decisions).filter_map(to_repeat).collect(),
             Err(error) => {
                 tracing::warn!(%error, "cannot list the initial stocks yet; retrying");

@@ -18,14 +18,12 @@ metric_table! {
             "Batches rejected because entries before them were missing.";
         PUBLISHES_UNDER_WAY: gauge_named "bazaar_catalog_publishes_under_way"
             "Publish requests that are not answered yet, including the one in progress.";
-        PUSH_RETRIES: counter_named "bazaar_catalog_push_retries_total" "Invalidations that were sent again over a new connection.";
-        LEASE_FAILURES: counter_named "bazaar_catalog_lease_failures_total" "Searches for the leader because no replica granted a lease.";
         REFUSED_LEASES: counter_named "bazaar_catalog_refused_leases_total"
             "Lease requests that were refused because the frontend has delayed trades.";
         REFUSED_LOOKUPS: counter_named "bazaar_catalog_refused_lookups_total" "Lookups for which the catalog had no current value.";
         SERVING: gauge_named "bazaar_catalog_serving" "1 if the catalog answers lookups with current values, else 0.";
         FRONTENDS: gauge_named "bazaar_catalog_frontends" "Frontends with a lease.";
-        SUSPENDED_FRONTENDS: gauge_named "bazaar_catalog_shunned_frontends"
+        SUSPENDED_FRONTENDS: gauge_named "bazaar_catalog_suspended_frontends"
             "Frontends that temporarily get no lease because they acknowledged invalidations too slowly.";
         STOCKS: gauge_named "bazaar_catalog_stocks" "Listed stocks.";
     }

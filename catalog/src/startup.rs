@@ -5,23 +5,22 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use anyhow::{Context, Result};
 use bazaar_domain::{Listing, config::ClusterConfig};
 use bazaar_service::{
-    Auth, Clock, HttpLimits, Tls, ended_early, offload, security::tls::Identity, serve, storage::data_dir::DataDir,
+    Auth, Clock, HttpLimits, Tls, link::replicas::Replicas, offload, security::tls::Identity, serve,
+    storage::data_dir::DataDir,
 };
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    catalog::{Catalog, new_incarnation},
-    http, initial,
-    leader::Leader,
-    lease,
+    catalog::Catalog,
+    http, initial, lease,
     ledger::Ledger,
     metrics,
     store::{RocksStore, Store},
 };
 
 pub(crate) const DATA_KIND: &str = "catalog";
-pub(crate) const DATA_FORMAT: u32 = 1;
+pub(crate) const DATA_FORMAT: u32 = 3;
 /// Trades do not wait for the catalog's disk, and a stock that changes many times meanwhile is written once.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
 
@@ -34,6 +33,9 @@ pub struct Options {
 }
 
 /// Runs a catalog on `listener` until `shutdown`. The data directory can be opened again once this returns.
+///
+/// # Errors
+/// Among others, `Replaced` if the replicas now belong to another cluster.
 pub async fn run(
     listener: TcpListener,
     config: Arc<ClusterConfig>,
@@ -44,42 +46,45 @@ pub async fn run(
     let tls = Tls::load(config.tls.as_ref(), Identity::Catalog)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let data = DataDir::open(&options.data, DATA_KIND, DATA_FORMAT)?;
-    let (store, copy) = RocksStore::open(&data.path().join("copy"))?;
+    let (store, stored) = RocksStore::open(&data.path().join("copy"))?;
+    let (cluster, copy) = stored.unzip();
     let clock = Clock::start();
-    let ledger = Ledger::new(new_incarnation(), config.leases, copy, clock.now());
-    let (applied, stocks) = (ledger.applied(), ledger.stock_count());
-    tracing::info!(applied, stocks, data = %data.path().display(), "catalog starting");
+    let ledger = Ledger::new(config.leases, copy.unwrap_or_default(), clock.now());
+    tracing::info!(applied = ledger.applied(), stocks = ledger.stock_count(), data = %data.path().display(), "catalog starting");
     // A child token, so that a failure stops the catalog's tasks but not the caller's other tasks.
     let shutdown = shutdown.child_token();
     let (fatal, mut failure) = mpsc::channel(1);
     let store = Arc::new(store);
     let catalog =
         Arc::new(Catalog::new(ledger, clock, config.leases, Arc::clone(&store) as _, shutdown.clone(), fatal.clone()));
-    let leader = Arc::new(Leader::new(&config, tls.caller()));
+    let replicas = Replicas::new(&config, tls.connector(), cluster.map(Arc::from), None);
 
     let tasks = TaskTracker::new();
-    let mut lease =
-        tasks.spawn(lease::run(Arc::clone(&catalog), Arc::clone(&leader), tls.connector(), shutdown.clone()));
-    tasks.spawn(initial::list_stocks(Arc::clone(&catalog), Arc::clone(&leader), options.stocks, shutdown.clone()));
+    tasks.spawn(initial::list_stocks(Arc::clone(&catalog), Arc::clone(&replicas), options.stocks, shutdown.clone()));
     tasks.spawn(keep_flushing(Arc::clone(&store), fatal, shutdown.clone()));
     tasks.close();
     let app = http::AppState {
         catalog: Arc::clone(&catalog),
-        leader,
+        replicas: Arc::clone(&replicas),
         shutdown: shutdown.clone(),
         data: data.path().to_owned(),
     };
-    let (routes, limits) = (http::routes(app, &tls, &auth), HttpLimits::default());
-    let served = serve(tls.internal(listener), routes, limits, shutdown.clone());
+    let routes = http::routes(app, &tls, &auth);
+    let served = serve(tls.internal(listener), routes, HttpLimits::default(), shutdown.clone());
     let result = tokio::select! {
         biased;
         Some(error) = failure.recv() => Err(error),
         result = served => result.context("the catalog's listener failed"),
-        error = ended_early(&mut lease, "the lease task", &shutdown) => Err(error),
+        replaced = replicas.run() => Err(replaced.into()),
+        never = lease::run(Arc::clone(&catalog), Arc::clone(&replicas)) => match never {},
     };
     shutdown.cancel();
     tasks.wait().await;
     catalog.close().await;
+    if replicas.directory().is_replaced() {
+        // The new cluster has other log indexes, and its leader will send the inventory.
+        store.clear()?;
+    }
     result.and(store.flush().map_err(Into::into))
 }
 

@@ -10,8 +10,6 @@ use std::{
 use bazaar_domain::{
     Stock, StockName,
     codec::{self, DecodeError},
-    records::Record,
-    version,
 };
 use bazaar_service::process::open_files;
 use parking_lot::Mutex;
@@ -53,7 +51,7 @@ const ADVICE: &str =
 
 pub trait Store: Send + Sync {
     /// Stores a whole inventory at once, and keeps other changes for the next flush. The catalog must stop after an error.
-    fn write(&self, change: &Change) -> Result<(), StoreError>;
+    fn write(&self, cluster: &str, change: &Change) -> Result<(), StoreError>;
 
     /// Stores the kept changes atomically. Blocks. The catalog must stop after an error.
     fn flush(&self) -> Result<(), StoreError>;
@@ -77,8 +75,8 @@ pub struct RocksStore {
 }
 
 impl RocksStore {
-    /// Opens or creates the database, and reads the copy. Fails if any record is corrupt.
-    pub fn open(path: &Path) -> Result<(Self, InventoryCopy), StoreError> {
+    /// Opens or creates the database, and reads the copy with its cluster, if there is one. Fails if any record is corrupt.
+    pub fn open(path: &Path) -> Result<(Self, Option<(String, InventoryCopy)>), StoreError> {
         let families = [STOCKS, META].map(|name| ColumnFamilyDescriptor::new(name, family_options()));
         let db = DB::open_cf_descriptors(&database_options(), path, families)
             .map_err(|cause| StoreError::Database { path: path.to_owned(), action: "open", cause })?;
@@ -87,17 +85,27 @@ impl RocksStore {
         Ok((store, copy))
     }
 
-    fn load(&self) -> Result<InventoryCopy, StoreError> {
+    fn load(&self) -> Result<Option<(String, InventoryCopy)>, StoreError> {
         let position = self.db.get_cf(self.family(META), POSITION).map_err(|cause| self.failed("read", cause))?;
-        let Some(position) = position else { return Ok(InventoryCopy::default()) };
+        let Some(position) = position else { return Ok(None) };
         let position: Position = codec::decode(&position).map_err(|cause| self.corrupt(POSITION, cause))?;
         let mut stocks = BTreeMap::new();
         for entry in self.db.iterator_cf(self.family(STOCKS), IteratorMode::Start) {
             let (key, record) = entry.map_err(|cause| self.failed("read", cause))?;
-            let stock = Stock::from_record(&record).map_err(|cause| self.corrupt(&key, cause))?;
+            let stock = codec::decode::<Stock>(&record).map_err(|cause| self.corrupt(&key, cause))?;
             stocks.insert(stock.name, stock);
         }
-        Ok(InventoryCopy { cluster_id: Some(position.cluster_id), applied: position.applied, stocks })
+        Ok(Some((position.cluster_id, InventoryCopy { applied: position.applied, stocks })))
+    }
+
+    /// Forgets the copy and its cluster, so that the next start begins without them.
+    pub fn clear(&self) -> Result<(), StoreError> {
+        let _writing = self.failure.lock();
+        *self.unwritten.lock() = None;
+        let mut batch = WriteBatch::default();
+        batch.delete_range_cf(self.family(STOCKS), &[][..], AFTER_ALL_NAMES);
+        batch.delete_cf(self.family(META), POSITION);
+        self.db.write(batch).map_err(|cause| self.failed("write", cause))
     }
 
     fn family(&self, name: &str) -> &ColumnFamily {
@@ -112,8 +120,9 @@ impl RocksStore {
         stocks: impl Iterator<Item = &'a Stock>,
         position: &Position,
     ) -> Result<(), StoreError> {
-        let (family, started) = (self.family(STOCKS), Instant::now());
-        stocks.for_each(|stock| batch.put_cf(family, stock.name.as_bytes(), stock.to_record(version::NEWEST)));
+        let family = self.family(STOCKS);
+        let started = Instant::now();
+        stocks.for_each(|stock| batch.put_cf(family, stock.name.as_bytes(), codec::encode(stock)));
         batch.put_cf(self.family(META), POSITION, codec::encode(position));
         // A failed write has lost its changes. A later one would store a position that claims to include them.
         if failure.is_none() {
@@ -133,8 +142,8 @@ impl RocksStore {
 }
 
 impl Store for RocksStore {
-    fn write(&self, change: &Change) -> Result<(), StoreError> {
-        let position = Position { cluster_id: change.cluster_id.clone(), applied: change.through };
+    fn write(&self, cluster: &str, change: &Change) -> Result<(), StoreError> {
+        let position = Position { cluster_id: cluster.to_owned(), applied: change.through };
         match &change.update {
             StockUpdate::Changed(stocks) => {
                 let mut unwritten = self.unwritten.lock();
@@ -208,27 +217,28 @@ mod tests {
     }
 
     fn change(through: u64, update: StockUpdate) -> Change {
-        Change { cluster_id: "c1".into(), through, update }
+        Change { through, update }
     }
 
     #[test]
     fn a_new_copy_is_empty_and_belongs_to_no_cluster() {
         let folder = tempfile::tempdir().unwrap();
         let (_store, copy) = RocksStore::open(folder.path()).unwrap();
-        assert_eq!(copy, InventoryCopy::default());
+        assert_eq!(copy, None);
     }
 
     #[test]
     fn the_next_start_has_the_stocks_and_the_position_of_the_last_flush() {
         let folder = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(folder.path()).unwrap();
-        store.write(&change(5, StockUpdate::Changed(vec![stock("A", 1), stock("B", 2)]))).unwrap();
-        store.write(&change(9, StockUpdate::Changed(vec![stock("B", 7)]))).unwrap();
+        store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1), stock("B", 2)]))).unwrap();
+        store.write("c1", &change(9, StockUpdate::Changed(vec![stock("B", 7)]))).unwrap();
         store.flush().unwrap();
-        store.write(&change(10, StockUpdate::Changed(vec![stock("B", 8)]))).unwrap();
+        store.write("c1", &change(10, StockUpdate::Changed(vec![stock("B", 8)]))).unwrap();
         drop(store);
         let (_store, copy) = RocksStore::open(folder.path()).unwrap();
-        assert_eq!((copy.cluster_id.as_deref(), copy.applied), (Some("c1"), 9));
+        let (cluster, copy) = copy.unwrap();
+        assert_eq!((cluster.as_str(), copy.applied), ("c1", 9));
         let expected = [stock("A", 1), stock("B", 7)].map(|stock| (stock.name, stock));
         assert_eq!(copy.stocks, BTreeMap::from(expected));
     }
@@ -237,14 +247,15 @@ mod tests {
     fn a_new_inventory_replaces_every_stock() {
         let folder = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(folder.path()).unwrap();
-        store.write(&change(5, StockUpdate::Changed(vec![stock("A", 1), stock("zz", 2)]))).unwrap();
+        store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1), stock("zz", 2)]))).unwrap();
         store.flush().unwrap();
-        store.write(&change(6, StockUpdate::Changed(vec![stock("A", 2)]))).unwrap();
+        store.write("c1", &change(6, StockUpdate::Changed(vec![stock("A", 2)]))).unwrap();
         let whole = BTreeMap::from([stock("B", 3), stock("zz", 8)].map(|stock| (stock.name, stock)));
-        store.write(&change(7, StockUpdate::All(whole.clone()))).unwrap();
+        store.write("c1", &change(7, StockUpdate::All(whole.clone()))).unwrap();
         store.flush().unwrap();
         drop(store);
         let (_store, copy) = RocksStore::open(folder.path()).unwrap();
+        let (_, copy) = copy.unwrap();
         assert_eq!((copy.applied, copy.stocks), (7, whole));
     }
 
@@ -254,21 +265,21 @@ mod tests {
         let (mut store, _) = RocksStore::open(folder.path()).unwrap();
         let read_only = DB::open_cf_for_read_only(&Options::default(), folder.path(), [STOCKS, META], false).unwrap();
         let writable = std::mem::replace(&mut store.db, read_only);
-        store.write(&change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
+        store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
         assert!(store.flush().is_err());
         store.db = writable;
-        store.write(&change(6, StockUpdate::Changed(vec![stock("B", 1)]))).unwrap();
+        store.write("c1", &change(6, StockUpdate::Changed(vec![stock("B", 1)]))).unwrap();
         assert!(store.flush().is_err());
-        assert_eq!(store.load().unwrap(), InventoryCopy::default());
+        assert_eq!(store.load().unwrap(), None);
     }
 
     #[test]
     fn a_corrupt_record_is_an_error_with_advice() {
         let folder = tempfile::tempdir().unwrap();
         let (store, _) = RocksStore::open(folder.path()).unwrap();
-        store.write(&change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
+        store.write("c1", &change(5, StockUpdate::Changed(vec![stock("A", 1)]))).unwrap();
         store.flush().unwrap();
-        let record = stock("A", 1).to_record(version::NEWEST);
+        let record = bazaar_domain::codec::encode(&stock("A", 1));
         store.db.put_cf(store.family(STOCKS), "A", &record[..record.len() - 1]).unwrap();
         drop(store);
         let message = RocksStore::open(folder.path()).err().expect("a corrupt record").to_string();

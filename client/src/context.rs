@@ -49,7 +49,7 @@ pub struct GlobalArgs {
     #[arg(long, global = true, default_value = "table")]
     pub output: Format,
     /// When to colour the output.
-    #[arg(long, global = true, default_value = "auto", value_name = "WHEN", visible_alias = "colour")]
+    #[arg(long, global = true, default_value = "auto", value_name = "WHEN")]
     pub color: Colour,
 }
 

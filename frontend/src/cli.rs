@@ -44,9 +44,6 @@ struct Args {
     /// Address of the internal listener, on which operators remove stocks from the cache.
     #[arg(long, env = "BAZAAR_FRONTEND_INTERNAL", value_name = "ADDRESS")]
     internal: Option<SocketAddr>,
-    /// Has no effect. Earlier versions needed it, and their command lines must still work.
-    #[arg(long = "internal-advertised", hide = true)]
-    _internal_advertised: Option<String>,
     /// Address of the admin listener, for metrics.
     #[arg(long, env = "BAZAAR_FRONTEND_ADMIN", value_name = "ADDRESS")]
     admin: Option<SocketAddr>,
@@ -112,7 +109,8 @@ pub fn main() -> ExitCode {
 }
 
 fn playground(args: &Args, config: &ClusterConfig) -> Result<Option<Playground>> {
-    let (Some(data), Some(script)) = (&args.playground, &args.playground_script) else { return Ok(None) };
+    let Some(data) = &args.playground else { return Ok(None) };
+    let Some(script) = &args.playground_script else { return Ok(None) };
     let public = config.frontend.public;
     anyhow::ensure!(
         public.ip().is_loopback(),

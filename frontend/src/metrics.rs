@@ -18,9 +18,9 @@ metric_table! {
         CACHE_INVALIDATIONS: counter_named "bazaar_frontend_cache_invalidations_total"
             "Invalidations from the catalog or an operator.";
         CACHE_REFUSED_FILLS: counter_named "bazaar_frontend_cache_refused_fills_total"
-            "Answers of the catalog that were not cached because they could be outdated.";
+            "Answers of the catalog that were not cached because the stock was changing.";
         CACHE_LEASE_LAPSES: counter_named "bazaar_frontend_cache_lease_lapses_total"
-            "Leases that expired. Each one clears the cache.";
+            "Leases that expired. The cache is not used until the next one.";
         CACHE_LOG_DROPPED: counter_named "bazaar_frontend_cache_log_dropped_lines_total"
             "Lines missing in the cache log because the disk was too slow.";
         CACHE_ENTRIES: gauge_named "bazaar_frontend_cache_entries" "Stocks in the cache.";

@@ -12,7 +12,11 @@ use std::{
 use anyhow::{Context, Result};
 use bazaar_domain::config::ClusterConfig;
 use bazaar_service::{
-    Auth, Clock, HttpLimits, Tls, ended_early, link::Dialer, process::open_files, security::tls::Identity, serve,
+    Auth, Clock, HttpLimits, Tls, ended_early,
+    link::{Dialer, replicas::Replicas},
+    process::open_files,
+    security::tls::Identity,
+    serve,
 };
 use tokio::{net::TcpListener, task::JoinHandle};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -73,7 +77,7 @@ impl Default for Options {
 ///
 /// # Errors
 /// If the cache log cannot be opened, the TLS or token files are invalid, a listener fails, or a background task ends
-/// unexpectedly.
+/// unexpectedly. `Replaced` if the replicas now belong to another cluster.
 pub async fn run(
     options: Options,
     listeners: Listeners,
@@ -91,14 +95,15 @@ pub async fn run(
     };
     let lookups = Arc::new(Lookups::new(config.frontend.cache_size, clock, catalog.clone(), log));
     let public_address = listeners.public.local_addr().context("cannot read the address of the public listener")?;
-    let (gateway, contact, mut gateway_task) = Gateway::start(&config, tls.caller(), clock);
+    let replicas = Replicas::new(&config, tls.connector(), None, Some(public_address));
+    let (gateway, mut gateway_task) = Gateway::start(&config, Arc::clone(&replicas), clock);
     let streams =
         Arc::new(Streams::new(gateway.clone(), options.streams_max, options.keep_alive_every, shutdown.clone()));
     let woken = Arc::clone(&streams);
     let link = LinkTask {
         lookups: Arc::clone(&lookups),
-        gateway: gateway.clone(),
-        dialer: Dialer::new(tls.connector(), "the catalog".into(), config.catalog.service.to_string()),
+        replicas: Arc::clone(&replicas),
+        dialer: Dialer::new(tls.connector(), Identity::Frontend, Identity::Catalog, config.catalog.service.to_string()),
         queue,
         public: public_address,
         renew_every: config.leases.renew_every(),
@@ -144,11 +149,10 @@ pub async fn run(
     let dashboard = ui.map_or_else(dashboard::disabled_routes, dashboard::routes);
     let public_routes = http::public_routes(Arc::clone(&app), dashboard, origins);
     let public = serve(tls.public(listeners.public), public_routes, public_limits, shutdown.clone());
-    let (listener, routes) = (tls.internal(listeners.internal), http::internal::routes(Arc::clone(&app), &tls));
-    let internal = serve(listener, routes, limits, shutdown.clone());
+    let internal_routes = http::internal::routes(Arc::clone(&app), &tls);
+    let internal = serve(tls.internal(listeners.internal), internal_routes, limits, shutdown.clone());
     let admin = serve(tls.internal(listeners.admin), http::admin_routes(app), limits, shutdown.clone());
     let serving = async {
-        let contact = contact.run(public_address, shutdown.clone());
         // Lookups need the catalog until the last one has its response.
         let drained = CancellationToken::new();
         let public = async {
@@ -156,7 +160,8 @@ pub async fn run(
             public.await
         };
         let listeners = async {
-            let (public, internal, admin, ()) = tokio::join!(public, internal, admin, contact);
+            let (public, internal, admin) = tokio::join!(public, internal, admin);
+            replicas.leave().await;
             public.and(internal).and(admin).context("a listener failed")
         };
         // In a task of its own, so that a cache miss does not poll the listeners.
@@ -166,14 +171,15 @@ pub async fn run(
     let result = tokio::select! {
         biased;
         result = serving => result,
+        // Open requests get no response. Their clients retry, and the next process judges them for the new cluster.
+        replaced = replicas.run() => Err(replaced.into()),
         never = streams.run_poller() => match never {},
         // Exit, so that the process is restarted: without the gateway every trade would fail.
         ended = ended_early(&mut gateway_task, "the order gateway", &shutdown) => Err(ended),
         // Without this task an open dashboard would show old data as if it were current.
         Some(ended) = ui_ended(ui_task.as_mut(), &shutdown) => Err(ended),
     };
-    // The gateway ends when its last handle is dropped. Connections that were aborted can still hold one. Their clients
-    // can safely retry with the same keys.
+    // Connections that were aborted can still wait for it. Their clients can safely retry with the same keys.
     gateway_task.abort();
     if let Some(task) = ui_task {
         task.abort();

@@ -1,122 +1,82 @@
-//! Serves the connection of one frontend: renewals, acknowledgements, cache misses and prefetches.
+//! Serves the link of one frontend: renewals, acknowledgements and cache misses.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bazaar_domain::{
-    ApiError, ErrorKind, Stock,
-    internal::{
-        CatalogToFrontend, FETCHES_MAX, Fetch, FrontendLease, FrontendToCatalog, PREFETCHES_MAX, Reading, Serving,
-        SubscribeReply, SubscribeRequest,
-    },
+    ApiError, ErrorKind,
+    internal::{CacheHello, CatalogToFrontend, FETCHES_MAX, Fetch, FrontendToCatalog, PREFETCHES_MAX, Serving},
 };
 use bazaar_service::{link::Link, server::fair::Client};
 
-use super::{Catalog, frontends::Location};
-use crate::{ledger::FRONTENDS_MAX, metrics::REFUSED_LOOKUPS};
+use super::{Catalog, FRONTENDS_MAX, frontends::Location};
+use crate::{ledger::CacheId, metrics::REFUSED_LOOKUPS};
 
 type FrontendLink = Link<CatalogToFrontend, FrontendToCatalog>;
 
 impl Catalog {
-    /// Serves a connection in a task of its own.
+    /// Serves a link in a task of its own.
     ///
     /// # Errors
     /// `overloaded` if there are too many.
-    pub(crate) fn serve_frontend(self: &Arc<Self>, link: FrontendLink) -> Result<(), ApiError> {
+    pub(crate) fn serve_frontend(self: &Arc<Self>, hello: CacheHello, mut link: FrontendLink) -> Result<(), ApiError> {
         let permit = Arc::clone(&self.links).try_acquire_owned().map_err(|_| {
             ApiError::new(ErrorKind::Overloaded, format!("{FRONTENDS_MAX} frontends are connected already; stop one"))
         })?;
-        let (catalog, host) = (Arc::clone(self), Client::current());
+        let location = Location { public: hello.public, host: Client::current() };
+        let cache = self.update(|ledger, frontends, now| {
+            let cache = ledger.connect();
+            frontends.connect(cache, hello.incarnation, location, link.sender(), now);
+            cache
+        });
+        let catalog = Arc::clone(self);
         self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(async move {
-            catalog.handle_messages(link, host).await;
+            while let Some((message, cause)) = link.receive().await {
+                let stays_open = cause.scope(async { catalog.handle(cache, &link, message) }).await;
+                if !stays_open {
+                    break;
+                }
+            }
+            catalog.update(|ledger, _, _| ledger.disconnect(cache));
             drop(permit);
         }));
         Ok(())
     }
 
-    async fn handle_messages(&self, mut link: FrontendLink, host: Client) {
-        let Some((FrontendToCatalog::Hello { frontend, public }, _)) = link.receive().await else { return };
-        let location = Location { public, host };
-        self.frontends.lock().connect(frontend, location.clone(), link.sender(), self.clock.now());
-        let mut exposed = self.exposed.subscribe();
-        // Other messages pass a waiting prefetch, because another frontend can delay the exposure for a whole lease.
-        let mut prefetch: Option<(u64, Vec<Fetch>)> = None;
-        loop {
-            if let Some((index, fetches)) = prefetch.take_if(|(index, _)| *index <= *exposed.borrow_and_update()) {
-                let (cluster_id, readings) = self.fetch(frontend, &location, &fetches);
-                link.send(&CatalogToFrontend::Prefetched { index, cluster_id, readings }, None);
+    /// Returns whether the link stays open. The response is queued under the lock of the ledger, so that no invalidation
+    /// can pass it (R7).
+    fn handle(&self, cache: CacheId, link: &FrontendLink, message: FrontendToCatalog) -> bool {
+        self.update(|ledger, frontends, now| match message {
+            FrontendToCatalog::Renew { asked_at, wants_lease } => {
+                let is_admitted = frontends.admits(cache, now);
+                let lease = if wants_lease && is_admitted { ledger.renew(cache, now) } else { None };
+                link.offer(&CatalogToFrontend::Renewed { asked_at, lease, serving: ledger.serving(now) });
+                true
             }
-            let received = tokio::select! {
-                received = link.receive() => received,
-                _ = exposed.changed(), if prefetch.is_some() => continue,
-            };
-            let Some((message, cause)) = received else { return };
-            match message {
-                FrontendToCatalog::Renew { asked_at, request, lists_stall } => {
-                    self.frontends.lock().set_lists_stall(frontend, lists_stall);
-                    link.offer(&self.renew(frontend, asked_at, request));
-                }
-                FrontendToCatalog::Acknowledge(ack) => {
-                    // It does not count if the frontend is in another session (R7). Its next renewal ends the wait then.
-                    self.update(|ledger, _| ledger.acknowledge(ack));
-                    self.acks_changed.notify_one();
-                }
-                FrontendToCatalog::Fetch(fetches) if fetches.len() > FETCHES_MAX => return,
-                FrontendToCatalog::Fetch(fetches) => {
-                    let (cluster_id, readings) = cause.scope(async { self.fetch(frontend, &location, &fetches) }).await;
-                    link.send(&CatalogToFrontend::Fetched { cluster_id, readings }, None);
-                }
-                FrontendToCatalog::Prefetch { names, .. } if names.len() > PREFETCHES_MAX => return,
-                FrontendToCatalog::Prefetch { index, names } => {
-                    prefetch = Some((index, names.into_iter().map(|name| Fetch { name, for_cache: true }).collect()));
-                }
-                FrontendToCatalog::Leave(request) => {
-                    self.update(|ledger, _| ledger.unsubscribe(request));
-                    self.frontends.lock().leave(frontend);
-                    return self.acks_changed.notify_one();
-                }
-                FrontendToCatalog::Hello { .. } => return,
+            FrontendToCatalog::Acknowledge { prefetch } if prefetch.len() <= PREFETCHES_MAX => {
+                ledger.acknowledge(cache, prefetch);
+                // Usually the change is still pending. If not, the acknowledgement is late.
+                frontends.send_prefetches(ledger);
+                self.acks_changed.notify_one();
+                true
             }
-        }
-    }
-
-    fn renew(&self, frontend: u128, asked_at: Duration, request: Option<SubscribeRequest>) -> CatalogToFrontend {
-        let is_admitted = self.frontends.lock().admits(frontend, self.clock.now());
-        let renewed = self.update(|ledger, now| {
-            let reply = request.map(|request| {
-                if is_admitted {
-                    return ledger.subscribe(&request, now);
+            FrontendToCatalog::Fetch(fetches) if fetches.len() <= FETCHES_MAX => {
+                if ledger.serving(now) != Serving::Yes {
+                    REFUSED_LOOKUPS.counter().increment(fetches.len() as u64);
                 }
-                SubscribeReply {
-                    incarnation: ledger.incarnation(),
-                    session: request.session,
-                    lease: FrontendLease::Refused,
-                }
-            });
-            CatalogToFrontend::Renewed { asked_at, reply, serving: ledger.serving(now) }
-        });
-        // A new session replaces the one for which a change may be waiting.
-        self.acks_changed.notify_one();
-        renewed
-    }
-
-    /// Returns the cluster of the copy, and a reading for each lookup.
-    fn fetch(
-        &self,
-        frontend: u128,
-        location: &Location,
-        fetches: &[Fetch],
-    ) -> (Option<String>, Vec<Reading<Option<Stock>>>) {
-        // If a suspended frontend caches nothing more, it stops delaying trades even before its lease has ended.
-        let may_cache = !self.frontends.lock().is_suspended(location);
-        self.update(|ledger, now| {
-            if ledger.serving(now) != Serving::Yes {
-                REFUSED_LOOKUPS.counter().increment(fetches.len() as u64);
+                // If a suspended frontend caches nothing more, it stops delaying trades even before its lease has ended.
+                let may_cache = !frontends.is_suspended(cache);
+                let read =
+                    |fetch: Fetch| ledger.fetch(cache, Fetch { for_cache: fetch.for_cache && may_cache, ..fetch }, now);
+                link.send(&CatalogToFrontend::Fetched(fetches.into_iter().map(read).collect()), None);
+                true
             }
-            let read = |&Fetch { name, for_cache }| {
-                if for_cache && may_cache { ledger.lookup(frontend, name, now) } else { ledger.peek(name, now) }
-            };
-            let readings = fetches.iter().map(read).collect();
-            (ledger.cluster_id().map(ToOwned::to_owned), readings)
+            FrontendToCatalog::Leave => {
+                ledger.leave(cache);
+                frontends.leave(cache);
+                self.acks_changed.notify_one();
+                false
+            }
+            FrontendToCatalog::Acknowledge { .. } | FrontendToCatalog::Fetch(_) => false,
         })
     }
 }

@@ -1,21 +1,25 @@
-//! The connections of the frontends, and how much each frontend has delayed trades (R15).
+//! The links of the frontends, and how much each frontend has delayed trades (R10).
 //!
-//! Their leases are in the ledger, and do not depend on anything here. In particular, a closed connection ends no lease:
+//! Their leases are in the ledger, and do not depend on anything here. In particular, a closed link ends no lease:
 //! the frontend may still be running and using its cache.
 
-use std::{collections::HashMap, net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    net::SocketAddr,
+    time::Duration,
+};
 
 use bazaar_domain::{
     MonotonicTime,
     api::leases::{FrontendStatus, HolderStatus},
     config::LeaseConfig,
     delay_budget::{DelayBudget, Holder},
-    internal::CatalogToFrontend,
+    internal::{CatalogToFrontend, InvalidatedStocks},
 };
 use bazaar_service::{RequestContext, link::LinkSender, server::fair::Client};
 
 use crate::{
-    ledger::{Ledger, SendInvalidation},
+    ledger::{CacheId, Ledger},
     metrics,
 };
 
@@ -34,64 +38,56 @@ pub(super) struct Location {
 
 struct Connection {
     location: Location,
+    incarnation: u64,
     link: LinkSender<CatalogToFrontend>,
     /// When it was last seen open.
     open_at: MonotonicTime,
-    /// As the frontend has last reported it.
-    lists_stall: bool,
 }
 
 pub(super) struct Frontends {
     leases: LeaseConfig,
     /// What a commit takes at the leader.
     pub(super) commit_time: Duration,
-    /// The newest connection of each incarnation, open or not.
-    connections: HashMap<u128, Connection>,
+    /// Open and recently closed ones.
+    connections: BTreeMap<CacheId, Connection>,
     /// One for the location of each connection.
     budgets: HashMap<Location, DelayBudget>,
-    /// The invalidations for which the pending change waits, and when they were first sent.
-    awaited: Vec<SendInvalidation>,
+    /// The caches for which the pending change waits, and when their invalidations were sent.
+    awaited: Vec<CacheId>,
     sent_at: MonotonicTime,
 }
 
 impl Frontends {
     pub(super) fn new(leases: LeaseConfig) -> Self {
-        let (connections, budgets, awaited) = Default::default();
-        Self { leases, commit_time: Duration::ZERO, connections, budgets, awaited, sent_at: MonotonicTime::ZERO }
+        Self {
+            leases,
+            commit_time: Duration::ZERO,
+            connections: BTreeMap::new(),
+            budgets: HashMap::new(),
+            awaited: Vec::new(),
+            sent_at: MonotonicTime::ZERO,
+        }
     }
 
     pub(super) fn connect(
         &mut self,
-        frontend: u128,
+        cache: CacheId,
+        incarnation: u64,
         location: Location,
         link: LinkSender<CatalogToFrontend>,
         now: MonotonicTime,
     ) {
-        if let Some(send) = self.awaited.iter().find(|send| send.frontend == frontend) {
-            // The invalidation or its acknowledgement was lost with the previous connection.
-            metrics::PUSH_RETRIES.counter().increment(1);
-            link.send(&CatalogToFrontend::Invalidate(send.batch.clone()), None);
-        }
-        if self.connections.len() >= crate::ledger::FRONTENDS_MAX {
+        if self.connections.len() >= super::FRONTENDS_MAX {
             // Lost frontends are only remembered for the status and their budgets.
             self.connections.retain(|_, connection| connection.link.is_open());
         }
         self.budgets.entry(location.clone()).or_insert_with(|| DelayBudget::new(self.leases, now));
-        if let Some(replaced) =
-            self.connections.insert(frontend, Connection { location, link, open_at: now, lists_stall: false })
-        {
-            // Otherwise the lease could be renewed over a connection that invalidations no longer take (R14).
-            replaced.link.close();
-        }
-    }
-
-    pub(super) fn set_lists_stall(&mut self, frontend: u128, lists_stall: bool) {
-        self.connections.entry(frontend).and_modify(|connection| connection.lists_stall = lists_stall);
+        self.connections.insert(cache, Connection { location, incarnation, link, open_at: now });
     }
 
     /// Forgets a frontend that has stopped cleanly, with its earlier incarnations.
-    pub(super) fn leave(&mut self, frontend: u128) {
-        if let Some(left) = self.connections.remove(&frontend) {
+    pub(super) fn leave(&mut self, cache: CacheId) {
+        if let Some(left) = self.connections.remove(&cache) {
             self.connections.retain(|_, other| other.location != left.location || other.link.is_open());
         }
     }
@@ -109,26 +105,41 @@ impl Frontends {
         });
     }
 
+    fn send(&self, cache: CacheId, message: &CatalogToFrontend, context: Option<&RequestContext>) {
+        if let Some(connection) = self.connections.get(&cache) {
+            connection.link.send(message, context);
+        }
+    }
+
+    /// `awaited` are the caches that have a lease.
     pub(super) fn invalidate(
         &mut self,
-        sends: Vec<SendInvalidation>,
+        invalidations: Vec<(CacheId, InvalidatedStocks)>,
+        awaited: Vec<CacheId>,
         context: Option<&RequestContext>,
         now: MonotonicTime,
     ) {
-        for send in &sends {
-            if let Some(connection) = self.connections.get(&send.frontend) {
-                connection.link.send(&CatalogToFrontend::Invalidate(send.batch.clone()), context);
-            }
+        for (cache, stocks) in invalidations {
+            self.send(cache, &CatalogToFrontend::Invalidate(stocks), context);
         }
-        (self.awaited, self.sent_at) = (sends, now);
+        self.awaited = awaited;
+        self.sent_at = now;
+    }
+
+    pub(super) fn send_prefetches(&self, ledger: &mut Ledger) {
+        for (cache, stocks) in ledger.take_prefetches() {
+            self.send(cache, &CatalogToFrontend::Prefetched(stocks), None);
+        }
     }
 
     /// Charges the frontends for which the pending change has just stopped waiting.
     pub(super) fn end_waits(&mut self, ledger: &Ledger, now: MonotonicTime) {
         let waited = now.since(self.sent_at);
-        let ended: Vec<_> = self.awaited.extract_if(.., |send| !ledger.awaits_ack(send)).collect();
-        for send in ended {
-            let Some((holder, public, budget)) = self.budget(send.frontend) else { continue };
+        for cache in std::mem::replace(&mut self.awaited, ledger.awaited(now)) {
+            if self.awaited.contains(&cache) {
+                continue;
+            }
+            let Some((holder, public, budget)) = self.budget(cache) else { continue };
             let was_suspended = budget.is_suspended();
             budget.charge(holder, waited, waited, now);
             if budget.is_suspended() && !was_suspended {
@@ -143,9 +154,9 @@ impl Frontends {
     }
 
     /// Records a renewal, and returns whether the frontend may have a lease.
-    pub(super) fn admits(&mut self, frontend: u128, now: MonotonicTime) -> bool {
+    pub(super) fn admits(&mut self, cache: CacheId, now: MonotonicTime) -> bool {
         let round_trip_max = self.leases.ttl() / ROUND_TRIP_TTL_DIVISOR;
-        let Some((holder, public, budget)) = self.budget(frontend) else { return false };
+        let Some((holder, public, budget)) = self.budget(cache) else { return false };
         let was_suspended = budget.is_suspended();
         if !budget.admits(holder, now) {
             metrics::REFUSED_LEASES.counter().increment(1);
@@ -157,10 +168,10 @@ impl Frontends {
         holder.round_trip <= round_trip_max
     }
 
-    fn budget(&mut self, frontend: u128) -> Option<(Holder, SocketAddr, &mut DelayBudget)> {
-        let Connection { location, link, .. } = self.connections.get(&frontend)?;
+    fn budget(&mut self, cache: CacheId) -> Option<(Holder, SocketAddr, &mut DelayBudget)> {
+        let Connection { location, incarnation, link, .. } = self.connections.get(&cache)?;
         let holder = Holder {
-            incarnation: frontend,
+            incarnation: *incarnation,
             round_trip: link.round_trip().unwrap_or_default(),
             usual: self.usual(location),
         };
@@ -178,8 +189,9 @@ impl Frontends {
         }
     }
 
-    pub(super) fn is_suspended(&self, location: &Location) -> bool {
-        self.budgets.get(location).is_some_and(DelayBudget::is_suspended)
+    pub(super) fn is_suspended(&self, cache: CacheId) -> bool {
+        let budget = self.connections.get(&cache).and_then(|connection| self.budgets.get(&connection.location));
+        budget.is_some_and(DelayBudget::is_suspended)
     }
 
     pub(super) fn suspended(&self) -> usize {
@@ -190,8 +202,7 @@ impl Frontends {
         let mut all = Vec::new();
         for (location, budget) in &self.budgets {
             let own = self.connections.values().filter(|connection| connection.location == *location);
-            let Some(Connection { link, lists_stall, .. }) = own.max_by_key(|connection| connection.link.is_open())
-            else {
+            let Some(Connection { link, .. }) = own.max_by_key(|connection| connection.link.is_open()) else {
                 continue;
             };
             let round_trip = link.round_trip().unwrap_or_default();
@@ -206,8 +217,6 @@ impl Frontends {
                 let millis = round_trip.as_millis();
                 status.problem =
                     Some(format!("gets no lease, because it is too far from the catalog (round trip {millis} ms)"));
-            } else if *lists_stall && status.problem.is_none() {
-                status.problem = Some("receives no lists from the catalog; check the MTU between them".into());
             }
             all.push(FrontendStatus { public: location.public.to_string(), link: status });
         }

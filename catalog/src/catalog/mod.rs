@@ -4,12 +4,8 @@ mod connection;
 mod frontends;
 
 use std::{
-    collections::BTreeMap,
     future::Future,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -18,7 +14,7 @@ use bazaar_domain::{
     ApiError, ErrorKind, MonotonicTime,
     api::leases::FrontendStatus,
     config::LeaseConfig,
-    internal::{InventorySnapshot, PublishBatch, PublishReply},
+    internal::{InventorySnapshot, LeaseGrant, PublishBatch, PublishReply},
 };
 use bazaar_service::{
     Clock, RequestContext, RequestId, offload,
@@ -26,17 +22,18 @@ use bazaar_service::{
     telemetry::{request_log, traces::Span},
 };
 use parking_lot::{RwLock, RwLockReadGuard};
-use tokio::sync::{Mutex, Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use uuid::Uuid;
 
 use self::frontends::Frontends;
 use crate::{
-    ledger::{Advance, BatchVerdict, Change, FRONTENDS_MAX, Ledger, Serving, StockUpdate},
+    ledger::{Advance, BatchVerdict, Change, Ledger, Serving},
     metrics,
     store::Store,
 };
 
+/// Most frontends with a link. Others ask the leader.
+const FRONTENDS_MAX: usize = 1_024;
 /// Most publish requests at a time: one in progress, and waiting ones such as a leader's retry.
 const PUBLISHES_MAX: usize = 8;
 
@@ -58,12 +55,8 @@ pub(crate) struct Catalog {
     publishes: Arc<Semaphore>,
     /// The stocks of the first start are listed, so trades can succeed.
     pub(crate) has_first_stocks: AtomicBool,
-    /// An acknowledgement has arrived, or may no longer be needed because its session has ended.
+    /// An acknowledgement has arrived, or may no longer be needed because its frontend has stopped.
     acks_changed: Notify,
-    /// The log index of the last change that was exposed since the start.
-    exposed: watch::Sender<u64>,
-    /// The copy was cleared for another cluster.
-    pub(crate) was_reset: Notify,
     tasks: TaskTracker,
     shutdown: CancellationToken,
     /// Errors that stop the process.
@@ -89,8 +82,6 @@ impl Catalog {
             publishes: Arc::new(Semaphore::new(PUBLISHES_MAX)),
             has_first_stocks: AtomicBool::new(false),
             acks_changed: Notify::new(),
-            exposed: watch::Sender::new(0),
-            was_reset: Notify::new(),
             tasks: TaskTracker::new(),
             shutdown,
             fatal,
@@ -103,11 +94,17 @@ impl Catalog {
     }
 
     /// Changes the ledger. `change` gets the time at which the lock was taken.
-    pub(crate) fn update<R>(&self, change: impl FnOnce(&mut Ledger, MonotonicTime) -> R) -> R {
+    fn update<R>(&self, change: impl FnOnce(&mut Ledger, &mut Frontends, MonotonicTime) -> R) -> R {
+        let mut frontends = self.frontends.lock();
         let mut ledger = self.ledger.write();
         // A half-made change could lose track of a cache. After a restart, the silence covers all of them (R6).
         let _guard = AbortOnPanic;
-        change(&mut ledger, self.clock.now())
+        change(&mut ledger, &mut frontends, self.clock.now())
+    }
+
+    /// Records a lease from the leader.
+    pub(crate) fn lease_granted(&self, asked_at: MonotonicTime, grant: LeaseGrant) {
+        self.update(|ledger, _, now| ledger.lease_granted(asked_at, grant, now));
     }
 
     fn reply(&self) -> PublishReply {
@@ -132,7 +129,7 @@ impl Catalog {
         metrics::APPLIED_INDEX.gauge().set(ledger.applied() as f64);
         metrics::EXPOSED_INDEX.gauge().set(ledger.exposed() as f64);
         metrics::STOCKS.gauge().set(ledger.stock_count() as f64);
-        metrics::FRONTENDS.gauge().set(ledger.frontends() as f64);
+        metrics::FRONTENDS.gauge().set(ledger.frontends(self.clock.now()) as f64);
         let serves = ledger.serving(self.clock.now()) == Serving::Yes;
         metrics::SERVING.gauge().set(f64::from(u8::from(serves)));
     }
@@ -140,18 +137,23 @@ impl Catalog {
     /// Applies a published batch, and returns once it is exposed.
     pub(crate) async fn publish(
         self: &Arc<Self>,
+        cluster: Arc<str>,
         batch: PublishBatch,
         commit_time: Duration,
     ) -> Result<Published, ApiError> {
         self.frontends.lock().commit_time = commit_time.min(self.leases.ttl());
         let catalog = Arc::clone(self);
-        self.detached(async move { catalog.apply_batch(batch).await }).await
+        self.detached(async move { catalog.apply_batch(&cluster, batch).await }).await
     }
 
     /// Replaces the whole inventory, and returns once the new one is exposed.
-    pub(crate) async fn replace(self: &Arc<Self>, snapshot: InventorySnapshot) -> Result<Published, ApiError> {
+    pub(crate) async fn replace(
+        self: &Arc<Self>,
+        cluster: Arc<str>,
+        snapshot: InventorySnapshot,
+    ) -> Result<Published, ApiError> {
         let catalog = Arc::clone(self);
-        self.detached(async move { catalog.apply_inventory(snapshot).await }).await
+        self.detached(async move { catalog.apply_inventory(cluster, snapshot).await }).await
     }
 
     /// Runs a change in its own task, so that it completes even if the leader disconnects. A change that was
@@ -178,7 +180,7 @@ impl Catalog {
         task.await.unwrap_or_else(|error| Err(self.fail(anyhow!("a publish task failed: {error}"))))
     }
 
-    async fn apply_batch(&self, batch: PublishBatch) -> Result<Published, ApiError> {
+    async fn apply_batch(&self, cluster: &str, batch: PublishBatch) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
         let store = store.as_ref().ok_or_else(stopping)?;
         // Only the holder of the store changes the stocks, so the verdict stays true after the ledger is unlocked.
@@ -201,50 +203,41 @@ impl Catalog {
             metrics::PUBLISH_GAPS.counter().increment(1);
         }
         if change.through > applied {
-            store.write(&change).map_err(|error| self.fail(error.into()))?;
+            store.write(cluster, &change).map_err(|error| self.fail(error.into()))?;
             metrics::APPLIED_ITEMS.counter().increment(batch.changes.len() as u64);
         }
         let waited = self.expose(change).await;
         Ok((self.reply(), waited))
     }
 
-    async fn apply_inventory(self: Arc<Self>, snapshot: InventorySnapshot) -> Result<Published, ApiError> {
+    async fn apply_inventory(
+        self: Arc<Self>,
+        cluster: Arc<str>,
+        snapshot: InventorySnapshot,
+    ) -> Result<Published, ApiError> {
         let store = self.store.lock().await;
         let store = Arc::clone(store.as_ref().ok_or_else(stopping)?);
         let catalog = Arc::clone(&self);
-        let waited = match offload(move || catalog.store_inventory(&*store, snapshot)).await? {
+        let waited = match offload(move || catalog.store_inventory(&*store, &cluster, snapshot)).await? {
             Some(change) => self.expose(change).await,
             None => Duration::ZERO,
         };
         Ok((self.reply(), waited))
     }
 
-    /// Clears the copy, because the replicas now belong to another cluster, which was restored from a backup or newly
-    /// created. Its log has other indexes, and its leader sends the inventory.
-    pub(crate) async fn reset(&self, cluster_id: &str) {
-        // Waits for the change in progress.
-        let store = self.store.lock().await;
-        let Some(store) = store.as_ref() else { return };
-        tracing::warn!(cluster_id, "the replicas now belong to another cluster; replacing the catalog's copy");
-        let empty = Change { cluster_id: cluster_id.to_owned(), through: 0, update: StockUpdate::All(BTreeMap::new()) };
-        if let Err(error) = store.write(&empty) {
-            self.fail(error.into());
-            return;
-        }
-        self.has_first_stocks.store(false, Ordering::Release);
-        self.update(|ledger, now| ledger.reset(new_incarnation(), cluster_id.to_owned(), now));
-        self.exposed.send_replace(0);
-        self.was_reset.notify_one();
-    }
-
     /// Stores an inventory, if it is newer than the copy. Blocks.
-    fn store_inventory(&self, store: &dyn Store, snapshot: InventorySnapshot) -> Result<Option<Change>, ApiError> {
+    fn store_inventory(
+        &self,
+        store: &dyn Store,
+        cluster: &str,
+        snapshot: InventorySnapshot,
+    ) -> Result<Option<Change>, ApiError> {
         if !self.read().accepts_inventory(&snapshot)? {
             return Ok(None);
         }
         tracing::info!(index = snapshot.index, stocks = snapshot.stocks.len(), "inventory replaced");
         let change = Change::from(snapshot);
-        store.write(&change).map_err(|error| self.fail(error.into()))?;
+        store.write(cluster, &change).map_err(|error| self.fail(error.into()))?;
         Ok(Some(change))
     }
 
@@ -252,19 +245,28 @@ impl Catalog {
     /// lease has expired, and exposes the change. Returns how long it has waited for frontends.
     async fn expose(&self, change: Change) -> Duration {
         let started = std::time::Instant::now();
-        let sends = self.update(|ledger, now| ledger.begin(change, now));
-        let waits_for_acks = !sends.is_empty();
-        let context = RequestContext::current().filter(|_| waits_for_acks);
-        let span = Span::call("invalidate", context.as_ref().and_then(|context| context.trace.clone()));
-        let context = context.map(|context| context.within(span.as_ref()));
-        self.frontends.lock().invalidate(sends, context.as_ref(), self.clock.now());
+        let mut span = None;
+        let waits_for_acks = self.update(|ledger, frontends, now| {
+            let invalidations = ledger.begin(change);
+            let context = RequestContext::current().filter(|_| !invalidations.is_empty());
+            span = Span::call("invalidate", context.as_ref().and_then(|context| context.trace.clone()));
+            let context = context.map(|context| context.within(span.as_ref()));
+            let awaited = ledger.awaited(now);
+            let waits_for_acks = !awaited.is_empty();
+            frontends.invalidate(invalidations, awaited, context.as_ref(), now);
+            waits_for_acks
+        });
         let mut waited = Duration::ZERO;
         loop {
-            let advance = self.update(Ledger::advance);
+            let advance = self.update(|ledger, frontends, now| {
+                let advance = ledger.advance(now);
+                frontends.end_waits(ledger, now);
+                frontends.send_prefetches(ledger);
+                advance
+            });
             let now = self.clock.now();
-            self.frontends.lock().end_waits(&self.read(), now);
             let Advance::Waits(until) = advance else { break };
-            // The wait for a frontend ends with its acknowledgement, with its session, or with its lease. It is taken
+            // The wait for a frontend ends with its acknowledgement or with its lease. It is taken
             // in short steps, so that a stall of the catalog is noticed and not blamed on the frontends.
             let wake_at = self.clock.instant(until.min(now.plus(self.leases.renew_every())));
             let _ = tokio::time::timeout_at(wake_at.into(), self.acks_changed.notified()).await;
@@ -273,13 +275,14 @@ impl Catalog {
                 waited += step;
             }
         }
+        drop(span);
         metrics::EXPOSURE_SECONDS.histogram().record(started.elapsed());
         if waits_for_acks {
             metrics::ACK_WAIT_SECONDS.histogram().record(started.elapsed());
         }
         let index = self.read().exposed();
-        self.exposed.send_replace(index);
-        let (id, took) = (RequestId::current(), started.elapsed());
+        let id = RequestId::current();
+        let took = started.elapsed();
         let request = id.as_ref().map(RequestId::as_str);
         if request_log::is_slow(took) && request_log::may_log() {
             tracing::warn!(
@@ -314,11 +317,6 @@ fn stopping() -> ApiError {
     ApiError::new(ErrorKind::CatalogUnavailable, "the catalog is stopping; try again")
 }
 
-/// A unique number for each start of the catalog.
-pub(crate) fn new_incarnation() -> u64 {
-    Uuid::now_v7().as_u64_pair().1
-}
-
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;
@@ -331,7 +329,7 @@ mod tests {
     struct FullDisk;
 
     impl Store for FullDisk {
-        fn write(&self, _change: &Change) -> Result<(), StoreError> {
+        fn write(&self, _cluster: &str, _change: &Change) -> Result<(), StoreError> {
             Err(StoreError::Record { path: PathBuf::from("copy"), key: "A".into(), cause: DecodeError::Empty })
         }
 
@@ -343,7 +341,7 @@ mod tests {
     #[tokio::test]
     async fn a_failed_write_applies_nothing_and_stops_the_catalog() {
         let clock = Clock::start();
-        let ledger = Ledger::new(1, LeaseConfig::default(), InventoryCopy::default(), clock.now());
+        let ledger = Ledger::new(LeaseConfig::default(), InventoryCopy::default(), clock.now());
         let (fatal, mut failure) = mpsc::channel(1);
         let catalog = Arc::new(Catalog::new(
             ledger,
@@ -353,8 +351,8 @@ mod tests {
             CancellationToken::new(),
             fatal,
         ));
-        let batch = PublishBatch { cluster_id: "c1".into(), previous: 0, through: 1, changes: Vec::new() };
-        assert_eq!(catalog.publish(batch, Duration::ZERO).await.unwrap_err().kind, ErrorKind::Internal);
+        let batch = PublishBatch { previous: 0, through: 1, changes: Vec::new() };
+        assert_eq!(catalog.publish("c1".into(), batch, Duration::ZERO).await.unwrap_err().kind, ErrorKind::Internal);
         assert_eq!(catalog.read().applied(), 0);
         assert!(failure.recv().await.unwrap().to_string().contains("remove the catalog's data directory"));
     }

@@ -1,7 +1,5 @@
 //! `POST /admin/stocks`: lists, changes or removes a stock. The change goes through the order log.
 
-use std::time::Duration;
-
 use axum::{
     extract::State,
     http::{HeaderMap, HeaderName, HeaderValue, header},
@@ -27,10 +25,7 @@ use bazaar_service::{
 use serde::{Deserialize, Deserializer};
 
 use super::AppState;
-use crate::leader::new_key;
-
-/// How long a change is retried, for example during an election.
-const SUBMIT_DEADLINE: Duration = Duration::from_secs(10);
+use crate::leader::{self, new_key};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -68,7 +63,8 @@ fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<
 impl ListingBody {
     fn change(&self) -> Result<ListingChange, ApiFailure> {
         let Self { action, price, quantity, max_quantity, sellers, max_per_account, version, .. } = *self;
-        let (max, max_each) = (max_quantity.flatten(), max_per_account.flatten());
+        let max = max_quantity.flatten();
+        let max_each = max_per_account.flatten();
         if [max, max_each].into_iter().flatten().any(|max| !(1..=STOCK_QUANTITY_MAX).contains(&max)) {
             let message = format!("max_quantity and max_per_account must be null or from 1 to {STOCK_QUANTITY_MAX}");
             return Err(ApiFailure::invalid(message));
@@ -79,7 +75,8 @@ impl ListingBody {
         match (action, price, quantity, version) {
             (Action::List, Some(price), Some(quantity), None) => {
                 self.name.check_listable()?;
-                Ok(ListingChange::list(price, quantity, max, sellers.unwrap_or_default(), max_each))
+                let sellers = sellers.unwrap_or_default();
+                Ok(ListingChange::List { price, quantity, max_quantity: max, sellers, max_per_account: max_each })
             }
             (Action::Reprice, Some(price), None, None) if !has_rules => Ok(ListingChange::Reprice { price }),
             (Action::Restock, None, Some(quantity @ 1..), None) if !has_rules => {
@@ -132,7 +129,7 @@ impl ListingBody {
     extensions(("x-errors" = json!([
         SUBMIT_ERRORS, ErrorKind::StockNotFound, ErrorKind::QuantityLimit, ErrorKind::AlreadyListed,
         ErrorKind::TooManyStocks, ErrorKind::KeyReused, ErrorKind::InsufficientQuantity, ErrorKind::StockChanged,
-        ErrorKind::StockHeld, ErrorKind::WrongCluster, ErrorKind::CatalogUnavailable,
+        ErrorKind::StockHeld, ErrorKind::CatalogUnavailable,
     ]))),
 )]
 pub(super) async fn change_listing(
@@ -172,20 +169,19 @@ type Decided = (bool, Result<ListingReceipt, ApiError>);
 /// Submits a change. `named` is the cluster from which the client has the version that it requires (ADR 0016).
 async fn execute(app: &AppState, listing: Listing, named: Option<&str>) -> Result<Decided, ApiError> {
     let ListingChange::Update(update @ Update { version: Some(_), .. }) = listing.change else {
-        return submit(app, listing, None).await;
+        return submit(app, listing).await;
     };
-    // The catalog may not have noticed a restore yet, so the leader must confirm this cluster.
-    let Some(current) = app.catalog.read().cluster_id().map(ToOwned::to_owned) else {
+    let Some(current) = app.replicas.cluster() else {
         return Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again"));
     };
     if is_own(named, Some(&current)) {
-        return submit(app, listing, Some(&current)).await;
+        return submit(app, listing).await;
     }
     let change = ListingChange::Update(Update { version: Some(NO_VERSION), ..update });
-    match submit(app, Listing { change, ..listing.clone() }, Some(&current)).await? {
+    match submit(app, Listing { change, ..listing.clone() }).await? {
         // The key already has an outcome, so the original change cannot be applied now. But if it was decided before the
         // backup, its retry must get the first result.
-        (_, Err(error)) if error.kind == ErrorKind::KeyReused => submit(app, listing, Some(&current)).await,
+        (_, Err(error)) if error.kind == ErrorKind::KeyReused => submit(app, listing).await,
         // The usual message could name the very version that the client has sent.
         (is_replay, Err(error)) if error.kind == ErrorKind::StockChanged => {
             let message = format!(
@@ -198,9 +194,9 @@ async fn execute(app: &AppState, listing: Listing, named: Option<&str>) -> Resul
     }
 }
 
-async fn submit(app: &AppState, listing: Listing, cluster: Option<&str>) -> Result<Decided, ApiError> {
+async fn submit(app: &AppState, listing: Listing) -> Result<Decided, ApiError> {
     let name = listing.name;
-    let submitted = app.leader.submit_within(&[listing], cluster, SUBMIT_DEADLINE, &app.shutdown).await?;
+    let submitted = leader::submit(&app.replicas, &[listing], &app.shutdown).await?;
     match submitted.decisions.into_iter().next() {
         Some(decision) => Ok(listing_answer(name, decision)),
         None => Err(ApiError::new(ErrorKind::Internal, "the leader's response contains no result").undecided(true)),
@@ -209,9 +205,8 @@ async fn submit(app: &AppState, listing: Listing, cluster: Option<&str>) -> Resu
 
 /// Returns the key from the header or the body, or a new one. If both have a key, they must be equal.
 fn request_key(headers: &HeaderMap, in_body: Option<IdempotencyKey>) -> Result<IdempotencyKey, ApiFailure> {
-    let normal = |key: &IdempotencyKey| key.normalized().unwrap_or_else(|| key.clone());
     match (idempotency_key(headers)?, in_body) {
-        (Some(header), Some(body)) if normal(&header) != normal(&body) => {
+        (Some(header), Some(body)) if header.normalized() != body.normalized() => {
             Err(ApiFailure::invalid("the idempotency keys in the header and in the body differ"))
         }
         (Some(key), _) | (None, Some(key)) => Ok(key),

@@ -11,12 +11,13 @@ use axum::{
     routing::get,
 };
 use bazaar_domain::{
+    ErrorKind,
     api::{Data, leases::FrontendStatus},
-    internal::LINK_PATH,
+    internal::{CacheHello, Protocol},
 };
 use bazaar_service::{
     ApiFailure, Auth, JsonResponse, Routes, Tls,
-    link::Link,
+    link::{Hello, replicas::Replicas},
     openapi,
     security::{auth::tokens::Permission, tls::Identity},
     server::probes::liveness_and_metrics,
@@ -24,12 +25,12 @@ use bazaar_service::{
 };
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use crate::{catalog::Catalog, leader::Leader};
+use crate::catalog::Catalog;
 
 #[derive(Clone)]
 pub(crate) struct AppState {
     pub(crate) catalog: Arc<Catalog>,
-    pub(crate) leader: Arc<Leader>,
+    pub(crate) replicas: Arc<Replicas>,
     pub(crate) shutdown: tokio_util::sync::CancellationToken,
     pub(crate) data: PathBuf,
 }
@@ -40,7 +41,7 @@ pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
         note_disk(&scraped.data);
         scraped.catalog.update_gauges();
     };
-    let leased = OpenApiRouter::default().route(LINK_PATH, get(connect));
+    let leased = OpenApiRouter::default().route(CacheHello::PATH, get(connect));
     let leased = tls.only(|who| who == Identity::Frontend, leased);
     let changed = OpenApiRouter::default().routes(routes!(admin::change_listing));
     let changed = auth.guard(|_| Some(Permission::Admin), changed);
@@ -59,8 +60,15 @@ pub(crate) fn routes(app: AppState, tls: &Tls, auth: &Auth) -> Routes {
 }
 
 async fn connect(State(app): State<AppState>, request: Request) -> Result<Response, ApiFailure> {
-    let (response, link) = Link::accept(&request)?;
-    app.catalog.serve_frontend(link)?;
+    let Some(cluster) = app.replicas.cluster() else {
+        return Err(ApiFailure::new(
+            ErrorKind::CatalogUnavailable,
+            "the catalog has not found a leader yet; try again",
+        ));
+    };
+    let hello = Hello::<CacheHello>::of(&request, Identity::Catalog, &cluster)?;
+    let (response, link) = hello.accept(&cluster);
+    app.catalog.serve_frontend(hello.details, link)?;
     Ok(response)
 }
 

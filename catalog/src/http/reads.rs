@@ -1,6 +1,6 @@
 //! Lookups. The catalog answers them only with a lease, unless the client accepts a stale answer.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use axum::{
     extract::{Path, State, rejection::PathRejection},
@@ -11,7 +11,6 @@ use bazaar_domain::{
     Cents, ErrorKind, Position, Rejection, Stock, StockName,
     api::{
         Consistency, Data, LookupQuery, StockView,
-        position::is_cluster_id,
         schemas::stock_example,
         stock_list::{StockList, StockPageQuery},
     },
@@ -25,10 +24,7 @@ use bazaar_service::{
 use serde::{Deserialize, Serialize};
 
 use super::AppState;
-use crate::{
-    ledger::{Ledger, Reading},
-    metrics::REFUSED_LOOKUPS,
-};
+use crate::{ledger::Reading, metrics::REFUSED_LOOKUPS};
 
 const READ_ERRORS: [ErrorKind; 2] = [ErrorKind::NoLeader, ErrorKind::CatalogUnavailable];
 
@@ -87,10 +83,8 @@ fn stock_response(
     body: impl FnOnce(&Stock) -> Response,
 ) -> Result<Response, ApiFailure> {
     let name = StockName::new(name)?;
-    let (reading, cluster) = {
-        let ledger = app.catalog.read();
-        (ledger.peek(name, app.catalog.clock.now()), cluster_of(&ledger))
-    };
+    let reading = app.catalog.read().peek(name, app.catalog.clock.now());
+    let cluster = app.replicas.cluster();
     let extra = read_headers(&reading, consistency)?;
     let mut response = match &reading.value {
         Some(stock) => {
@@ -104,11 +98,6 @@ fn stock_response(
     };
     response.headers_mut().extend(extra);
     Ok(response)
-}
-
-/// Read it under the same lock as the stocks, because a restore replaces both.
-fn cluster_of(ledger: &Ledger) -> Option<Arc<str>> {
-    ledger.cluster_id().filter(|cluster| is_cluster_id(cluster)).map(Arc::from)
 }
 
 /// Without an outcome, because a lookup is not a trade.
@@ -137,10 +126,8 @@ pub(super) async fn list(
     let page = page.page()?;
     let is_page = page.is_some();
     let respond = move || {
-        let (reading, cluster) = {
-            let ledger = app.catalog.read();
-            (ledger.list(page.as_ref(), app.catalog.clock.now()), cluster_of(&ledger))
-        };
+        let reading = app.catalog.read().list(page.as_ref(), app.catalog.clock.now());
+        let cluster = app.replicas.cluster();
         let extra = read_headers(&reading, query.consistency)?;
         Ok(add_cluster_header((extra, JsonResponse(reading.value)).into_response(), cluster.as_deref()))
     };

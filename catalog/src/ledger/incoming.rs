@@ -1,10 +1,10 @@
-//! Checks what a leader publishes before it enters the copy (R10, R13).
+//! Checks what a leader publishes before it enters the copy (R9).
 //!
 //! Requests can be late, repeated, or from a leader that has been replaced. None of that makes their content wrong,
 //! because committed entries never change (Raft, figure 3, State Machine Safety). So the checks need no term.
 
 use bazaar_domain::{
-    ApiError, ErrorKind, Stock, StockChange,
+    ApiError, Stock, StockChange,
     internal::{InventorySnapshot, PublishBatch},
     limits::{STOCK_QUANTITY_MAX, STOCKS_MAX},
 };
@@ -15,17 +15,16 @@ use super::{BatchVerdict, Change, Ledger, StockUpdate};
 const STOCK_VERSION_MAX: u64 = 1 << 53;
 
 impl Ledger {
-    /// Decides what to do with a published batch (R13).
+    /// Decides what to do with a published batch (R9).
     ///
     /// # Errors
-    /// `wrong_cluster`, or `invalid_request` if the batch contradicts itself.
+    /// `invalid_request` if the batch contradicts itself.
     ///
     /// # Panics
     /// If a change is pending.
     pub fn check_batch(&self, batch: &PublishBatch) -> Result<BatchVerdict, ApiError> {
         assert!(self.pending.is_none(), "a batch is compared with the applied stocks, so they must be exposed");
-        let PublishBatch { cluster_id, previous, through, changes } = batch;
-        self.check_cluster(cluster_id)?;
+        let PublishBatch { previous, through, changes } = batch;
         if previous > through || (previous == through && !changes.is_empty()) {
             let text = format!("invalid batch: it starts after index {previous} and ends at {through}");
             return Err(ApiError::invalid(text));
@@ -38,26 +37,26 @@ impl Ledger {
             // only in the gap would stay old. A batch that starts earlier was repeated or overtaken. Its changes are
             // merged, so the new part cannot be checked on its own. In both cases the copy stays as it is, and the reply
             // tells the leader where to start.
-            return Ok(BatchVerdict::Apply(self.empty_change(cluster_id)));
+            return Ok(BatchVerdict::Apply(self.empty_change()));
         }
         let mut records = self.stocks.len();
         for change in changes {
             records += usize::from(change.previous_version.is_none());
             if !self.is_continued_by(change) || !is_in_range(&change.stock) || records > STOCKS_MAX {
                 // The copy and the leader disagree at the same log index, so other stocks may be wrong, too. Applying
-                // nothing keeps the copy below `through`. Then the leader's inventory is newer (R10), and if it gets
+                // nothing keeps the copy below `through`. Then the leader's inventory is newer (R9), and if it gets
                 // lost, the next batch ends up here again, also after a restart or an election.
                 return Ok(BatchVerdict::NeedsInventory(*change));
             }
         }
         let update = StockUpdate::Changed(changes.iter().map(|change| change.stock).collect());
-        Ok(BatchVerdict::Apply(Change { cluster_id: cluster_id.clone(), through: *through, update }))
+        Ok(BatchVerdict::Apply(Change { through: *through, update }))
     }
 
     /// A change that leaves the copy as it is. Like any other, it is exposed only after the silence at the start (R6).
     /// So the reply to a skipped batch still tells the leader what is exposed, and the leader need not ask again.
-    pub fn empty_change(&self, cluster_id: &str) -> Change {
-        Change { cluster_id: cluster_id.to_owned(), through: self.applied, update: StockUpdate::Changed(Vec::new()) }
+    pub fn empty_change(&self) -> Change {
+        Change { through: self.applied, update: StockUpdate::Changed(Vec::new()) }
     }
 
     /// Whether a change starts at the version in the copy, and raises it.
@@ -67,12 +66,11 @@ impl Ledger {
         change.previous_version == own && change.stock.version > own.unwrap_or(0)
     }
 
-    /// Whether an inventory replaces the copy. Only a newer one does (R10).
+    /// Whether an inventory replaces the copy. Only a newer one does (R9).
     ///
     /// # Errors
-    /// `wrong_cluster`, or `invalid_request` if it has too many stocks or a number that is out of range.
+    /// `invalid_request` if it has too many stocks or a number that is out of range.
     pub fn accepts_inventory(&self, inventory: &InventorySnapshot) -> Result<bool, ApiError> {
-        self.check_cluster(&inventory.cluster_id)?;
         let count = inventory.stocks.len();
         if count > STOCKS_MAX {
             let text = format!("the inventory has {count} stocks, but at most {STOCKS_MAX} are allowed");
@@ -82,17 +80,6 @@ impl Ledger {
             return Err(ApiError::invalid(format!("invalid inventory: a number of stock {name} is out of range")));
         }
         Ok(inventory.index > self.applied)
-    }
-
-    /// Log indexes of different clusters cannot be compared. A new copy belongs to the first cluster that publishes.
-    fn check_cluster(&self, cluster_id: &str) -> Result<(), ApiError> {
-        match &self.cluster_id {
-            Some(own) if own != cluster_id => Err(ApiError::new(
-                ErrorKind::WrongCluster,
-                format!("this catalog belongs to cluster {own}, but the request is for cluster {cluster_id}"),
-            )),
-            _ => Ok(()),
-        }
     }
 }
 

@@ -2,16 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use bazaar_domain::{
-    MonotonicTime, Stock, StockChange, StockName,
-    internal::{InvalidationBatch, InventorySnapshot},
-};
+use bazaar_domain::{MonotonicTime, Stock, StockChange, StockName, internal::InventorySnapshot};
 
 /// The inventory as stored on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct InventoryCopy {
-    /// `None` before the first change.
-    pub cluster_id: Option<String>,
     /// The log index up to which changes are in the copy.
     pub applied: u64,
     pub stocks: BTreeMap<StockName, Stock>,
@@ -29,7 +24,6 @@ pub enum BatchVerdict {
 /// A checked change of the copy, to store and then expose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    pub cluster_id: String,
     /// The log index of the copy after the change.
     pub through: u64,
     pub update: StockUpdate,
@@ -38,7 +32,7 @@ pub struct Change {
 impl From<InventorySnapshot> for Change {
     fn from(inventory: InventorySnapshot) -> Self {
         let stocks = inventory.stocks.into_iter().map(|stock| (stock.name, stock)).collect();
-        Self { cluster_id: inventory.cluster_id, through: inventory.index, update: StockUpdate::All(stocks) }
+        Self { through: inventory.index, update: StockUpdate::All(stocks) }
     }
 }
 
@@ -57,13 +51,6 @@ impl StockUpdate {
             Self::All(_) => true,
         }
     }
-}
-
-/// An invalidation to send. Repeat it on a new connection while [`super::Ledger::awaits_ack`] returns true.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SendInvalidation {
-    pub frontend: u128,
-    pub batch: InvalidationBatch,
 }
 
 /// The result of [`super::Ledger::advance`].

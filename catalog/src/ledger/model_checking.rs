@@ -10,35 +10,21 @@ impl Ledger {
     /// Removes what has no effect after `now`.
     pub fn forget_past(&mut self, now: MonotonicTime) {
         self.grants.forget_past(now);
-        self.forget_lapsed(now);
+        self.caches.forget_past(now);
         if self.silent_until <= now {
             self.silent_until = MonotonicTime::ZERO;
         }
     }
 
-    /// When the pending change began.
-    pub fn pending_since(&self) -> Option<MonotonicTime> {
-        self.pending.as_ref().map(|pending| pending.started)
-    }
-
-    /// The number of the pending change, and the frontends that it waits for.
-    pub fn pending(&self) -> Option<(u64, Vec<u128>)> {
-        self.pending.as_ref().map(|pending| (pending.number, pending.waiting.keys().copied().collect()))
+    pub fn has_pending_change(&self) -> bool {
+        self.pending.is_some()
     }
 }
 
-/// Leaves out the settings and the cluster, which do not change.
+/// Leaves out the settings, which do not change.
 impl Hash for Ledger {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.incarnation, self.applied, self.exposed, self.batches, self.silent_until).hash(state);
-        self.stocks.hash(state);
-        self.grants.hash(state);
-        self.frontends.hash(state);
-        self.pending.is_some().hash(state);
-        if let Some(pending) = &self.pending {
-            (pending.number, pending.started).hash(state);
-            pending.waiting.hash(state);
-            pending.update.hash(state);
-        }
+        (self.applied, self.exposed, self.silent_until).hash(state);
+        (&self.stocks, &self.pending, &self.grants, &self.caches).hash(state);
     }
 }

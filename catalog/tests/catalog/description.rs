@@ -7,7 +7,8 @@ use crate::support::Cluster;
 
 #[tokio::test]
 async fn exactly_the_described_methods_exist() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
     let document = Document::new(catalog.get("/openapi.json").await.json().await.unwrap());

@@ -7,11 +7,9 @@ use std::{
 
 use bazaar_domain::{
     StockName,
-    internal::{
-        CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, InvalidationAck, PublishBatch, SubscribeRequest,
-    },
+    internal::{CatalogToFrontend, Fetch, FrontendToCatalog, InvalidatedStocks, PublishBatch},
 };
-use bazaar_service::Caller;
+use bazaar_service::{Caller, process::start::Replaced};
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, RunningCatalog, eventually};
@@ -30,7 +28,8 @@ async fn quantity(catalog: &RunningCatalog, path: &str) -> Value {
 
 #[tokio::test]
 async fn the_first_start_lists_the_stocks_and_lookups_show_published_trades() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
 
@@ -56,7 +55,8 @@ async fn the_first_start_lists_the_stocks_and_lookups_show_published_trades() {
 
 #[tokio::test]
 async fn invalid_requests_get_an_error() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
     for path in ["/stocks/nope", "/query?stock_name=nope"] {
@@ -79,73 +79,62 @@ async fn invalid_requests_get_an_error() {
         assert_eq!(catalog.get(path).await.status(), status, "{path}");
     }
     // The route for frontends has no description against which its responses could be checked.
-    let (caller, url) = (Caller::new(), format!("{}/link", catalog.url));
+    let caller = Caller::new();
+    let url = format!("{}/link", catalog.url);
     assert_eq!(caller.http().get(&url).send().await.unwrap().status(), 400);
     assert_eq!(caller.http().post(&url).json(&()).send().await.unwrap().status(), 405);
 
-    let gap = PublishBatch { cluster_id: "c1".into(), previous: 50, through: 51, changes: Vec::new() };
+    let gap = PublishBatch { previous: 50, through: 51, changes: Vec::new() };
     let reply = cluster.leader.send(&gap).await.unwrap();
     assert_eq!((reply.applied, reply.needs_inventory), (1, false));
-    let foreign = PublishBatch { cluster_id: "c2".into(), ..gap };
-    assert_eq!(cluster.leader.send(&foreign).await, None);
+    let backwards = PublishBatch { through: 49, ..gap };
+    assert_eq!(cluster.leader.send(&backwards).await, None);
     catalog.stop().await;
 }
 
 #[tokio::test]
-async fn a_trade_is_exposed_only_after_the_subscribed_frontend_has_acknowledged_on_any_connection() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
-    let (frontend, session, name) = (9, 1, StockName::new("GameStart").unwrap());
-    let mut link = catalog.connect(frontend).await;
-    let request = Some(SubscribeRequest { frontend, session });
-    link.send(&FrontendToCatalog::Renew { asked_at: Duration::ZERO, request, lists_stall: false }, None);
+    let name = StockName::new("GameStart").unwrap();
+    let mut link = catalog.connect().await;
+    link.send(&FrontendToCatalog::Renew { asked_at: Duration::ZERO, wants_lease: true }, None);
     // Only stocks that a frontend may have cached are invalidated.
     link.send(&FrontendToCatalog::Fetch([false, true].map(|for_cache| Fetch { name, for_cache }).into()), None);
     link.receive().await.unwrap();
-    let Some((CatalogToFrontend::Fetched { readings, .. }, _)) = link.receive().await else { panic!("no stocks") };
+    let Some((CatalogToFrontend::Fetched(readings), _)) = link.receive().await else { panic!("no stocks") };
     assert_eq!((readings[0].cacheable, readings[1].cacheable), (false, true));
 
     let leader = Arc::clone(&cluster.leader);
     let publish = tokio::spawn(async move { leader.buy("GameStart", 30).await });
     let Some((CatalogToFrontend::Invalidate(pushed), _)) = link.receive().await else { panic!("no invalidation") };
-    assert_eq!((pushed.session, pushed.index, &pushed.stocks), (1, 2, &InvalidatedStocks::Named(vec![name])));
-    // A closed connection does not end the lease.
-    drop(link);
-    let mut link = catalog.connect(frontend).await;
-    assert_eq!(link.receive().await.unwrap().0, CatalogToFrontend::Invalidate(pushed.clone()));
+    assert_eq!(pushed, InvalidatedStocks::Named(vec![name]));
     let before = catalog.get("/stocks/GameStart?consistency=stale").await;
     assert_eq!(header(&before, "x-log-index"), "1");
     assert_eq!(body(before).await["data"]["quantity"], 100);
     assert!(!publish.is_finished());
 
-    // A prefetch waits for the exposure, and does not hold up other lookups.
-    link.send(&FrontendToCatalog::Prefetch { index: pushed.index, names: vec![name] }, None);
     link.send(
         &FrontendToCatalog::Fetch(vec![Fetch { name: StockName::new("BoarCo").unwrap(), for_cache: true }]),
         None,
     );
-    let Some((CatalogToFrontend::Fetched { readings, .. }, _)) = link.receive().await else { panic!("no stocks") };
-    assert_eq!(
-        (readings[0].cacheable, readings[0].index),
-        (true, 2),
-        "the invalidation does not keep it out of the cache"
-    );
+    let Some((CatalogToFrontend::Fetched(readings), _)) = link.receive().await else { panic!("no stocks") };
+    assert!(readings[0].cacheable, "the invalidation does not keep another stock out of the cache");
 
-    let ack = InvalidationAck { frontend, incarnation: pushed.incarnation, session, batch: pushed.batch };
-    link.send(&FrontendToCatalog::Acknowledge(ack), None);
+    link.send(&FrontendToCatalog::Acknowledge { prefetch: vec![name] }, None);
     assert_eq!(publish.await.unwrap().exposed, 2);
-    let Some((CatalogToFrontend::Prefetched { index, readings, .. }, _)) = link.receive().await else {
-        panic!("no prefetch")
-    };
-    assert_eq!((index, readings[0].value.unwrap().quantity, readings[0].cacheable), (2, 70, true));
+    let Some((CatalogToFrontend::Prefetched(stocks), _)) = link.receive().await else { panic!("no prefetch") };
+    assert_eq!(stocks[0].quantity, 70);
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 70);
     catalog.stop().await;
 }
 
 #[tokio::test]
 async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
     cluster.leader.grants.store(false, Ordering::SeqCst);
@@ -165,19 +154,19 @@ async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
 
 #[tokio::test]
 async fn after_a_restart_the_copy_is_served_as_current_only_after_the_silence() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
-    let first = cluster.leader.buy("GameStart", 1).await;
+    cluster.leader.buy("GameStart", 1).await;
     catalog.stop().await;
 
     let catalog = cluster.catalog(folder.path()).await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 99);
     // A repeated batch is also answered, but only after the silence.
-    let repeat = PublishBatch { cluster_id: "c1".into(), previous: 0, through: 2, changes: Vec::new() };
+    let repeat = PublishBatch { previous: 0, through: 2, changes: Vec::new() };
     let reply = cluster.leader.send(&repeat).await.unwrap();
     assert_eq!((reply.applied, reply.exposed), (2, 2));
-    assert_ne!(reply.incarnation, first.incarnation);
     catalog.until_ready().await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart").await, 99);
     assert_eq!(cluster.leader.committed.load(Ordering::SeqCst), 2, "nothing is listed a second time");
@@ -185,15 +174,18 @@ async fn after_a_restart_the_copy_is_served_as_current_only_after_the_silence() 
 }
 
 #[tokio::test]
-async fn the_catalog_switches_to_the_cluster_of_its_replicas() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+async fn the_catalog_starts_afresh_when_its_replicas_belong_to_another_cluster() {
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
     cluster.leader.buy("GameStart", 30).await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart").await, 70);
     cluster.leader.switch_cluster("c2");
-    let is_listed = || async { (quantity(&catalog, "/stocks/GameStart").await == 100).then_some(()) };
-    eventually("the new cluster's stocks are listed", is_listed).await;
+    assert!(catalog.failure().await.is::<Replaced>());
+    let catalog = cluster.catalog(folder.path()).await;
+    catalog.until_listed().await;
+    assert_eq!(quantity(&catalog, "/stocks/GameStart").await, 100);
     assert_eq!(cluster.leader.committed.load(Ordering::SeqCst), 1, "they were listed in the new log");
     catalog.stop().await;
     let catalog = cluster.catalog(folder.path()).await;
@@ -203,7 +195,8 @@ async fn the_catalog_switches_to_the_cluster_of_its_replicas() {
 
 #[tokio::test]
 async fn listing_changes_go_through_the_order_log() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
     let listed = catalog.post_json("/admin/stocks", r#"{"name":"New","action":"list","price":2.5,"quantity":7}"#).await;
@@ -265,7 +258,8 @@ async fn listing_changes_go_through_the_order_log() {
 
 #[tokio::test]
 async fn the_key_of_a_listing_change_may_be_in_the_header() {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
     let restock = async |key: &str, more: &str| {

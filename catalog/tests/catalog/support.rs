@@ -12,27 +12,27 @@ use std::{
 };
 
 use axum::{
-    Json, Router,
+    Router,
     extract::{Request, State},
     response::Response,
-    routing::{get, post},
+    routing::get,
 };
 use bazaar_catalog::{Options, run};
 use bazaar_domain::{
-    ApiError, ErrorKind, Operation, Outcome, Rejection, Stock, StockChange, StockName,
-    api::{Data, Health, Role},
+    Operation, Outcome, Rejection, Stock, StockChange, StockName,
+    api::{Role, ServiceAddress},
     config::{ClusterConfig, stocks_file::parse_stocks},
     internal::{
-        CatalogToFrontend, CatalogToReplica, FrontendToCatalog, LINK_PATH, LeaseGrant, PublishBatch, PublishReply,
-        ReplicaToCatalog, Submitted,
+        CacheHello, CatalogHello, CatalogToFrontend, CatalogToReplica, ClientHello, FrontendToCatalog, LeaseGrant,
+        Protocol, PublishBatch, PublishReply, ReplicaToCatalog, StatusReport, Submitted, ToReplica,
     },
     inventory::decide_listing,
     order::Decision,
 };
 use bazaar_service::{
-    ApiFailure, Caller, HttpLimits, Postcard,
-    link::{Dialer, Link, LinkSender},
-    security::tls::Connector,
+    ApiFailure, Caller, HttpLimits,
+    link::{Dialer, Hello, Link, LinkSender},
+    security::tls::{Connector, Identity},
 };
 use bazaar_tests::openapi;
 use parking_lot::Mutex;
@@ -66,15 +66,13 @@ pub(crate) async fn eventually<T, F: Future<Output = Option<T>>>(what: &str, mut
     panic!("timed out after {WAIT_MAX:?} waiting until {what}");
 }
 
-async fn serve(routes: Router) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(bazaar_service::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
-    address
-}
+type Accepted<P> = Link<<P as Protocol>::Down, <P as Protocol>::Up>;
 
 pub(crate) struct FakeLeader {
+    address: String,
     cluster_id: Mutex<String>,
+    /// Cancelled to close all links.
+    links: Mutex<CancellationToken>,
     pub(crate) grants: AtomicBool,
     stocks: Mutex<HashMap<StockName, Stock>>,
     pub(crate) committed: AtomicU64,
@@ -109,8 +107,7 @@ impl FakeLeader {
     /// Commits changes as one entry and publishes it.
     async fn publish(&self, changes: Vec<StockChange>) -> PublishReply {
         let index = self.committed.fetch_add(1, Ordering::SeqCst) + 1;
-        let cluster_id = self.cluster_id.lock().clone();
-        self.send(&PublishBatch { cluster_id, previous: index - 1, through: index, changes }).await.unwrap()
+        self.send(&PublishBatch { previous: index - 1, through: index, changes }).await.unwrap()
     }
 
     /// From now on, acts as the leader of another cluster with an empty log.
@@ -118,6 +115,7 @@ impl FakeLeader {
         cluster_id.clone_into(&mut self.cluster_id.lock());
         self.stocks.lock().clear();
         self.committed.store(0, Ordering::SeqCst);
+        std::mem::take(&mut *self.links.lock()).cancel();
     }
 
     /// Returns `None` if the catalog closes the connection instead of replying.
@@ -130,16 +128,36 @@ impl FakeLeader {
     }
 
     fn grant(&self) -> LeaseGrant {
-        let (cluster_id, floor) = (self.cluster_id.lock().clone(), self.committed.load(Ordering::SeqCst));
-        LeaseGrant { cluster_id, leader: 3, term: 1, duration_micros: TTL_MS * 1_000, floor, voters: Vec::new() }
+        LeaseGrant { duration: Duration::from_millis(TTL_MS), floor: self.committed.load(Ordering::SeqCst) }
+    }
+
+    fn accept<P: Protocol>(&self, request: Request) -> Result<(Response, Accepted<P>), ApiFailure> {
+        let cluster = self.cluster_id.lock().clone();
+        Ok(Hello::<P>::of(&request, Identity::Replica(3), &cluster)?.accept(&cluster))
+    }
+
+    fn spawn(&self, serving: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.links.lock().clone().run_until_cancelled_owned(serving));
+    }
+
+    fn report(&self) -> StatusReport {
+        StatusReport {
+            role: Role::Leader,
+            leader: Some(3),
+            term: 1,
+            ready: true,
+            quorum_ack_age_ms: Some(0),
+            cluster_version: bazaar_domain::version::NEWEST,
+            voters: vec![ServiceAddress { id: 3, service: self.address.clone() }],
+        }
     }
 }
 
-async fn connect(State(leader): State<Arc<FakeLeader>>, request: Request) -> Response {
-    let (response, mut link) = Link::accept(&request).unwrap();
+async fn connect(State(leader): State<Arc<FakeLeader>>, request: Request) -> Result<Response, ApiFailure> {
+    let (response, mut link) = leader.accept::<CatalogHello>(request)?;
     let (replied, replies) = mpsc::channel(1);
     *leader.catalog.lock().await = Some((link.sender(), replies));
-    tokio::spawn(async move {
+    Arc::clone(&leader).spawn(async move {
         while let Some((message, _)) = link.receive().await {
             match message {
                 CatalogToReplica::Published { reply, .. } => replied.send(reply).await.unwrap(),
@@ -150,19 +168,25 @@ async fn connect(State(leader): State<Arc<FakeLeader>>, request: Request) -> Res
             }
         }
     });
-    response
+    Ok(response)
 }
 
-/// Both replicas return this; only the cluster id matters.
-async fn health(State(leader): State<Arc<FakeLeader>>) -> Json<Data<Health>> {
-    let cluster_id = Some(leader.cluster_id.lock().clone());
-    Json(Data { data: Health { leader: Some(3), term: 1, ready: true, cluster_id, ..Health::new(3, Role::Leader) } })
+async fn connect_client(State(leader): State<Arc<FakeLeader>>, request: Request) -> Result<Response, ApiFailure> {
+    let (response, mut link) = leader.accept::<ClientHello>(request)?;
+    Arc::clone(&leader).spawn(async move {
+        while let Some((message, _)) = link.receive().await {
+            match message {
+                ToReplica::Submit(operations, caller) => {
+                    link.reply(caller, &Ok(take_listings(&leader, operations).await))
+                }
+                _ => link.send(&leader.report(), None),
+            }
+        }
+    });
+    Ok(response)
 }
 
-async fn take_listings(
-    State(leader): State<Arc<FakeLeader>>,
-    Postcard(operations): Postcard<Vec<Operation>>,
-) -> Postcard<Submitted> {
+async fn take_listings(leader: &FakeLeader, operations: Vec<Operation>) -> Submitted {
     let decide = |operation: &Operation| {
         let Operation::Listing(listing) = operation else { panic!("not a listing change: {operation}") };
         leader.change(listing.name, |stock| decide_listing(stock, 0, listing))
@@ -173,11 +197,7 @@ async fn take_listings(
         Ok(change) => Decision::Fresh(Outcome::Listed { stock_version: change.stock.version }),
         Err(rejection) => Decision::Fresh(Outcome::Rejected(rejection)),
     });
-    Postcard(Submitted { log_index: reply.applied, decisions: decisions.collect() })
-}
-
-async fn not_leader() -> ApiFailure {
-    ApiError::new(ErrorKind::NotLeader, "replica 3 leads").with_leader(Some(3)).into()
+    Submitted { log_index: reply.applied, decisions: decisions.collect() }
 }
 
 pub(crate) struct RunningCatalog {
@@ -201,11 +221,16 @@ impl RunningCatalog {
         openapi::send(request.header("content-type", "application/json").body(body.to_owned())).await.unwrap()
     }
 
-    pub(crate) async fn connect(&self, frontend: u128) -> Link<FrontendToCatalog, CatalogToFrontend> {
-        let mut dialer = Dialer::new(Connector::default(), "the catalog".into(), self.url.replace("http://", ""));
-        let link = dialer.dial(LINK_PATH, None).await.unwrap();
-        link.send(&FrontendToCatalog::Hello { frontend, public: "127.0.0.1:8080".parse().unwrap() }, None);
-        link
+    pub(crate) async fn connect(&self) -> Link<FrontendToCatalog, CatalogToFrontend> {
+        let address = self.url.replace("http://", "");
+        let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, Identity::Catalog, address);
+        let hello = CacheHello { incarnation: 9, public: "127.0.0.1:8080".parse().unwrap() };
+        dialer.dial(hello, None).await.unwrap()
+    }
+
+    /// Waits until it has stopped by itself, and returns the reason.
+    pub(crate) async fn failure(self) -> anyhow::Error {
+        tokio::time::timeout(WAIT_MAX, self.task).await.unwrap().unwrap().unwrap_err()
     }
 
     pub(crate) async fn until_ready(&self) {
@@ -220,7 +245,7 @@ impl RunningCatalog {
     }
 }
 
-/// A fake leader, a fake follower, and their configuration.
+/// A fake leader, the only voter, and its configuration.
 pub(crate) struct Cluster {
     pub leader: Arc<FakeLeader>,
     config: Arc<ClusterConfig>,
@@ -228,24 +253,27 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let leader = Arc::new(FakeLeader {
+            address: listener.local_addr().unwrap().to_string(),
+            links: Mutex::default(),
             cluster_id: Mutex::new("c1".into()),
             grants: AtomicBool::new(true),
             stocks: Mutex::default(),
             committed: AtomicU64::new(0),
             catalog: tokio::sync::Mutex::default(),
         });
-        let routes = Router::new().route(LINK_PATH, get(connect)).route("/operations", post(take_listings));
-        let leads = serve(routes.route("/health", get(health)).with_state(Arc::clone(&leader))).await;
-        let routes = Router::new().route("/health", get(health)).fallback(not_leader);
-        let follows = serve(routes.with_state(Arc::clone(&leader))).await;
+        let routes =
+            Router::new().route(CatalogHello::PATH, get(connect)).route(ClientHello::PATH, get(connect_client));
+        let routes = routes.with_state(Arc::clone(&leader));
+        tokio::spawn(bazaar_service::serve(listener, routes, HttpLimits::default(), CancellationToken::new()));
         let replica = |id, service| {
             format!(
                 "[[replica]]\nid = {id}\nservice = \"{service}\"\npeers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n"
             )
         };
         let leases = format!("[leases]\nttl_ms = {TTL_MS}\nrenew_ms = 50\n");
-        let text = leases + &replica(3, leads) + &replica(1, follows);
+        let text = leases + &replica(3, &*leader.address);
         Self { leader, config: Arc::new(ClusterConfig::parse(&text).unwrap()) }
     }
 

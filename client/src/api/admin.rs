@@ -200,12 +200,10 @@ pub async fn change_stock(
     listing: &Listing,
     cluster: Option<&str>,
 ) -> Result<ChangeReceipt, Failure> {
-    let (key, name) = (Some(listing.key.clone()), listing.name);
+    let key = Some(listing.key.clone());
+    let name = listing.name;
     let body = match listing.change {
-        ListingChange::List { price, quantity, max_quantity } => {
-            ListingRequest::List { key, name, price, quantity, max_quantity, sellers: None, max_per_account: None }
-        }
-        ListingChange::ListWithRules { price, quantity, max_quantity, sellers, max_per_account } => {
+        ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => {
             ListingRequest::List { key, name, price, quantity, max_quantity, sellers: Some(sellers), max_per_account }
         }
         ListingChange::Reprice { price } => ListingRequest::Reprice { key, name, price },

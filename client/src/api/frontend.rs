@@ -166,7 +166,8 @@ impl Frontend {
     /// ready. If none is, one that responds can at least explain why.
     pub async fn choose(&self) -> &str {
         let Choice { urls, current, is_due } = &*self.choice;
-        if urls.len() > 1 && is_due.swap(false, Ordering::Relaxed) {
+        let was_due = is_due.swap(false, Ordering::Relaxed);
+        if urls.len() > 1 && was_due {
             let mut probes = FuturesUnordered::new();
             for (index, url) in urls.iter().enumerate() {
                 let request = self.caller().http().get(format!("{url}/readyz")).timeout(CHOICE_TIMEOUT);
@@ -302,11 +303,7 @@ impl Frontend {
 
     /// Whether this client sees the orders of all accounts. An anonymous reader and a bound token do not.
     pub async fn sees_all_orders(&self) -> Result<bool, Failure> {
-        let token = match self.get::<Data<Value>>("/token").await {
-            // Frontends of earlier versions know no accounts.
-            Err(failure) if failure.status() == Some(404) => return Ok(true),
-            response => response?.data,
-        };
+        let token = self.get::<Data<Value>>("/token").await?.data;
         let is_anonymous = token["name"].is_null() && token["scopes"] == json!(["read"]);
         Ok(!is_anonymous && token["account"].is_null())
     }
@@ -344,7 +341,9 @@ impl Frontend {
     ) -> Result<Vec<OrderView>, Failure> {
         let filter = parameter("&name", stock) + &parameter("&account", account);
         let (order, bound) = if after.is_some() { ("", "&after") } else { ("&order=desc", "&before") };
-        let (mut found, mut next, mut size) = (Vec::new(), after, limit.min(PAGE_ORDERS_MAX));
+        let mut found = Vec::new();
+        let mut next = after;
+        let mut size = limit.min(PAGE_ORDERS_MAX);
         loop {
             let page: OrderPage =
                 self.get(&format!("/orders?limit={size}{filter}{order}{}", parameter(bound, next))).await?;

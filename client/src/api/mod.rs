@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod admin;
+pub mod connection;
 pub mod frontend;
 pub mod operator;
 pub mod retry;

@@ -174,7 +174,8 @@ pub fn tree() -> clap::Command {
 
 /// The layout of `bazaar --help`. clap itself lists all subcommands under one heading.
 fn help_template(tree: &clap::Command) -> String {
-    let (header, literal) = (tree.get_styles().get_header(), tree.get_styles().get_literal());
+    let header = tree.get_styles().get_header();
+    let literal = tree.get_styles().get_literal();
     let mut text = String::from("{about}\n\n{usage-heading} {usage}\n");
     for (heading, names) in GROUPS {
         text += &format!("\n{header}{heading}:{header:#}\n");

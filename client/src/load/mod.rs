@@ -109,7 +109,8 @@ impl Load {
     /// Waits until this many more trades are acknowledged. Fails after [`TRADES_TIMEOUT`].
     pub(crate) async fn wait_for_trades(&self, count: u64) -> Result<()> {
         let accepted = || self.shared.report.lock().accepted;
-        let (target, start) = (accepted() + count, Instant::now());
+        let target = accepted() + count;
+        let start = Instant::now();
         while accepted() < target {
             ensure!(
                 start.elapsed() < TRADES_TIMEOUT,

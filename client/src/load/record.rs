@@ -85,7 +85,8 @@ pub type Records = BTreeMap<u64, Record>;
 /// not count, because a restored cluster gives their order numbers to other orders. A killed client can leave an
 /// incomplete last line, which is ignored. Any other invalid line is an error.
 pub fn parse_records(text: &str) -> Result<(Records, Option<String>)> {
-    let (mut records, mut cluster) = (Records::new(), None);
+    let mut records = Records::new();
+    let mut cluster = None;
     let complete = text.rfind('\n').map_or("", |end| &text[..end]);
     for (at, line) in complete.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
         let line: Line<Record> =
@@ -128,17 +129,16 @@ mod tests {
     fn order(number: u64) -> OrderView {
         let Record { name, side, quantity, stock_version, key, .. } = record(number);
         let price = Cents::new(100).unwrap();
-        let (transaction_number, time, reference) = (None, None, None);
         OrderView {
-            transaction_number,
+            transaction_number: None,
             number,
             name,
             side,
             quantity,
             price,
             stock_version,
-            time,
-            reference,
+            time: bazaar_domain::Timestamp::from_millis(0),
+            reference: None,
             key,
             account: None,
             basket: None,

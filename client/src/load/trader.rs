@@ -183,7 +183,8 @@ mod tests {
 
     #[test]
     fn a_lookup_of_a_lower_version_is_stale() {
-        let (one, other) = (StockName::new("A").unwrap(), StockName::new("B").unwrap());
+        let one = StockName::new("A").unwrap();
+        let other = StockName::new("B").unwrap();
         let mut seen = VersionsSeen::default();
         assert!(seen.lookup(one, 5));
         assert!(seen.lookup(one, 5));

@@ -51,7 +51,8 @@ impl FaultGuard {
             (result, Ok(())) => result,
             (Ok(_), Err(error)) => Err(error),
             (Err(first), Err(error)) => {
-                let (first, error) = (format!("{first:#}"), format!("{error:#}"));
+                let first = format!("{first:#}");
+                let error = format!("{error:#}");
                 // Often, the work failed because it could not restore the same replica.
                 if error.contains(&first) { bail!(error) } else { bail!("{first}; {error}") }
             }

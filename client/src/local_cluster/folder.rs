@@ -98,7 +98,7 @@ impl Folder {
         self.path.join(format!("run/{name}.process"))
     }
 
-    /// The pid alone, for scripts. Earlier versions wrote the whole record here.
+    /// The pid alone, for scripts.
     fn pid_file(&self, name: Name) -> PathBuf {
         self.path.join(format!("run/{name}.pid"))
     }
@@ -114,20 +114,18 @@ impl Folder {
 
     /// The record of a process, which may have ended since.
     pub(crate) fn record(&self, name: Name) -> Result<Option<Record>> {
-        for file in [self.record_file(name), self.pid_file(name)] {
-            match fs::read_to_string(&file) {
-                Ok(text) => return Ok(Record::parse(name, &text)),
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(not_owner(&file, "read", &error)),
-            }
+        let file = self.record_file(name);
+        match fs::read_to_string(&file) {
+            Ok(text) => Ok(Record::parse(name, &text)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(not_owner(&file, "read", &error)),
         }
-        Ok(None)
     }
 
     /// The process of this name, if it runs.
     pub(crate) fn running(&self, name: Name) -> Result<Option<Running>> {
         let Some(record) = self.record(name)? else { return Ok(None) };
-        Running::find(&record, &self.path)
+        Running::find(&record)
     }
 
     /// All processes that run, also those that are no longer in the configuration.

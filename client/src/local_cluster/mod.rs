@@ -134,11 +134,13 @@ impl LocalCluster {
     /// Says which of these replicas are paused or stopped, and how to run them. The paused ones come first, because `start`
     /// fails until they are resumed.
     fn not_running(&self, replicas: impl Iterator<Item = ReplicaId>) -> Result<Vec<String>> {
-        let (mut paused, mut stopped) = (Vec::new(), Vec::new());
+        let mut paused = Vec::new();
+        let mut stopped = Vec::new();
         for name in replicas.map(Name::Replica) {
             match self.folder.running(name)? {
                 None => {
-                    let (data, start) = (self.data().display(), self.command_line_start());
+                    let data = self.data().display();
+                    let start = self.command_line_start();
                     stopped.push(format!("{name} is not running in {data} (--data); start it with: {start}"));
                 }
                 Some(process) if process.is_paused().unwrap_or_default() => paused.push(self.paused(name)),
@@ -246,7 +248,8 @@ impl LocalCluster {
                 waiting.into_iter().zip(reasons).filter_map(|(name, why)| Some((name, why?))).collect();
             let Some((name, why)) = not_ready.first() else { return Ok(()) };
             if started.elapsed() >= READY_TIMEOUT {
-                let (limit, log) = (READY_TIMEOUT.as_secs(), self.folder.log_file(*name));
+                let limit = READY_TIMEOUT.as_secs();
+                let log = self.folder.log_file(*name);
                 let why = format!("{name} is not ready after {limit} s ({why}); see {}", log.display());
                 bail!(CliError::new(Exit::Unavailable, why));
             }

@@ -5,7 +5,6 @@ use std::{
     fs::{self, File},
     io::{ErrorKind, Read},
     os::fd::OwnedFd,
-    path::Path,
     time::Duration,
 };
 
@@ -30,8 +29,8 @@ const PAUSE: Duration = Duration::from_millis(5);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
     pub(crate) pid: i32,
-    /// See [`Status::started`]. Missing in files of older versions.
-    started: Option<String>,
+    /// See [`Status::started`].
+    started: String,
     /// The addresses at the start of the process. The configuration may have changed since.
     pub(crate) listeners: Vec<Listener>,
 }
@@ -40,13 +39,13 @@ impl Record {
     pub(crate) fn new(pid: u32, listeners: Vec<Listener>) -> Result<Self> {
         let pid = i32::try_from(pid)?;
         let status = Status::of(pid)?.context("the process exited immediately")?;
-        Ok(Self { pid, started: Some(status.started), listeners })
+        Ok(Self { pid, started: status.started, listeners })
     }
 
     pub(crate) fn parse(name: Name, text: &str) -> Option<Self> {
         let mut lines = text.lines();
         let pid = lines.next()?.trim().parse().ok().filter(|pid| *pid > 0)?;
-        let started = lines.next().map(str::to_owned);
+        let started = lines.next()?.to_owned();
         Some(Self { pid, started, listeners: Listener::parse_all(name, lines)? })
     }
 }
@@ -54,7 +53,7 @@ impl Record {
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.pid)?;
-        self.started.iter().try_for_each(|started| writeln!(f, "{started}"))?;
+        writeln!(f, "{}", self.started)?;
         self.listeners.iter().try_for_each(|listener| f.write_str(&listener_line(&listener.name, &listener.address)))
     }
 }
@@ -115,7 +114,7 @@ pub(crate) struct Running {
 
 impl Running {
     /// Returns `None` if the process has exited.
-    pub(crate) fn find(record: &Record, data: &Path) -> Result<Option<Self>> {
+    pub(crate) fn find(record: &Record) -> Result<Option<Self>> {
         let pid = record.pid;
         let handle = match pidfd_open(Pid::from_raw(pid).context("invalid pid 0")?, PidfdFlags::empty()) {
             Ok(handle) => handle,
@@ -125,11 +124,7 @@ impl Running {
         };
         // Read after opening the handle, so that both belong to the same process.
         let Some(status) = Status::of(pid)? else { return Ok(None) };
-        let is_same = match &record.started {
-            Some(started) => *started == status.started,
-            None => has_data_variable(pid, data)?,
-        };
-        if !is_same {
+        if status.started != record.started {
             // The process has exited, and the system has given its pid to another one.
             return Ok(None);
         }
@@ -175,18 +170,6 @@ impl Running {
     }
 }
 
-/// Whether a process was started for this data directory. For pid files of older versions, which have only the pid.
-fn has_data_variable(pid: i32, data: &Path) -> Result<bool> {
-    let environment = match fs::read(format!("/proc/{pid}/environ")) {
-        Ok(environment) => environment,
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => bail!(wrong_user(pid)),
-        Err(_) => return Ok(false),
-    };
-    let variables = String::from_utf8_lossy(&environment).into_owned();
-    let folder = variables.split('\0').find_map(|variable| variable.strip_prefix(DATA_VARIABLE)?.strip_prefix('='));
-    Ok(folder.is_some_and(|folder| fs::canonicalize(folder).is_ok_and(|folder| folder == data)))
-}
-
 #[cfg(test)]
 mod tests {
     use std::process::{Child, Command};
@@ -197,8 +180,8 @@ mod tests {
     struct Sleeper(Child);
 
     impl Sleeper {
-        fn start(folder: &Path) -> Self {
-            Self(Command::new("sleep").arg("600").env(DATA_VARIABLE, folder).spawn().unwrap())
+        fn start() -> Self {
+            Self(Command::new("sleep").arg("600").spawn().unwrap())
         }
     }
 
@@ -220,38 +203,23 @@ mod tests {
     fn records_survive_a_round_trip_and_invalid_ones_are_ignored() {
         let listener =
             Listener { process: Name::Catalog, name: "service".into(), address: "127.0.0.1:1".parse().unwrap() };
-        let record = Record { pid: 7, started: Some("4711 boot".into()), listeners: vec![listener] };
+        let record = Record { pid: 7, started: "4711 boot".into(), listeners: vec![listener] };
         let parsed = |text: &str| Record::parse(Name::Catalog, text);
         assert_eq!(parsed(&record.to_string()), Some(record));
-        assert_eq!(parsed("7\n"), Some(Record { pid: 7, started: None, listeners: Vec::new() }));
-        assert!(["", "\n", "x\n", "0\n", "-1\n"].into_iter().all(|text| parsed(text).is_none()));
+        assert!(["", "7\n", "\n", "x\n", "0\n", "-1\n"].into_iter().all(|text| parsed(text).is_none()));
     }
 
     #[tokio::test]
     async fn a_process_with_a_reused_pid_is_not_touched() {
-        let folder = tempfile::tempdir().unwrap().path().to_owned();
-        let mut sleeper = Sleeper::start(&folder);
+        let mut sleeper = Sleeper::start();
         let record = Record::new(sleeper.0.id(), Vec::new()).unwrap();
-        let earlier = Record { started: Some("4711 boot".into()), ..record.clone() };
-        assert!(Running::find(&earlier, &folder).unwrap().is_none());
-        let running = Running::find(&record, &folder).unwrap().unwrap();
+        let earlier = Record { started: "4711 boot".into(), ..record.clone() };
+        assert!(Running::find(&earlier).unwrap().is_none());
+        let running = Running::find(&record).unwrap().unwrap();
         assert!(!running.is_paused().unwrap());
         running.kill().await.unwrap();
-        assert!(Running::find(&record, &folder).unwrap().is_none(), "a zombie is not running");
+        assert!(Running::find(&record).unwrap().is_none(), "a zombie is not running");
         assert!(!sleeper.0.wait().unwrap().success());
         running.kill().await.unwrap();
-    }
-
-    #[test]
-    fn a_process_without_a_start_time_is_identified_by_its_data_directory() {
-        let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let sleeper = Sleeper::start(own.path());
-        let record = Record { pid: sleeper.0.id().try_into().unwrap(), started: None, listeners: Vec::new() };
-        // The environment appears only after exec.
-        let deadline = std::time::Instant::now() + EXIT_TIMEOUT;
-        while Running::find(&record, own.path()).unwrap().is_none() {
-            assert!(std::time::Instant::now() < deadline, "the process was not found");
-        }
-        assert!(Running::find(&record, other.path()).unwrap().is_none());
     }
 }

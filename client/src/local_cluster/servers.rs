@@ -74,10 +74,6 @@ impl Server {
         let mut own = Vec::new();
         if folder.running(self.name)?.is_some() {
             own = folder.record(self.name)?.map(|record| record.listeners).unwrap_or_default();
-            // Records of older versions have no listeners, so the owner of a port is unknown.
-            if own.is_empty() {
-                return Ok(());
-            }
         }
         let is_own = |listener: &&Listener| own.iter().any(|own| own.address.port() == listener.address.port());
         for listener in self.listeners.iter().filter(|listener| !is_own(listener)) {
@@ -116,7 +112,7 @@ impl Server {
             let _ = child.start_kill();
             return Err(error);
         }
-        Running::find(&record, &folder.path)?.with_context(|| did_not_start(name, folder))
+        Running::find(&record)?.with_context(|| did_not_start(name, folder))
     }
 }
 
@@ -132,7 +128,8 @@ pub(crate) fn did_not_start(name: Name, folder: &Folder) -> String {
 
 /// The last line of a log that is neither empty nor a note, without `error: `.
 fn last_line(log: &Path) -> io::Result<String> {
-    let (mut log, mut end) = (File::open(log)?, Vec::new());
+    let mut log = File::open(log)?;
+    let mut end = Vec::new();
     let length = log.metadata()?.len();
     log.seek(SeekFrom::Start(length.saturating_sub(LOG_END_BYTES)))?;
     log.take(LOG_END_BYTES).read_to_end(&mut end)?;

@@ -71,7 +71,8 @@ pub fn svg_file(title: &str, charts: &[Chart]) -> String {
 
 fn head(chart: &Chart) -> Markup {
     let legend = WIDTH - RIGHT - ENTRY_WIDTH * chart.lines.len() as f64;
-    let (line_y, after_sample) = (HEAD_LINE - 4.0, SAMPLE + 6.0);
+    let line_y = HEAD_LINE - 4.0;
+    let after_sample = SAMPLE + 6.0;
     html! {
         text class="title" x=(LEFT) y=(HEAD_LINE) { (chart.title) }
         @for (index, line) in chart.lines.iter().enumerate() {
@@ -103,7 +104,8 @@ impl Axis {
 
     /// The position of a value on the axis, from 0 to 1.
     fn position(&self, value: f64) -> f64 {
-        let (first, last) = (self.ticks[0].0, self.ticks[self.ticks.len() - 1].0);
+        let first = self.ticks[0].0;
+        let last = self.ticks[self.ticks.len() - 1].0;
         ((value - first) / (last - first)).clamp(0.0, 1.0)
     }
 }
@@ -161,7 +163,8 @@ impl Chart {
     }
 
     fn grid(&self) -> Markup {
-        let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
+        let right = WIDTH - RIGHT;
+        let bottom = HEIGHT - BOTTOM;
         let middle = f64::midpoint(TOP, bottom);
         html! {
             g class="grid" {

@@ -90,7 +90,7 @@ impl Failure {
                 403 if error.outcome == Some(CommitStatus::NotApplied) => false,
                 // The server has refused this attempt, and cannot know whether it was the first one.
                 ..500 => may_be_retry,
-                // Earlier versions say `not_applied` about the attempt alone.
+                // An earlier attempt may have been applied, even if this one was not.
                 _ => may_be_retry || error.outcome != Some(CommitStatus::NotApplied),
             },
         }

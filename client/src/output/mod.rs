@@ -92,7 +92,8 @@ pub fn table_text(table: &Table) -> String {
 
 /// Breaks a text between words into lines of at most `width` characters.
 pub fn wrapped(text: &str, width: usize) -> String {
-    let (mut lines, mut used) = (String::new(), 0);
+    let mut lines = String::new();
+    let mut used = 0;
     for word in text.split_whitespace() {
         let length = word.chars().count();
         if used > 0 {

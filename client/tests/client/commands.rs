@@ -47,7 +47,8 @@ async fn a_trade_is_retried_with_its_key_after_a_refusal_an_unknown_outcome_or_a
         fake.state().unknown_trades = unknown;
         fake.state().foreign_trades = foreign;
         let report = workload(&fake, "--requests 1 --prob 1", 0).await;
-        let (replayed, retries) = (unknown + foreign, refused + unknown + foreign);
+        let replayed = unknown + foreign;
+        let retries = refused + unknown + foreign;
         assert_eq!([&report["accepted"], &report["replayed"], &report["trade"]["retries"]], [1, replayed, retries]);
         let state = fake.state();
         assert_eq!((state.orders.len(), &state.keys), (1, &vec![state.keys[0].clone(); retries as usize + 1]));
@@ -80,7 +81,8 @@ async fn two_runs_with_one_seed_use_different_keys() {
 
 #[tokio::test]
 async fn experiments_trade_only_their_own_stocks_and_remove_them() {
-    let (fake, folder) = (Fake::start().await, tempfile::tempdir().unwrap());
+    let fake = Fake::start().await;
+    let folder = tempfile::tempdir().unwrap();
     let config = cluster_of_one(&fake, folder.path()).await;
     let before = fake.state().stocks.clone();
     for line in ["workload --own-stocks", "bench --duration-s 1 --warm-up-s 0", "sweep --requests 5 --clients 1"] {
@@ -143,7 +145,8 @@ async fn trade_query_order_status_and_log_show_the_data() {
     assert_eq!((&bought["accepted"], &bought["replayed"], &bought["key"]), (&1.into(), &1.into(), &"k".into()));
 
     let assert_shows = |output: &Output, expected: &str| {
-        let (out, err) = (text(&output.stdout), text(&output.stderr));
+        let out = text(&output.stdout);
+        let err = text(&output.stderr);
         assert!(output.status.success() && out.contains(expected), "'{expected}' is missing: {out}{err}");
     };
     assert_shows(&bazaar(&fake, &["lookup", "BoarCo"]).await, "997");
@@ -218,7 +221,8 @@ async fn bench_counts_every_accepted_trade() {
     let output = bazaar(&fake, &flags).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
-    let (counted, taken) = (report["operations"].as_u64().unwrap(), fake.state().orders.len() as u64);
+    let counted = report["operations"].as_u64().unwrap();
+    let taken = fake.state().orders.len() as u64;
     // At the end, each of the four connections may have an unanswered trade.
     assert!(counted > 0 && (counted..=counted + 4).contains(&taken), "counted {counted}, taken {taken}");
 }
@@ -232,7 +236,8 @@ async fn an_open_loop_follows_its_rate() {
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((&report["loop"], &report["wanted_requests_per_s"]), (&"open".into(), &100.into()));
-    let (requests, unanswered) = (report["requests"].as_u64().unwrap(), report["unanswered"].as_u64().unwrap());
+    let requests = report["requests"].as_u64().unwrap();
+    let unanswered = report["unanswered"].as_u64().unwrap();
     let scheduled = 100.0 * report["measured_s"].as_f64().unwrap() + 2.0;
     assert!(requests > 0 && requests as f64 <= scheduled, "sent more than scheduled: {report}");
     assert_eq!(unanswered, 200_u64.saturating_sub(requests));
@@ -277,7 +282,8 @@ async fn a_sweep_measures_every_probability_and_writes_json_and_charts() {
 
 #[tokio::test]
 async fn a_sweep_rejects_an_uncached_frontend_that_has_a_cache() {
-    let (fake, other) = (Fake::start().await, Fake::start().await);
+    let fake = Fake::start().await;
+    let other = Fake::start().await;
     let url = other.url();
     let flags = ["sweep", "--requests", "10", "--repeats", "1", "--token", "a-token", "--url-uncached", &url];
     let output = bazaar(&fake, &flags).await;
@@ -301,7 +307,8 @@ async fn a_sweep_fails_without_results_if_an_order_is_lost() {
 async fn failover_needs_a_cluster_of_bazaar_cluster() {
     let fake = Fake::start().await;
     let folder = tempfile::tempdir().unwrap();
-    let (config, data) = (cluster_of_one(&fake, folder.path()).await, folder.path().join("elsewhere"));
+    let config = cluster_of_one(&fake, folder.path()).await;
+    let data = folder.path().join("elsewhere");
     let output = bazaar(&fake, &["failover", "--config", &config, "--data", data.to_str().unwrap()]).await;
     assert_eq!(output.status.code(), Some(3));
     assert!(text(&output.stderr).contains("no cluster in"), "{}", text(&output.stderr));

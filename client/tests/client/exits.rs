@@ -65,7 +65,8 @@ async fn every_command_has_the_same_exit_code_if_the_cluster_is_down() {
     let folder = tempfile::tempdir().unwrap();
     let ports = [closed_port(), closed_port(), closed_port(), closed_port()];
     let addresses = ports.each_ref().map(|(_, address)| *address);
-    let (config, url) = (write_config(folder.path(), addresses), format!("http://{}", addresses[0]));
+    let config = write_config(folder.path(), addresses);
+    let url = format!("http://{}", addresses[0]);
     ended(&bazaar(&fake, &["orders", "--url", &url]).await, 3, "bazaar cluster start");
     ended(&bazaar(&fake, &["trade", "buy", "BoarCo", "1", "--url", &url]).await, 3, "bazaar cluster start");
     ended(&bazaar(&fake, &["ready", &url]).await, 3, "is not ready");

@@ -104,6 +104,7 @@ impl Fake {
 async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
     let routes = Router::new()
         .route("/readyz", get(|| async { "ready" }))
+        .route("/token", get(|| async { Json(json!({"data": {"name": null, "scopes": ["read", "trade"]}})) }))
         .route("/stocks", get(stocks))
         .route("/stocks/{name}", get(stock))
         .route("/orders", post(trade).get(orders))
@@ -111,6 +112,7 @@ async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
         .route("/orders/{number}", get(order))
         .route("/orders/by-key/{key}", get(order_by_key))
         .route("/health", get(health))
+        .route("/admin/audit", get(async || Json(json!({"data": []}))))
         .route("/admin/digest", get(digest))
         .route("/admin/inventory", get(inventory))
         .route("/admin/stocks", post(change_stock))
@@ -182,10 +184,12 @@ async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeB
     }
     stock.trade_volume += quantity;
     stock.version += 1;
-    let (stock_version, price) = (stock.version, stock.price);
+    let stock_version = stock.version;
+    let price = stock.price;
     let TradeBody { name, side, quantity, reference, .. } = body;
     let kept = IdempotencyKey::new(&key).unwrap();
-    let (transaction_number, time) = (None, None);
+    let transaction_number = None;
+    let time = Default::default();
     let order = OrderView {
         transaction_number,
         number,
@@ -239,8 +243,8 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
     if !is_replay && state.stocks.contains_key(&name) {
         return error(ErrorKind::AlreadyListed);
     }
-    let (price, quantity) =
-        (serde_json::from_value(body["price"].clone()).unwrap(), body["quantity"].as_u64().unwrap());
+    let price = serde_json::from_value(body["price"].clone()).unwrap();
+    let quantity = body["quantity"].as_u64().unwrap();
     state.stocks.insert(
         name,
         StockView {
@@ -300,10 +304,12 @@ async fn orders(State(state): Shared, Query(query): Query<HashMap<String, String
 
 async fn health(State(state): Shared) -> Json<Value> {
     let state = state.lock();
-    let (orders, cluster_id) = (state.orders.len(), &state.cluster_id);
+    let orders = state.orders.len();
+    let cluster_id = &state.cluster_id;
     Json(json!({"data": {
         "cluster_id": cluster_id, "id": 1, "role": "leader", "leader": 1, "term": 5, "ready": true, "quorum_ack_age_ms": 3,
         "last_log_index": orders, "committed": orders, "applied": orders, "orders": orders,
+        "cluster_version": 1, "program_version": 1, "damaged_copies": 0, "uptime_ms": 9000,
     }}))
 }
 
@@ -327,7 +333,8 @@ async fn inventory(State(state): Shared) -> Json<Value> {
 
 async fn log(State(state): Shared, Query(query): Query<HashMap<String, u64>>) -> Json<Value> {
     let state = state.lock();
-    let (after, limit) = (query["after"], query["limit"] as usize);
+    let after = query["after"];
+    let limit = query["limit"] as usize;
     let entry = |order: &OrderView| {
         let item = json!({"text": format!("{} {} {}", order.side, order.quantity, order.name), "key": order.key});
         json!({"index": order.number, "term": 5, "kind": "trades", "items": [item]})

@@ -52,8 +52,10 @@ async fn a_change_with_an_unknown_outcome_can_be_repeated_with_its_key() {
 
 #[tokio::test]
 async fn an_import_updates_the_price_but_not_the_quantity_of_a_stock_that_is_being_traded() {
-    let (fake, folder) = (Fake::start().await, tempfile::tempdir().unwrap());
-    let (config, path) = (cluster_of_one(&fake, folder.path()).await, folder.path().join("count.csv"));
+    let fake = Fake::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let config = cluster_of_one(&fake, folder.path()).await;
+    let path = folder.path().join("count.csv");
     fs::write(&path, "name,price,quantity\nBoarCo,,7\nGameStart,2,1000\n").unwrap();
     let output = bazaar(&fake, &["stocks", "import", path.to_str().unwrap(), "--update", "--config", &config]).await;
     let expected = "GameStart: price 15.99 -> 2.00\nupdated 1 stock (GameStart)\ncannot import BoarCo: ";

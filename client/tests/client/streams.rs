@@ -79,7 +79,7 @@ fn make_orders(fake: &Fake, count: u64) {
             price: Cents::new(1_599).unwrap(),
             stock_version: number + 1,
             transaction_number: None,
-            time: None,
+            time: Default::default(),
             reference: None,
             key: IdempotencyKey::new(&format!("k{number}")).unwrap(),
             account: None,
@@ -195,7 +195,8 @@ async fn an_interrupted_workload_still_verifies_its_orders() {
 #[tokio::test]
 async fn an_interrupted_measurement_prints_no_results_and_removes_its_stocks() {
     for [command, flag] in [["sweep", "--requests=10000000"], ["bench", "--warm-up-s=1000"]] {
-        let (fake, folder) = (Fake::start().await, tempfile::tempdir().unwrap());
+        let fake = Fake::start().await;
+        let folder = tempfile::tempdir().unwrap();
         let config = cluster_of_one(&fake, folder.path()).await;
         let running = Running::start(&fake, &[command, flag, "--config", &config]);
         until(|| fake.state().orders.len() > 5).await;
@@ -217,7 +218,8 @@ async fn a_change_that_is_interrupted_names_its_key() {
             let running = Running::start(&fake, &args);
             until(|| !fake.state().keys.is_empty()).await;
             let output = running.signal(signal).await;
-            let (report, key) = (serde_json::from_slice::<Value>(&output.stderr).unwrap(), fake.state().keys.remove(0));
+            let report = serde_json::from_slice::<Value>(&output.stderr).unwrap();
+            let key = fake.state().keys.remove(0);
             assert_eq!((output.status.code(), report["error"]["key"].as_str()), (Some(130), Some(key.as_str())));
             assert!(report["error"]["message"].as_str().unwrap().contains(&key), "{report}");
         }

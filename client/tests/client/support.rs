@@ -49,7 +49,9 @@ pub(crate) fn text(bytes: &[u8]) -> String {
 
 /// Writes the configuration of a cluster with one replica, where all addresses belong to the fake.
 pub(crate) async fn cluster_of_one(fake: &Fake, folder: &Path) -> String {
-    let (catalog, service, admin) = (fake.another().await, fake.another().await, fake.another().await);
+    let catalog = fake.another().await;
+    let service = fake.another().await;
+    let admin = fake.another().await;
     write_config(folder, [catalog, service, fake.another().await, admin])
 }
 

@@ -1,14 +1,12 @@
 //! The format of records on disk and between processes: a version byte, then postcard.
 //!
-//! Postcard stores neither the names of fields nor their number, so a type that gains a field has a new layout. See
-//! [`crate::records`] for such types. A new variant at the end of an enum changes no existing record.
+//! Postcard stores neither the names of fields nor their number, so a type that gains a field has a new layout. A new
+//! variant at the end of an enum changes no existing record.
 
 use serde::{Serialize, de::DeserializeOwned};
 
-/// The first byte of a record whose type has its first layout.
+/// The first byte of every record.
 pub const RECORD_VERSION: u8 = 1;
-/// Names the oldest cluster version with today's messages, so that older programs reject them instead of misreading them.
-pub const RECORD_MEDIA_TYPE: &str = "application/vnd.bazaar.record.v4";
 
 /// Callers must not replace a record that they cannot read with a default: they reject the message, or stop.
 #[derive(Debug, thiserror::Error)]
@@ -24,12 +22,8 @@ pub enum DecodeError {
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    encode_as(RECORD_VERSION, value)
-}
-
-pub(crate) fn encode_as<T: Serialize>(version: u8, value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
-    bytes.push(version);
+    bytes.push(RECORD_VERSION);
     postcard::to_extend(value, bytes).expect("all records can be serialized")
 }
 
@@ -41,7 +35,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     }
 }
 
-pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
+fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
     let (value, rest) = postcard::take_from_bytes(body)?;
     if rest.is_empty() { Ok(value) } else { Err(DecodeError::Trailing(rest.len())) }
 }

@@ -1,4 +1,4 @@
-//! Limits how much the holder of a lease can delay trades (R15 in `docs/leases.md`). Without I/O.
+//! Limits how much the holder of a lease can delay trades (R10 in `docs/leases.md`). Without I/O.
 //!
 //! The leader keeps a budget for the catalog, and the catalog one for each frontend. A budget only refuses leases, so a
 //! wrong decision costs speed and never correctness.
@@ -22,7 +22,7 @@ const NEAR: Duration = Duration::from_millis(5);
 #[derive(Debug, Clone, Copy)]
 pub struct Holder {
     /// Changes when the holder restarts.
-    pub incarnation: u128,
+    pub incarnation: u64,
     /// The shortest recent round trip to it.
     pub round_trip: Duration,
     /// What a step of a trade takes without this holder, such as a commit. Its delays are compared with that.
@@ -55,7 +55,7 @@ impl Debt {
 #[derive(Debug, Clone, Copy)]
 struct Suspension {
     /// The incarnation that caused it.
-    incarnation: u128,
+    incarnation: u64,
     /// Whether the holder owed little before, so that this may be a single failure.
     is_first: bool,
     since: MonotonicTime,

@@ -1,21 +1,103 @@
-//! Messages between the processes. They are sent as records (see [`crate::codec`]) in HTTP bodies, or
-//! over the connection that the holder of a lease opens at [`LINK_PATH`].
-//!
-//! `docs/leases.md` explains the numbered lease rules (R1, R2 and so on).
+//! The messages that processes exchange over links. `bazaar_service::link` explains the transport, and `docs/leases.md`
+//! the numbered lease rules (R1, R2 and so on). Replicas have further messages among themselves.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{marker::PhantomData, net::SocketAddr, time::Duration};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    api::ServiceAddress,
-    error::{ApiError, ErrorKind},
+    api::{Role, ServiceAddress},
+    error::{ApiError, CommitStatus, ErrorKind},
     inventory::{Stock, StockChange},
+    limits::{INTERNAL_BODY_BYTES_MAX, STOCK_NAME_BYTES_MAX},
+    operation::Operation,
     order::Decision,
+    query::{Query, QueryResult},
     values::{ReplicaId, StockName},
+    version::ClusterVersion,
 };
 
-/// The leader's response to a list of operations ([`OPERATIONS_PATH`]), after their entry is committed, applied and
+/// A kind of link. The implementing type is what the dialer says about itself in the handshake.
+pub trait Protocol: Serialize + DeserializeOwned {
+    /// Where the other process accepts such links.
+    const PATH: &str;
+    /// The largest frame from the process that has dialed.
+    const UP_BYTES_MAX: usize;
+    /// The messages from the process that has dialed.
+    type Up: Serialize + DeserializeOwned + Send + 'static;
+    /// The messages to it.
+    type Down: Serialize + DeserializeOwned + Send + 'static;
+}
+
+/// The field that makes a message a call. It names the caller that waits for a `T`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(bound = "")]
+pub struct ReplyTo<T>(pub u64, pub PhantomData<fn(T)>);
+
+/// An [`ApiError`] in a reply. It has only the fields that a replica sets for a whole call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    kind: ErrorKind,
+    message: String,
+    outcome: Option<CommitStatus>,
+}
+
+impl From<ApiError> for Refusal {
+    fn from(ApiError { kind, message, outcome, .. }: ApiError) -> Self {
+        Self { kind, message, outcome }
+    }
+}
+
+impl From<Refusal> for ApiError {
+    fn from(Refusal { kind, message, outcome }: Refusal) -> Self {
+        Self { outcome, ..Self::new(kind, message) }
+    }
+}
+
+/// Opens a link on which a frontend or the catalog uses a replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientHello {
+    /// Whether the replica sends its status: at once, whenever it changes, and after each health check.
+    pub wants_status: bool,
+}
+
+impl Protocol for ClientHello {
+    const PATH: &str = "/link";
+    const UP_BYTES_MAX: usize = INTERNAL_BODY_BYTES_MAX;
+    type Up = ToReplica;
+    type Down = StatusReport;
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ToReplica {
+    /// Asks for a [`StatusReport`]. A frontend names its public listener, under which `bazaar status` lists it.
+    CheckHealth {
+        frontend: Option<SocketAddr>,
+    },
+    Submit(Vec<Operation>, ReplyTo<Result<Submitted, Refusal>>),
+    Read(Vec<Query>, ReplyTo<Result<Vec<QueryResult>, Refusal>>),
+    /// The frontend reaches this replica but not the leader, so this replica should offer to take over.
+    Lead,
+    /// The frontend shuts down, so its silence will not be a fault.
+    Leave,
+}
+
+/// What frontends and the catalog need to know about a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatusReport {
+    pub role: Role,
+    /// The leader that the replica knows.
+    pub leader: Option<ReplicaId>,
+    pub term: u64,
+    /// Whether a leader accepts trades, or a follower keeps up with its leader.
+    pub ready: bool,
+    /// On the leader: the age of the newest message that a quorum has acknowledged.
+    pub quorum_ack_age_ms: Option<u64>,
+    pub cluster_version: ClusterVersion,
+    pub voters: Vec<ServiceAddress>,
+}
+
+/// The leader's response to a list of operations, after their entry is committed, applied and
 /// released.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submitted {
@@ -24,17 +106,10 @@ pub struct Submitted {
     pub decisions: Vec<Decision>,
 }
 
-impl From<Submitted> for Vec<Decision> {
-    fn from(submitted: Submitted) -> Self {
-        submitted.decisions
-    }
-}
-
 /// The stocks that the committed entries in `(previous, through]` have changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishBatch {
-    pub cluster_id: String,
-    /// The catalog applies the batch only if its copy is at exactly this log index (R13).
+    /// The catalog applies the batch only if its copy is at exactly this log index (R9).
     pub previous: u64,
     /// The log index of the copy after the batch.
     pub through: u64,
@@ -44,15 +119,14 @@ pub struct PublishBatch {
 
 impl PublishBatch {
     /// A batch that covers no entry. The leader sends it to learn the catalog's log position from the reply.
-    pub fn empty(cluster_id: &str) -> Self {
-        Self { cluster_id: cluster_id.to_owned(), previous: 0, through: 0, changes: Vec::new() }
+    pub fn empty() -> Self {
+        Self { previous: 0, through: 0, changes: Vec::new() }
     }
 }
 
-/// All stocks at one log index (R10).
+/// All stocks at one log index (R9).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InventorySnapshot {
-    pub cluster_id: String,
     /// The log index of the snapshot.
     pub index: u64,
     pub stocks: Vec<Stock>,
@@ -61,22 +135,27 @@ pub struct InventorySnapshot {
 /// The catalog's response to [`PublishBatch`] and [`InventorySnapshot`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishReply {
-    /// The incarnation of the catalog.
-    pub incarnation: u64,
     /// The log index of the catalog's copy, whether the request changed it or not. The next batch must start here.
     pub applied: u64,
-    /// The last log index visible to readers (R7).
+    /// The last log index visible to readers (R8).
     pub exposed: u64,
     /// The batch started at the right log index, but a change was invalid or did not continue the version in the copy.
-    /// The catalog applied nothing, and cannot get past that change without an [`InventorySnapshot`] (R13).
+    /// The catalog applied nothing, and cannot get past that change without an [`InventorySnapshot`] (R9).
     pub needs_inventory: bool,
 }
 
-/// The query with which the catalog connects to a replica.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+/// Opens the link on which the leader grants leases to the catalog, and publishes changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CatalogHello {
-    /// The incarnation of the catalog.
+    /// A random number that tells a restarted catalog from the earlier one.
     pub incarnation: u64,
+}
+
+impl Protocol for CatalogHello {
+    const PATH: &str = "/link/catalog";
+    const UP_BYTES_MAX: usize = 4 * 1024;
+    type Up = CatalogToReplica;
+    type Down = ReplicaToCatalog;
 }
 
 /// What the catalog sends over its connection to a replica.
@@ -97,7 +176,7 @@ pub enum ReplicaToCatalog {
         asked_at: Duration,
         grant: LeaseGrant,
     },
-    /// `commit_time` is what recent commits took. The catalog compares the delays of frontends with it (R15).
+    /// `commit_time` is what recent commits took. The catalog compares the delays of frontends with it (R10).
     Batch {
         batch: PublishBatch,
         commit_time: Duration,
@@ -141,140 +220,71 @@ pub struct RejoinReply {
 }
 
 /// The leader's grant (R1, R2).
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LeaseGrant {
-    /// The floor is a log index of this cluster.
-    pub cluster_id: String,
-    pub leader: ReplicaId,
-    pub term: u64,
-    pub duration_micros: u64,
-    /// The leader's commit index. The catalog may use the grant only after it has exposed this index.
+    /// Counted from when the catalog sent its request.
+    pub duration: Duration,
+    /// The catalog may use the lease only after it has exposed this log index.
     pub floor: u64,
-    /// Where the catalog can request its next lease.
-    pub voters: Vec<ServiceAddress>,
 }
 
-/// Requests or renews the lease of a session (R8).
+/// Opens the link to the catalog that a frontend's cache belongs to (R7).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SubscribeRequest {
-    /// The frontend's incarnation: a random number chosen at its start.
-    pub frontend: u128,
-    /// Later sessions have larger numbers.
-    pub session: u64,
-}
-
-/// The catalog's response to [`SubscribeRequest`]. The frontend's lease starts when it sends the request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct SubscribeReply {
-    /// The incarnation of the catalog.
+pub struct CacheHello {
+    /// A random number that tells a restarted frontend from the earlier one.
     pub incarnation: u64,
-    pub session: u64,
-    pub lease: FrontendLease,
+    /// The address of its public listener.
+    pub public: SocketAddr,
 }
 
-/// The catalog's decision about a [`SubscribeRequest`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum FrontendLease {
-    /// The frontend may use its cache for this long, counted from when it sent the request. At most one TTL.
-    Granted(Duration),
-    /// The frontend gets no new lease right now. An earlier one stays valid until it expires.
-    Refused,
+impl Protocol for CacheHello {
+    const PATH: &str = "/link";
+    // A name is stored with its length, and the rest of the frame is short.
+    const UP_BYTES_MAX: usize = PREFETCHES_MAX * (STOCK_NAME_BYTES_MAX + 1) + 2_048;
+    type Up = FrontendToCatalog;
+    type Down = CatalogToFrontend;
 }
 
-/// The frontend stops, so the catalog need not wait for its acks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UnsubscribeRequest {
-    /// The frontend's incarnation.
-    pub frontend: u128,
-    pub session: u64,
-}
-
-/// These stocks are about to change.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct InvalidationBatch {
-    /// The incarnation of the catalog.
-    pub incarnation: u64,
-    pub session: u64,
-    /// The number of the batch. The ack repeats it (R7).
-    pub batch: u64,
-    /// The log index of the change. From now on, the frontend must not cache older answers (R9).
-    pub index: u64,
-    pub stocks: InvalidatedStocks,
+pub enum FrontendToCatalog {
+    /// Sent at fixed intervals, also without a cache. A lease starts at `asked_at`, a time of the frontend's clock.
+    Renew { asked_at: Duration, wants_lease: bool },
+    /// The frontend has handled the oldest invalidation that it had not acknowledged. It wants the new values of at
+    /// most [`PREFETCHES_MAX`] of its stocks.
+    Acknowledge { prefetch: Vec<StockName> },
+    /// At most [`FETCHES_MAX`] lookups.
+    Fetch(Vec<Fetch>),
+    /// The frontend has emptied its cache and stops. The catalog closes the link.
+    Leave,
 }
 
-/// The stocks that a frontend must drop from its cache.
+/// The frontend must handle these in order (R7).
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum CatalogToFrontend {
+    /// The response to [`FrontendToCatalog::Renew`], with its `asked_at`. Without a new lease, an earlier one stays
+    /// valid until it expires.
+    Renewed {
+        asked_at: Duration,
+        lease: Option<Duration>,
+        serving: Serving,
+    },
+    Invalidate(InvalidatedStocks),
+    /// The response to [`FrontendToCatalog::Fetch`]: one reading for each lookup, in order.
+    Fetched(Vec<Reading<Option<Stock>>>),
+    /// The new values of invalidated stocks, including removed ones.
+    Prefetched(Vec<Stock>),
+}
+
+/// The stocks that a frontend must drop from its cache, because they are about to change.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum InvalidatedStocks {
     Named(Vec<StockName>),
-    /// The catalog replaces its whole inventory (R10).
+    /// The catalog replaces its whole inventory.
     All,
 }
 
-/// The frontend's response to [`InvalidationBatch`] (R7).
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct InvalidationAck {
-    /// The frontend's incarnation.
-    pub frontend: u128,
-    /// The catalog's incarnation, as in the batch.
-    pub incarnation: u64,
-    /// The frontend's current session. An ack for another session does not count.
-    pub session: u64,
-    pub batch: u64,
-}
-
-/// What a frontend sends over its connection to the catalog.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FrontendToCatalog {
-    /// The first message: the frontend's incarnation, and the address of its public listener.
-    Hello {
-        frontend: u128,
-        public: SocketAddr,
-    },
-    /// Sent at fixed intervals. `asked_at` is a time of the frontend's clock. Without a cache, there is no `request`.
-    Renew {
-        asked_at: Duration,
-        request: Option<SubscribeRequest>,
-        /// For the status: a list of stocks from the catalog has stalled recently.
-        lists_stall: bool,
-    },
-    Acknowledge(InvalidationAck),
-    /// At most [`FETCHES_MAX`] lookups. The catalog responds to these messages in order.
-    Fetch(Vec<Fetch>),
-    /// The last message. The catalog closes the connection.
-    Leave(UnsubscribeRequest),
-    /// At most [`PREFETCHES_MAX`] lookups for the cache, which the catalog reads once it has exposed `index`. It replaces
-    /// an earlier one that still waits. Needs cluster version 5.
-    Prefetch {
-        index: u64,
-        names: Vec<StockName>,
-    },
-}
-
-/// What the catalog sends over a frontend's connection.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum CatalogToFrontend {
-    /// The response to [`FrontendToCatalog::Renew`], with its `asked_at`.
-    Renewed {
-        asked_at: Duration,
-        reply: Option<SubscribeReply>,
-        serving: Serving,
-    },
-    Invalidate(InvalidationBatch),
-    /// The response to [`FrontendToCatalog::Fetch`]: one reading for each lookup, in order.
-    Fetched {
-        cluster_id: Option<String>,
-        readings: Vec<Reading<Option<Stock>>>,
-    },
-    /// The response to [`FrontendToCatalog::Prefetch`], with its `index`.
-    Prefetched {
-        index: u64,
-        cluster_id: Option<String>,
-        readings: Vec<Reading<Option<Stock>>>,
-    },
-}
-
 /// A lookup that a frontend's cache cannot serve.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Fetch {
     pub name: StockName,
     /// Whether the frontend wants to cache the response.
@@ -282,12 +292,12 @@ pub struct Fetch {
 }
 
 /// The result of a read at the catalog.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Reading<T> {
     pub value: T,
-    /// A log index at which the stock had this value: the exposed one, or for a cacheable value the applied one.
+    /// The exposed log index.
     pub index: u64,
-    /// Whether the frontend may cache the value: a single stock of which no change is pending.
+    /// Whether the frontend may cache the value: the catalog will invalidate it before it changes (R8).
     pub cacheable: bool,
     /// Whether the value is current.
     pub serving: Serving,
@@ -305,7 +315,7 @@ impl<T> Reading<T> {
 }
 
 /// Whether the catalog answers reads with current values, and if not, why.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Serving {
     Yes,
     /// Leases from before the start may still be valid (R6).
@@ -337,18 +347,8 @@ impl Serving {
 
 /// Most lookups in one [`FrontendToCatalog::Fetch`].
 pub const FETCHES_MAX: usize = 256;
-/// Most names in one [`FrontendToCatalog::Prefetch`]. So many of the longest fit into a frame from a frontend.
+/// Most names in one [`FrontendToCatalog::Acknowledge`].
 pub const PREFETCHES_MAX: usize = 960;
-
-/// Where the catalog connects to a replica, with a [`CatalogHello`], and a frontend to the catalog.
-pub const LINK_PATH: &str = "/link";
-/// Takes a list of [`crate::Operation`]s, and returns [`Submitted`].
-pub const OPERATIONS_PATH: &str = "/operations";
-/// Takes a list of [`crate::query::Query`]s, and returns a [`crate::query::QueryResult`] for each.
-pub const QUERIES_PATH: &str = "/queries";
-
-/// The query of a frontend's `GET /health`. It tells the leader that a frontend can reach it.
-pub const FROM_FRONTEND: &str = "from=frontend";
 
 /// Header names.
 pub mod headers {

@@ -11,7 +11,7 @@ use crate::{
     values::{Cents, Quantity, Side, StockName},
 };
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stock {
     pub name: StockName,
     /// The price per unit.
@@ -238,7 +238,8 @@ impl Balances {
 
     /// The rule for every buy, sell and hold.
     pub fn check(&self, line: &Line) -> Result<(), Rejection> {
-        let (stock, quantity) = (&self.stock, line.quantity.get());
+        let stock = &self.stock;
+        let quantity = line.quantity.get();
         self.check_listed()?;
         if self.position.is_none() && (stock.sellers == Sellers::Owners || stock.max_per_account.is_some()) {
             return Err(Rejection::AccountRequired);
@@ -304,6 +305,7 @@ impl Balances {
             Movement::Confirm => (0, -units, units),
             Movement::Release => (units, -units, 0),
         };
+        assert_eq!(market + held + owned, 0, "a movement neither makes nor destroys units");
         let stock = &mut self.stock;
         stock.quantity = stock.quantity.strict_add_signed(market);
         stock.held = stock.held.strict_add_signed(held);
@@ -313,6 +315,7 @@ impl Balances {
         if let Some(position) = &mut self.position {
             position.quantity = position.quantity.saturating_add(owned);
             position.held = position.held.strict_add_signed(held);
+            assert!(position.held <= stock.held, "the holds of an account are among those of the stock");
         }
         self
     }
@@ -335,8 +338,7 @@ pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) 
         None => Ok(Stock::new(listing.name, price, quantity)),
     };
     let changed = match listing.change {
-        ListingChange::List { price, quantity, max_quantity } => Stock { max_quantity, ..new(price, quantity)? },
-        ListingChange::ListWithRules { price, quantity, max_quantity, sellers, max_per_account } => {
+        ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => {
             Stock { max_quantity, sellers, max_per_account, ..new(price, quantity)? }
         }
         ListingChange::Reprice { price } => Stock { price, ..listed? },

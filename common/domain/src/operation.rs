@@ -1,11 +1,12 @@
 //! The operations in the Raft log, as clients requested them. `CONTRIBUTING.md` shows how to add one.
 
-use std::{fmt, io::Write, str::FromStr};
+use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
+    codec,
     error::ApiError,
     limits::{BASKET_LINES_MAX, HOLD_SECONDS_MAX},
     values::{
@@ -15,25 +16,22 @@ use crate::{
     version::{self, ClusterVersion},
 };
 
-/// Fits the longest fingerprinted message. Hashing one buffer is faster than hashing its parts.
-const FINGERPRINTED_BYTES_MAX: usize = 160;
-
 /// The content of one log entry.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
     /// The entry raises the cluster to this version, if it is not there yet.
     pub version: ClusterVersion,
     /// When the leader received the operations.
-    pub time: Option<Timestamp>,
-    /// Decided in order, each on its own. An entry without operations raises the version, or, if it has a time, ends
-    /// holds that have expired.
+    pub time: Timestamp,
+    /// Decided in order, each on its own. An entry without operations ends the holds that have expired.
     pub operations: Vec<Operation>,
 }
 
 impl Command {
-    /// A command of the newest version, without a time.
+    /// A command of the newest version, with the earliest time.
     pub fn new(operations: Vec<impl Into<Operation>>) -> Self {
-        Self { version: version::NEWEST, time: None, operations: operations.into_iter().map(Into::into).collect() }
+        let operations = operations.into_iter().map(Into::into).collect();
+        Self { version: version::NEWEST, time: Timestamp::from_millis(0), operations }
     }
 }
 
@@ -63,13 +61,13 @@ impl Operation {
     pub fn fingerprint(&self) -> u64 {
         match self {
             Self::Trade(trade) => trade.fingerprint(),
-            Self::Listing(listing) => listing.fingerprint(),
+            Self::Listing(Listing { key: _, name, change }) => fingerprint(1, &(name, change)),
             Self::Basket(NewBasket { key: _, lines, account, reference, hold_seconds }) => {
-                fingerprint(2, &[&hash(&(lines, account, reference, hold_seconds))])
+                fingerprint(2, &(lines, account, reference, hold_seconds))
             }
             // The frontend adds the other fields, and they can differ in a retry.
-            Self::Settle(Settlement { id, action, .. }) => fingerprint(3, &[&hash(&(id, action))]),
-            Self::Return(Return { number, quantity, .. }) => fingerprint(4, &[&hash(&(number, quantity))]),
+            Self::Settle(Settlement { id, action, .. }) => fingerprint(3, &(id, action)),
+            Self::Return(Return { number, quantity, .. }) => fingerprint(4, &(number, quantity)),
         }
     }
 
@@ -77,13 +75,7 @@ impl Operation {
     pub fn min_version(&self) -> ClusterVersion {
         // No wildcards: whoever adds a variant must choose its version.
         match self {
-            Self::Trade(Trade { name, account: None, .. }) => name.min_version(),
-            Self::Trade(_) | Self::Basket(_) | Self::Settle(_) | Self::Return(_) => 5,
-            Self::Listing(Listing { name, change, .. }) => match change {
-                ListingChange::List { .. } | ListingChange::Remove => name.min_version(),
-                ListingChange::Reprice { .. } | ListingChange::Restock { .. } => name.min_version(),
-                ListingChange::ListWithRules { .. } | ListingChange::Update(_) => 5,
-            },
+            Self::Trade(_) | Self::Listing(_) | Self::Basket(_) | Self::Settle(_) | Self::Return(_) => 1,
         }
     }
 
@@ -93,17 +85,6 @@ impl Operation {
         match self {
             Self::Trade(_) | Self::Basket(_) | Self::Settle(_) | Self::Return(_) => false,
             Self::Listing(_) => true,
-        }
-    }
-
-    /// Whether it names a version or a number that can mean something else after a restore (ADR 0016).
-    pub fn is_bound_to_cluster(&self) -> bool {
-        match self {
-            Self::Trade(trade) => trade.stock_version.is_some(),
-            Self::Listing(listing) => matches!(listing.change, ListingChange::Update(Update { version: Some(_), .. })),
-            Self::Return(_) => true,
-            // A restored cluster never uses a basket id again.
-            Self::Basket(_) | Self::Settle(_) => false,
         }
     }
 
@@ -133,16 +114,13 @@ impl fmt::Display for Operation {
         match self {
             Self::Trade(Trade { side, quantity, name, .. }) => write!(f, "{side} {quantity} {name}"),
             Self::Listing(Listing { name, change, .. }) => match change {
-                ListingChange::List { price, quantity, max_quantity } => {
+                ListingChange::List { price, quantity, max_quantity, .. } => {
                     let max = max_quantity.map(|max| format!(", at most {max}")).unwrap_or_default();
                     write!(f, "list {name}: {quantity} at {price}{max}")
                 }
                 ListingChange::Reprice { price } => write!(f, "reprice {name} to {price}"),
                 ListingChange::Restock { quantity } => write!(f, "restock {name} by {quantity}"),
                 ListingChange::Remove => write!(f, "remove {name}"),
-                ListingChange::ListWithRules { price, quantity, .. } => {
-                    write!(f, "list {name} with rules: {quantity} at {price}")
-                }
                 ListingChange::Update(update) => write!(f, "{} {name}{}", update.verb(), update.arguments()),
             },
             Self::Basket(NewBasket { lines, hold_seconds, .. }) => {
@@ -176,8 +154,7 @@ impl From<Listing> for Operation {
 
 /// A trade with its idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-// The derived form is for JSON. `records/layouts.rs` has the one for records.
-#[serde(deny_unknown_fields, remote = "Self")]
+#[serde(deny_unknown_fields)]
 // Generated clients use this name.
 #[schema(as = KeyedTradeBody)]
 pub struct Trade {
@@ -196,7 +173,6 @@ pub struct Trade {
     /// The client's own text for the order.
     pub reference: Option<Reference>,
     /// The account that buys or sells.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountId>,
 }
 
@@ -210,18 +186,10 @@ impl Trade {
         Line { name: self.name, side: self.side, quantity: self.quantity, limit_price: self.limit_price }
     }
 
-    /// Tells a retry from another trade with the same key: the first eight bytes of a BLAKE3 hash of the request.
+    /// See [`Operation::fingerprint`].
     pub fn fingerprint(&self) -> u64 {
-        let (name, side, quantity) = (self.name.as_bytes(), self.side.as_str().as_bytes(), self.quantity.get());
-        let options = (self.limit_price, self.stock_version, self.reference.as_ref());
-        if options == (None, None, None) && self.account.is_none() {
-            return fingerprint(0, &[name, side, &quantity.to_be_bytes()]);
-        }
-        let options = match &self.account {
-            None => hash(&options),
-            Some(account) => hash(&(options, account)),
-        };
-        fingerprint(0, &[name, side, &quantity.to_be_bytes(), &options])
+        let Self { key: _, name, side, quantity, limit_price, stock_version, reference, account } = self;
+        fingerprint(0, &(name, side, quantity, limit_price, stock_version, reference, account))
     }
 }
 
@@ -350,6 +318,8 @@ pub enum ListingChange {
         quantity: u64,
         /// Sells that exceed it are rejected.
         max_quantity: Option<u64>,
+        sellers: Sellers,
+        max_per_account: Option<u64>,
     },
     Reprice {
         price: Cents,
@@ -360,31 +330,13 @@ pub enum ListingChange {
     },
     /// Takes the remaining quantity off the market. The stock is not found until it is listed again.
     Remove,
-    /// Use [`Self::list`] to make one.
-    ListWithRules {
-        price: Cents,
-        quantity: u64,
-        max_quantity: Option<u64>,
-        sellers: Sellers,
-        max_per_account: Option<u64>,
-    },
     Update(Update),
 }
 
 impl ListingChange {
-    /// Without rules this is [`Self::List`], which works during an upgrade and keeps its fingerprint.
-    pub fn list(
-        price: Cents,
-        quantity: u64,
-        max_quantity: Option<u64>,
-        sellers: Sellers,
-        max_per_account: Option<u64>,
-    ) -> Self {
-        if sellers == Sellers::Anyone && max_per_account.is_none() {
-            Self::List { price, quantity, max_quantity }
-        } else {
-            Self::ListWithRules { price, quantity, max_quantity, sellers, max_per_account }
-        }
+    /// Lists a stock without limits or rules.
+    pub fn list(price: Cents, quantity: u64) -> Self {
+        Self::List { price, quantity, max_quantity: None, sellers: Sellers::Anyone, max_per_account: None }
     }
 }
 
@@ -435,21 +387,15 @@ fn flag(name: &str, value: Option<impl fmt::Display>) -> String {
 }
 
 impl Listing {
-    /// Like [`Trade::fingerprint`], with a different prefix.
-    pub fn fingerprint(&self) -> u64 {
-        let change = postcard::to_stdvec(&self.change).expect("a listing change can be serialized");
-        fingerprint(1, &[self.name.as_str().as_bytes(), &change])
-    }
-
     /// The command that makes this change.
     pub fn command_line(&self) -> String {
         let (verb, values, flags) = match self.change {
-            ListingChange::List { price, quantity, max_quantity } => {
-                ("add", None, format!(" --price {price} --quantity {quantity}") + &flag("max-quantity", max_quantity))
-            }
-            ListingChange::ListWithRules { price, quantity, max_quantity, sellers, max_per_account } => {
-                let limits = flag("max-quantity", max_quantity) + &flag("max-per-account", max_per_account);
-                ("add", None, format!(" --price {price} --quantity {quantity} --sellers {sellers}{limits}"))
+            ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => {
+                let flags = format!(" --price {price} --quantity {quantity}")
+                    + &flag("sellers", Some(sellers).filter(|sellers| *sellers != Sellers::Anyone))
+                    + &flag("max-quantity", max_quantity)
+                    + &flag("max-per-account", max_per_account);
+                ("add", None, flags)
             }
             ListingChange::Reprice { price } => ("reprice", Some(format!(" {price}")), String::new()),
             ListingChange::Restock { quantity } => ("restock", Some(format!(" {quantity}")), String::new()),
@@ -468,21 +414,8 @@ impl Listing {
     }
 }
 
-fn hash(fields: &impl Serialize) -> [u8; 32] {
-    blake3::hash(&postcard::to_stdvec(fields).expect("a request can be serialized")).into()
-}
-
-/// `kind` differs between operations. With eight bytes for the length of each, the parts must fit
-/// [`FINGERPRINTED_BYTES_MAX`]; hash longer ones first.
-fn fingerprint(kind: u8, parts: &[&[u8]]) -> u64 {
-    let mut message = [0; FINGERPRINTED_BYTES_MAX];
-    let mut rest = &mut message[..];
-    let mut put = |bytes: &[u8]| rest.write_all(bytes).expect("the longest message fits");
-    put(&[kind]);
-    for part in parts {
-        put(&(part.len() as u64).to_be_bytes());
-        put(part);
-    }
-    let length = FINGERPRINTED_BYTES_MAX - rest.len();
-    u64::from_be_bytes(blake3::hash(&message[..length]).as_bytes()[..8].try_into().expect("a hash has 32 bytes"))
+/// The first eight bytes of a BLAKE3 hash. `kind` differs between operations.
+fn fingerprint(kind: u8, fields: &impl Serialize) -> u64 {
+    let hash = blake3::hash(&codec::encode(&(kind, fields)));
+    u64::from_be_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }

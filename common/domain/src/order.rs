@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// An accepted trade. Orders are never changed or deleted.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// 1, 2, 3, … without gaps.
     pub number: u64,
@@ -23,8 +23,8 @@ pub struct Order {
     /// The stock's version after this order.
     pub stock_version: u64,
     pub log_index: u64,
-    /// When the leader received the trade. Cluster version 1 did not store it.
-    pub time: Option<Timestamp>,
+    /// When the leader received the trade.
+    pub time: Timestamp,
     /// The client's own text.
     pub reference: Option<Reference>,
     pub account: Option<AccountId>,
@@ -72,7 +72,7 @@ pub enum Decision {
     /// The key was used before for a different request.
     KeyReused,
     /// The key is new, and the trade or return became an order. Price and time save the frontend a read of that order.
-    Ordered { number: u64, stock_version: u64, price: Cents, time: Option<Timestamp> },
+    Ordered { number: u64, stock_version: u64, price: Cents, time: Timestamp },
     /// The key is new, and this is the basket afterwards.
     Basket(Box<Basket>),
 }

@@ -43,8 +43,8 @@ pub struct StocksFrom {
     pub limit: usize,
 }
 
-/// Up to `limit` orders with numbers between `after` and `before`, both exclusive. The output is `None` while the leader
-/// builds its index, which takes a while after an upgrade.
+/// Up to `limit` orders with numbers between `after` and `before`, both exclusive. The output is `None` while the
+/// leader's index is far behind its orders.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindOrders {
     pub name: Option<StockName>,
@@ -177,10 +177,10 @@ impl Query {
 
     /// The cluster version from which every leader can decode this query.
     pub fn min_version(&self) -> ClusterVersion {
+        // No wildcards: whoever adds a variant must choose its version.
         match self {
-            Self::Find(_) | Self::Basket(_) | Self::Holds(_) | Self::Positions(_) | Self::Changed(_) => 5,
-            Self::Stocks(StocksFrom { from: Bound::Included(name) | Bound::Excluded(name), .. }) => name.min_version(),
-            Self::Order(_) | Self::Outcome(_) | Self::Orders(_) | Self::Newest(_) | Self::Stocks(_) => 4,
+            Self::Order(_) | Self::Outcome(_) | Self::Orders(_) | Self::Newest(_) | Self::Stocks(_) => 1,
+            Self::Find(_) | Self::Basket(_) | Self::Holds(_) | Self::Positions(_) | Self::Changed(_) => 1,
         }
     }
 }

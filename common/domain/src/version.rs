@@ -1,24 +1,19 @@
 //! The cluster version, which lets replicas be upgraded one at a time (ADR 0012).
 //!
 //! Every log entry names a version, and the highest one applied so far is the version of the cluster. It decides which
-//! operations the leader accepts, by which rules they are applied, and in which layout the results are stored. So all
-//! replicas change their behaviour at the same log entry, whichever program each of them runs.
+//! operations the leader accepts, and by which rules they are applied. So all replicas
+//! change their behaviour at the same log entry, whichever program each of them runs.
 //!
 //! | version | what it added |
 //! |---|---|
-//! | 1 | trades and listing changes |
-//! | 2 | time, limit price, required version and reference; removal of stocks |
-//! | 3 | a full trade volume rejects no trade |
-//! | 4 | [`crate::Operation`]; apply normalizes keys; new layouts of orders and stocks |
-//! | 5 | baskets, holds, returns, accounts; rules and updates of stocks; longer names; prefetches |
+//! | 1 | everything in the first release |
 
 pub type ClusterVersion = u8;
 
+/// Every cluster has at least this version.
+pub const FIRST: ClusterVersion = 1;
 /// The newest version that this program can apply.
-pub const NEWEST: ClusterVersion = 5;
-/// The oldest version that this program writes to the log. It reads the data of all versions, but does not talk to
-/// programs that lack this one.
-pub const OLDEST: ClusterVersion = 4;
+pub const NEWEST: ClusterVersion = 1;
 
 /// The version to which a cluster can be raised, if any. `members` has the newest version of each member's program, or
 /// `None` for a member that does not respond. Such a member may still run an old program, which a newer entry would stop.

@@ -27,7 +27,7 @@ pub use crate::{
     security::{args::SecurityArgs, auth::Auth, tls::Tls},
     server::{
         error::ApiFailure,
-        extract::{Json, JsonResponse, Payload, Postcard, Query},
+        extract::{Json, JsonResponse, Payload, Query},
         middleware::HttpService,
         routes::Routes,
         serve::{HttpLimits, serve},

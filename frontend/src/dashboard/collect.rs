@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    sync::Arc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -67,12 +66,8 @@ pub(crate) struct Collector {
     frontends_url: String,
     clock: Clock,
     caller: Caller,
-    /// The addresses in the configuration.
-    configured: BTreeMap<ReplicaId, ReplicaAddresses>,
     addresses: BTreeMap<ReplicaId, ReplicaAddresses>,
     last_known: BTreeMap<ReplicaId, LastKnown>,
-    /// The cluster that `addresses` and `last_known` belong to.
-    cluster: Option<Arc<str>>,
     meter: Meter,
 }
 
@@ -89,17 +84,14 @@ impl Collector {
             admin: admin.to_string(),
         };
         let addresses = config.replicas.iter().map(|replica| (replica.id, address(&replica.service, &replica.admin)));
-        let configured: BTreeMap<_, _> = addresses.collect();
         Self {
             gateway,
             catalog,
             frontends_url: caller.url(&config.catalog.service, "/frontends"),
             clock,
             caller,
-            addresses: configured.clone(),
-            configured,
+            addresses: addresses.collect(),
             last_known: BTreeMap::new(),
-            cluster: None,
             meter: Meter::default(),
         }
     }
@@ -113,18 +105,7 @@ impl Collector {
         self.meter.reset();
     }
 
-    /// Forgets everything when the cluster was restored or replaced, because its log indexes start again.
-    fn check_cluster(&mut self) {
-        let cluster = self.gateway.cluster();
-        if self.cluster.is_some() && self.cluster != cluster {
-            self.last_known.clear();
-            self.addresses.clone_from(&self.configured);
-        }
-        self.cluster = cluster;
-    }
-
     pub(crate) async fn collect(&mut self) -> View {
-        self.check_cluster();
         let healths = join_all(self.addresses.iter().map(|(id, address)| self.health(*id, address)));
         let at_catalog = self.get::<Vec<FrontendStatus>>(&self.frontends_url, HEALTH_TIMEOUT);
         let (healths, catalog, frontend, at_catalog) =
@@ -151,7 +132,7 @@ impl Collector {
             at_unix_ms,
             condition: assessed(&reports),
             steady: assessed(&steady),
-            route: self.gateway.status().leader,
+            route: self.gateway.route(),
             traffic: self.meter.read(at_unix_ms, Counters::parse(&metrics_handle().render())),
             replicas,
             catalog_problem: catalog,
@@ -226,7 +207,7 @@ impl Collector {
 
     /// Extends a timeout for the distance between the hosts.
     fn with_travel(&self, limit: Duration) -> Duration {
-        limit + self.gateway.status().travel_time
+        limit + self.gateway.travel_time()
     }
 
     async fn get<T>(&self, url: &str, limit: Duration) -> Result<T, String>
@@ -255,9 +236,10 @@ impl Collector {
 
     /// The gateway's outages, in wall clock time.
     fn outages(&self) -> Vec<ObservedOutage> {
-        let (now, now_ms) = (self.clock.now(), unix_ms());
+        let now = self.clock.now();
+        let now_ms = unix_ms();
         let wall = |moment: MonotonicTime| now_ms - now.since(moment).as_secs_f64() * 1_000.0;
-        self.gateway.status().outages.iter().map(|outage| observed(outage, wall)).collect()
+        self.gateway.outages().iter().map(|outage| observed(outage, wall)).collect()
     }
 }
 
@@ -358,7 +340,10 @@ mod tests {
         let leading = |id, term, held| {
             let mut replica = replica(id);
             let health = replica.health.as_mut().unwrap();
-            (health.role, health.ready, health.term, health.orders) = (Role::Leader, true, term, held);
+            health.role = Role::Leader;
+            health.ready = true;
+            health.term = term;
+            health.orders = held;
             replica
         };
         let replicas = [leading(1, 7, 90), leading(2, 8, 100)];

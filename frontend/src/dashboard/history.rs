@@ -134,7 +134,8 @@ fn is_during(outage: &ObservedOutage, elected: UnixMs) -> bool {
 /// The number is certain because order numbers have no gaps. `None` while the replicas do not agree on all orders that were
 /// answered before the failover.
 fn lost(newest: u64, orders: Orders) -> Option<u64> {
-    let (held, agreed) = (orders.held?, orders.agreed?);
+    let held = orders.held?;
+    let agreed = orders.agreed?;
     if held < newest {
         // The new leader has fewer orders than were acknowledged, which Raft must never allow.
         Some(newest - held)

@@ -114,7 +114,8 @@ impl Meter {
         let seconds = (at_ms - last_at) / 1_000.0;
         let rate = |before: f64, after: f64| if seconds > 0.0 { (after - before).max(0.0) / seconds } else { 0.0 };
         let stats = |request: &str, per_second: f64| {
-            let (before, after) = (last.buckets(request), counters.buckets(request));
+            let before = last.buckets(request);
+            let after = counters.buckets(request);
             let [p50_ms, p99_ms] = [0.5, 0.99].map(|share| quantile_ms(&before, &after, share));
             RequestStats { per_second, p50_ms, p99_ms }
         };
@@ -122,7 +123,8 @@ impl Meter {
             stats("trade", rate(last.get(&metrics::GATEWAY_SENT_TRADES), counters.get(&metrics::GATEWAY_SENT_TRADES)));
         let lookups = stats("lookup", rate(last.lookups(), counters.lookups()));
         if seconds > 0.0 {
-            let (trades, lookups) = (trades.per_second, lookups.per_second);
+            let trades = trades.per_second;
+            let lookups = lookups.per_second;
             self.samples.push(Sample { at_ms, trades, lookups });
             self.samples.retain(|sample| at_ms - sample.at_ms <= CHART_SECONDS * 1_000.0);
         }

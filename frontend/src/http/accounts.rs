@@ -8,7 +8,7 @@ use axum::{
     response::Response,
 };
 use bazaar_domain::{
-    AccountId, ErrorKind, StockName,
+    AccountId, StockName,
     api::{
         Data,
         baskets::{AccountPage, AccountView, PositionView},
@@ -46,7 +46,7 @@ pub(super) struct PositionsQuery {
     get, path = "/accounts/{id}", tag = "accounts",
     params(("id" = inline(AccountId), Path, description = "The account, percent-encoded."), PositionsQuery),
     responses((status = 200, description = "The account.", body = AccountPage)),
-    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Upgrading]))),
+    extensions(("x-errors" = json!([LEADER_ERRORS]))),
 )]
 pub(super) async fn account(
     State(app): State<Arc<App>>,
@@ -55,7 +55,8 @@ pub(super) async fn account(
     Query(query): Query<PositionsQuery>,
 ) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.account);
-    let (id, limit) = (AccountId::new(&path_text(path)?)?, page_limit(query.limit)?);
+    let id = AccountId::new(&path_text(path)?)?;
+    let limit = page_limit(query.limit)?;
     sender.choose_account(Some(id.clone()))?;
     let memory = app.pages.reserve(limit * LINE_BYTES).await?;
     let page = app.gateway.query(PositionsOf { account: id.clone(), after: query.after, limit }).await?;

@@ -132,9 +132,8 @@ async fn settle(app: &App, path: IdPath, request: Request, action: Settle) -> Re
 /// Responds with the basket or its rejection, and holds `memory` until that is sent. Fails if the result is unknown.
 async fn execute(app: &App, head: &TradeHead, operation: Operation, memory: Share) -> Result<Response, ApiFailure> {
     let is_new = matches!(operation, Operation::Basket(_));
-    let decision =
-        app.gateway.execute(vec![operation], None).await?.pop().expect("there is one decision for each operation");
-    let (is_replay, cluster) = (decision.is_replay(), app.gateway.cluster());
+    let decision = app.gateway.execute(vec![operation]).await?.pop().expect("there is one decision for each operation");
+    let is_replay = decision.is_replay();
     app.streams.wake();
     let result: Result<Basket, ApiError> = match (decision.outcome(), decision) {
         (_, Decision::Basket(basket)) => Ok(*basket),
@@ -155,7 +154,7 @@ async fn execute(app: &App, head: &TradeHead, operation: Operation, memory: Shar
             ApiFailure(error).into_response().map(|_| body.into())
         }
     };
-    Ok(head.add_result_headers(response, is_replay, cluster.as_deref()))
+    Ok(head.add_result_headers(response, is_replay, app.gateway.cluster().as_deref()))
 }
 
 /// Read a basket
@@ -163,13 +162,13 @@ async fn execute(app: &App, head: &TradeHead, operation: Operation, memory: Shar
     get, path = "/baskets/{id}", operation_id = "basket", tag = "baskets",
     params(("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
     responses((status = 200, description = "The basket.", body = Data<BasketView>, headers(("X-Cluster-Id")))),
-    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Upgrading, ErrorKind::BasketNotFound]))),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::BasketNotFound]))),
 )]
 pub(super) async fn one(State(app): State<Arc<App>>, sender: Sender, path: IdPath) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.basket_read);
     let id = parse_number("basket id", &path_text(path)?)?;
     let memory = app.pages.reserve(BASKET_BYTES_MAX).await?;
-    let mut reader = Reader::of_any_cluster(&app, &sender);
+    let reader = Reader::of_any_cluster(&app, &sender);
     let data = BasketView::seen_by(reader.basket(id).await?, sender.scope());
     Ok(reader.add_cluster_header(large_json(memory, &Data { data })))
 }
@@ -195,7 +194,7 @@ pub(super) struct HoldsQuery {
     get, path = "/baskets", tag = "baskets",
     params(HoldsQuery),
     responses((status = 200, description = "The held baskets.", body = BasketPage)),
-    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Upgrading]))),
+    extensions(("x-errors" = json!([LEADER_ERRORS]))),
 )]
 pub(super) async fn holds(
     State(app): State<Arc<App>>,
@@ -203,7 +202,8 @@ pub(super) async fn holds(
     Query(query): Query<HoldsQuery>,
 ) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.basket_read);
-    let (account, limit) = (sender.choose_account(query.account)?, page_limit(query.limit)?);
+    let account = sender.choose_account(query.account)?;
+    let limit = page_limit(query.limit)?;
     let memory = app.pages.reserve(limit * ORDER_BYTES + 2 * BASKET_BYTES_MAX).await?;
     let page = app.gateway.query(OpenHolds { account, after: query.after.unwrap_or(0), limit }).await?;
     let next_after = if page.more { page.items.last().map(|basket| basket.id) } else { None };

@@ -61,8 +61,7 @@ pub(crate) async fn flat_stock(
             let body = serde_json::to_vec(&flat).expect("a stock can be serialized");
             Ok(stock_response(&found, headers, body))
         }
-        // During an upgrade, the name may not be valid yet.
-        Err(error) if matches!(error.kind, ErrorKind::StockNotFound | ErrorKind::Upgrading) => {
+        Err(error) if error.kind == ErrorKind::StockNotFound => {
             let mut response = flat_not_found();
             mark_if_stale(&mut response, consistency == Consistency::Stale);
             Ok(response)
@@ -198,7 +197,7 @@ struct LegacyOrder {
 }
 
 /// `GET /orders?order_no=7`
-pub(crate) async fn flat_order(mut reader: Reader<'_>, number: &str) -> Result<Response, ApiFailure> {
+pub(crate) async fn flat_order(reader: Reader<'_>, number: &str) -> Result<Response, ApiFailure> {
     let order = reader.order(number).await?;
     let order = LegacyOrder {
         order_no: order.number,

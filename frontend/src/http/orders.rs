@@ -54,32 +54,32 @@ pub(super) async fn serve_order(
     sender: &Sender,
     headers: &HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    let mut reader = Reader::new(app, sender, headers)?;
+    let reader = Reader::new(app, sender, headers)?;
     let order = reader.order(number).await?;
     Ok(reader.add_cluster_header(json(StatusCode::OK, &Data { data: OrderView::seen_by(&order, sender.scope()) })))
 }
 
-/// Reads the orders of one cluster: the one that the client has named, or else the first one that responds. An order
-/// or a basket that the sender may not see is not found.
+/// Reads for one client. An order or a basket that the sender may not see is not found.
 pub(super) struct Reader<'a> {
     app: &'a App,
     sender: &'a Sender,
-    cluster: Option<Arc<str>>,
+    /// The cluster that the client expects.
+    named: Option<Arc<str>>,
 }
 
 impl<'a> Reader<'a> {
     pub(super) fn new(app: &'a App, sender: &'a Sender, headers: &HeaderMap) -> Result<Self, ApiFailure> {
-        Ok(Self { app, sender, cluster: named_cluster(headers)? })
+        Ok(Self { app, sender, named: named_cluster(headers)? })
     }
 
     /// For keys and basket ids, which keep their meaning after a restore.
     pub(super) fn of_any_cluster(app: &'a App, sender: &'a Sender) -> Self {
-        Self { app, sender, cluster: None }
+        Self { app, sender, named: None }
     }
 
     /// # Errors
     /// `invalid_request`, `order_not_found`, `wrong_cluster`, or the error of the request to the leader.
-    pub(super) async fn order(&mut self, number: &str) -> Result<Order, ApiFailure> {
+    pub(super) async fn order(&self, number: &str) -> Result<Order, ApiFailure> {
         let _timer = Timer::start(&self.app.timings.order);
         let order = self.read(OrderByNumber(parse_number("order number", number)?)).await?;
         let visible = order.filter(|order| self.sender.sees(order.account.as_ref()));
@@ -88,28 +88,28 @@ impl<'a> Reader<'a> {
 
     /// # Errors
     /// `basket_not_found`, or the error of the request to the leader.
-    pub(super) async fn basket(&mut self, id: u64) -> Result<Basket, ApiFailure> {
+    pub(super) async fn basket(&self, id: u64) -> Result<Basket, ApiFailure> {
         let visible = self.read(BasketById(id)).await?.filter(|basket| self.sender.sees(basket.account.as_ref()));
         visible.ok_or_else(|| ApiFailure::new(ErrorKind::BasketNotFound, "basket not found"))
     }
 
-    async fn read<Q: TypedQuery>(&mut self, query: Q) -> Result<Q::Output, ApiFailure> {
-        let (cluster, result) = self.app.gateway.query_with_cluster(query).await?;
-        if let (Some(named), Some(current)) = (&self.cluster, &cluster)
-            && named != current
+    async fn read<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output, ApiFailure> {
+        let result = self.app.gateway.query(query).await?;
+        if let Some(named) = &self.named
+            && let Some(current) = self.app.gateway.cluster()
+            && *named != current
         {
             let message = format!(
                 "the order number belongs to cluster {named}, but this is cluster {current}; read its orders from the start"
             );
             return Err(ApiFailure::new(ErrorKind::WrongCluster, message));
         }
-        self.cluster = cluster;
         Ok(result)
     }
 
     /// Names the cluster in a response.
     pub(super) fn add_cluster_header(&self, response: Response) -> Response {
-        add_cluster_header(response, self.cluster.as_deref())
+        add_cluster_header(response, self.app.gateway.cluster().as_deref())
     }
 }
 
@@ -179,7 +179,7 @@ pub(super) struct PageQuery {
         status = 200, description = "The orders.", body = OrderPage, headers(("X-Log-Index"), ("X-Cluster-Id")),
         example = json!({"data": [order_example()], "next_after": null}),
     )),
-    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Upgrading, ErrorKind::WrongCluster]))),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::WrongCluster]))),
 )]
 pub(super) async fn page(
     State(app): State<Arc<App>>,
@@ -187,7 +187,7 @@ pub(super) async fn page(
     Query(query): Query<PageQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    let mut reader = Reader::new(&app, &sender, &headers)?;
+    let reader = Reader::new(&app, &sender, &headers)?;
     if let Some(number) = query.order_no {
         return legacy::flat_order(reader, &number).await;
     }
@@ -201,7 +201,7 @@ pub(super) async fn page(
         limit: page_limit(query.limit)?,
     };
     let memory = app.pages.reserve(wanted.limit * ORDER_BYTES).await?;
-    let FoundOrders { orders, next, log_index } = find(&mut reader, &wanted).await?;
+    let FoundOrders { orders, next, log_index } = find(&reader, &wanted).await?;
     let visible = orders.iter().filter(|order| sender.sees(order.account.as_ref()));
     let data = visible.map(|order| OrderView::seen_by(order, sender.scope())).collect();
     let (next_after, next_before) = if wanted.newest_first { (None, next) } else { (next, None) };
@@ -210,24 +210,21 @@ pub(super) async fn page(
     Ok(reader.add_cluster_header(response))
 }
 
-async fn find(reader: &mut Reader<'_>, wanted: &FindOrders) -> Result<FoundOrders, ApiFailure> {
+async fn find(reader: &Reader<'_>, wanted: &FindOrders) -> Result<FoundOrders, ApiFailure> {
     let is_filtered = wanted.name.is_some() || wanted.account.is_some();
-    if is_filtered || wanted.newest_first {
-        match reader.read(wanted.clone()).await {
-            Ok(Some(found)) => return Ok(found),
-            // The leader is still building its index.
-            Ok(None) => {}
-            // Cluster version 4 has no index, but its clients already read pages by stock.
-            Err(failure) if failure.0.kind == ErrorKind::Upgrading && wanted.account.is_none() => {}
-            Err(failure) => return Err(failure),
-        }
+    // Without a result, the leader's index is far behind.
+    if (is_filtered || wanted.newest_first)
+        && let Some(found) = reader.read(wanted.clone()).await?
+    {
+        return Ok(found);
     }
     scan(reader, wanted, if is_filtered { PAGE_ORDERS_MAX } else { wanted.limit }).await
 }
 
 /// Makes a page without the index, from the next `count` orders.
-async fn scan(reader: &mut Reader<'_>, wanted: &FindOrders, count: usize) -> Result<FoundOrders, ApiFailure> {
-    let (mut after, last) = (wanted.after, wanted.before.saturating_sub(1));
+async fn scan(reader: &Reader<'_>, wanted: &FindOrders, count: usize) -> Result<FoundOrders, ApiFailure> {
+    let mut after = wanted.after;
+    let last = wanted.before.saturating_sub(1);
     if wanted.newest_first {
         let newest = reader.read(NewestOrder).await?.map_or(0, |order| order.number);
         after = after.max(last.min(newest).saturating_sub(count as u64));
@@ -289,7 +286,7 @@ struct Listing {
         body = inline(KeyResponse), headers(("X-Cluster-Id")),
         example = json!({"data": order_example()}),
     )),
-    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Upgrading, ErrorKind::KeyNotFound]))),
+    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::KeyNotFound]))),
 )]
 pub(super) async fn by_key(
     State(app): State<Arc<App>>,
@@ -299,7 +296,7 @@ pub(super) async fn by_key(
     let _timer = Timer::start(&app.timings.order_by_key);
     let key = IdempotencyKey::new(&path_text(path)?)?.scoped(sender.scope());
     // A key means the same trade in every cluster, so this is how a client finds its orders after a restore.
-    let mut reader = Reader::of_any_cluster(&app, &sender);
+    let reader = Reader::of_any_cluster(&app, &sender);
     let not_found = || ApiFailure::new(ErrorKind::KeyNotFound, "key not found");
     let (stored, order) = reader.read(OutcomeByKey(key.clone())).await?.ok_or_else(not_found)?;
     let is_basket = matches!(stored.outcome, Outcome::Basket { .. } | Outcome::BasketRejected(_));

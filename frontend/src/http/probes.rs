@@ -12,6 +12,7 @@ use bazaar_domain::{
     ErrorKind, ReplicaId,
     api::{Data, LeaderView},
     config::ClusterConfig,
+    query::StocksFrom,
 };
 use bazaar_service::{
     ApiFailure, Caller, Query, RequestId,
@@ -26,8 +27,7 @@ use crate::lookup::fallback;
 
 /// How long a frontend that was ready looks for the leader before it says that it is not. A busy leader can miss a health
 /// check, and balancers would then drop all frontends at once. Shorter than their usual timeout of a second.
-const LEADER_PATIENCE: Duration = Duration::from_millis(700);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+const LEADER_PATIENCE: Duration = Duration::from_millis(500);
 /// Enough for a new connection, which takes three round trips.
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -112,7 +112,6 @@ pub(crate) async fn readyz(
         if !app.was_ready.load(Ordering::Relaxed) || started.elapsed() >= LEADER_PATIENCE {
             return Err(error.into());
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
     }
     if !app.was_ready.load(Ordering::Relaxed) {
         check_lookups(&app, &id).await?;
@@ -139,9 +138,10 @@ async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
         Ok(()) => return Ok(()),
         Err(error) => error,
     };
-    // A catalog that is slow, or of another version than the leader, can be without a lease for a long time.
+    let first = StocksFrom { from: Bound::Unbounded, limit: 1 };
+    // A catalog that is slow can be without a lease for a long time.
     if error.kind == ErrorKind::NoLeader
-        && fallback::read(&app.gateway, Bound::Unbounded, 1).await.is_ok_and(|(stocks, ..)| !stocks.is_empty())
+        && fallback::read(&app.gateway, first).await.is_ok_and(|page| !page.items.is_empty())
     {
         return Ok(());
     }

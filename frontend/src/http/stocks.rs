@@ -67,7 +67,7 @@ impl ConsistencyQuery {
             headers(("ETag"), ("X-Cache"), ("X-Consistency"), ("X-Cluster-Id")),
         ),
     ),
-    extensions(("x-errors" = json!([LOOKUP_ERRORS, ErrorKind::Upgrading, ErrorKind::StockNotFound]))),
+    extensions(("x-errors" = json!([LOOKUP_ERRORS, ErrorKind::StockNotFound]))),
 )]
 pub(super) async fn one(
     State(app): State<Arc<App>>,
@@ -157,7 +157,7 @@ pub(super) struct ListQuery {
         headers(("X-Consistency"), ("X-Log-Index"), ("X-Cluster-Id")),
         example = json!({"data": [stock_example()]}),
     )),
-    extensions(("x-errors" = json!([LOOKUP_ERRORS, ErrorKind::Upgrading]))),
+    extensions(("x-errors" = json!([LOOKUP_ERRORS]))),
 )]
 pub(super) async fn list(
     State(app): State<Arc<App>>,

@@ -171,7 +171,7 @@ pub(crate) async fn trade_once(
             account: body.account,
             basket: None,
             returns: None,
-            key: head.key.normalized().unwrap_or_else(|| head.key.clone()),
+            key: head.key.normalized(),
         }),
         // Outcomes are stored without the price and the time.
         (Ok(receipt), _) => read_order(app, head, receipt.transaction_number).await,
@@ -326,7 +326,8 @@ pub(super) async fn return_order(
 ) -> Response {
     let _timer = Timer::start(&app.timings.order_return);
     with_head(request, async |head, request| {
-        let (number, named) = (parse_number("order number", &path_text(path)?)?, named_cluster(request.headers())?);
+        let number = parse_number("order number", &path_text(path)?)?;
+        let named = named_cluster(request.headers())?;
         let ReturnBody { quantity } = read_optional(request).await?;
         let request = Return { key: head.scoped_key(), number, quantity, actor: head.actor() };
         let decided = versions::execute_return(&app.gateway, request, named).await?;

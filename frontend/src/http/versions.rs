@@ -11,7 +11,7 @@ use bazaar_domain::{
     },
     operation::Return,
     order::Decision,
-    query::{NewestOrder, OutcomeByKey},
+    query::OutcomeByKey,
 };
 use futures::future::try_join_all;
 
@@ -51,46 +51,21 @@ impl Decided {
 /// Executes trades. `named` is the cluster from which the client has the versions that they require.
 ///
 /// # Errors
-/// As [`Gateway::execute`], except `wrong_cluster`.
+/// As [`Gateway::execute`].
 pub(super) async fn execute(
     gateway: &Gateway,
-    trades: Vec<Trade>,
-    mut named: Option<Arc<str>>,
+    mut trades: Vec<Trade>,
+    named: Option<Arc<str>>,
 ) -> Result<Decided, ApiError> {
-    if trades.iter().all(|trade| trade.stock_version.is_none()) {
-        return submit(gateway, trades, None).await;
-    }
-    let mut was_sent = false;
-    // Each further round needs another change of the cluster.
-    loop {
-        match execute_once(gateway, trades.clone(), &mut named).await {
-            // The cluster was replaced while the trades waited, so their versions must be judged again. The old cluster may
-            // have executed them, so no later error may claim that they had no effect.
-            Err(error) if error.kind == ErrorKind::WrongCluster => was_sent = true,
-            result => return result.map_err(|error| error.undecided(was_sent)),
+    let requires_version = trades.iter().any(|trade| trade.stock_version.is_some());
+    if requires_version && !is_own(named.as_deref(), Some(&gateway.find_cluster().await?)) {
+        for chunk in trades.chunks_mut(KEY_READS_MAX) {
+            try_join_all(chunk.iter_mut().map(|trade| void_version(gateway, trade))).await?;
         }
     }
-}
-
-async fn execute_once(
-    gateway: &Gateway,
-    mut trades: Vec<Trade>,
-    named: &mut Option<Arc<str>>,
-) -> Result<Decided, ApiError> {
-    let mut current = gateway.cluster();
-    if current.is_none() || !is_own(named.as_deref(), current.as_deref()) {
-        // The client can know of a new cluster before the gateway does. A read makes the gateway find it.
-        (current, _) = gateway.query_with_cluster(NewestOrder).await?;
-    }
-    if is_own(named.as_deref(), current.as_deref()) {
-        // If the cluster changes while the trades wait, even versions that named no cluster are those of the old one.
-        named.clone_from(&current);
-        return submit(gateway, trades, current).await;
-    }
-    for chunk in trades.chunks_mut(KEY_READS_MAX) {
-        try_join_all(chunk.iter_mut().map(|trade| void_version(gateway, trade))).await?;
-    }
-    submit(gateway, trades, current).await
+    let voided = (0..trades.len()).filter(|position| trades[*position].stock_version == Some(NO_VERSION)).collect();
+    let decisions = gateway.execute(trades.into_iter().map(Operation::Trade).collect()).await?;
+    Ok(Decided { decisions, cluster: gateway.cluster(), voided })
 }
 
 /// Makes the leader reject a trade that requires a version of another cluster, and store that under its key. But a trade
@@ -105,12 +80,6 @@ async fn void_version(gateway: &Gateway, trade: &mut Trade) -> Result<(), ApiErr
     Ok(())
 }
 
-async fn submit(gateway: &Gateway, trades: Vec<Trade>, checked: Option<Arc<str>>) -> Result<Decided, ApiError> {
-    let voided = (0..trades.len()).filter(|position| trades[*position].stock_version == Some(NO_VERSION)).collect();
-    let decisions = gateway.execute(trades.into_iter().map(Operation::Trade).collect(), checked).await?;
-    Ok(Decided { decisions, cluster: gateway.cluster(), voided })
-}
-
 /// Executes a return. `named` is the cluster of its order number; as for a read, none means the current one.
 ///
 /// # Errors
@@ -120,17 +89,14 @@ pub(super) async fn execute_return(
     request: Return,
     named: Option<Arc<str>>,
 ) -> Result<Decided, ApiError> {
-    let mut current = gateway.cluster();
-    if current.is_none() || (named.is_some() && named != current) {
-        // The read also makes the gateway find a cluster that the client already knows. If the backup contains the key,
-        // the request goes on: the leader only repeats the first result.
-        let stored;
-        (current, stored) = gateway.query_with_cluster(OutcomeByKey(request.key.clone())).await?;
-        if named.is_some() && named != current && stored.is_none() {
-            let message = "the order number belongs to another cluster; find the order in this one by its key";
-            return Err(ApiError::new(ErrorKind::WrongCluster, message));
-        }
+    // If the backup contains the key, the request goes on: the leader only repeats the first result.
+    if let Some(named) = named
+        && named != gateway.find_cluster().await?
+        && gateway.query(OutcomeByKey(request.key.clone())).await?.is_none()
+    {
+        let message = "the order number belongs to another cluster; find the order in this one by its key";
+        return Err(ApiError::new(ErrorKind::WrongCluster, message));
     }
-    let decisions = gateway.execute(vec![Operation::Return(request)], current).await?;
+    let decisions = gateway.execute(vec![Operation::Return(request)]).await?;
     Ok(Decided { decisions, cluster: gateway.cluster(), voided: Vec::new() })
 }

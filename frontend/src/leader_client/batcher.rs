@@ -13,14 +13,15 @@ use bazaar_domain::{
 };
 use bazaar_service::CallError;
 
-use super::{outages::TradeCounts, state::Effect};
+use super::{
+    outages::TradeCounts,
+    state::{Effect, Route},
+};
 
 /// Concurrent calls to the leader, per queue.
 pub const CONCURRENT_CALLS_MAX: usize = 2;
-/// Calls of this total size can fill a narrow link for longer than a health check may take.
-const BULK_SIZE_MIN: usize = 256;
-/// Timeout of a call to the leader, in addition to the time that distance and size explain.
-pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause after a failed call, unless another leader is found meanwhile.
+pub const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Identifies a client's request.
 pub type WorkId = u64;
@@ -94,17 +95,9 @@ pub enum Input<I: Item> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output<I: Item> {
     /// Call a leader with the items of the requests `works`. The driver must report [`Input::CallDone`].
-    Call { call: CallId, replica: ReplicaId, items: Vec<I>, timeout: Duration, works: Vec<WorkId> },
+    Call { call: CallId, replica: ReplicaId, items: Vec<I>, works: Vec<WorkId> },
     /// Respond to a client, with one response for each of its items.
     Respond { id: WorkId, result: Result<Vec<I::Response>, ApiError> },
-}
-
-/// A call whose requests wait again.
-#[derive(Debug)]
-pub struct FailedCall {
-    pub call: CallId,
-    pub replica: ReplicaId,
-    pub error: CallError,
 }
 
 /// A client's request that has no response yet.
@@ -121,8 +114,7 @@ struct PendingRequest<I> {
 /// A call to the leader that is in flight.
 #[derive(Debug)]
 struct Call<I> {
-    replica: ReplicaId,
-    sent: MonotonicTime,
+    route: Route,
     requests: Vec<PendingRequest<I>>,
     /// The number of requests, from the first one, that have already failed at their deadline.
     expired: usize,
@@ -136,54 +128,47 @@ pub struct Batcher<I> {
     counts: TradeCounts,
     /// How long a request is retried.
     timeout: Duration,
+    /// No calls are sent before this time.
+    resume_at: MonotonicTime,
 }
 
 impl<I: Item> Batcher<I> {
     pub fn new(timeout: Duration) -> Self {
-        Self { waiting: VecDeque::new(), calls: BTreeMap::new(), counts: TradeCounts::default(), timeout }
+        Self {
+            waiting: VecDeque::new(),
+            calls: BTreeMap::new(),
+            counts: TradeCounts::default(),
+            timeout,
+            resume_at: MonotonicTime::ZERO,
+        }
     }
 
-    /// Returns how a call has ended, if the input ends one.
-    pub fn step(
-        &mut self,
-        input: Input<I>,
-        now: MonotonicTime,
-        effects: &mut Vec<Effect>,
-    ) -> Option<Result<(), FailedCall>> {
+    pub fn step(&mut self, input: Input<I>, now: MonotonicTime, effects: &mut Vec<Effect>) {
         match input {
             Input::Arrived(requests) => {
                 let deadline = now.plus(self.timeout);
                 for (id, items) in requests {
                     self.waiting.push_back(PendingRequest { id, items, deadline, maybe_applied: false });
                 }
-                None
             }
             Input::CallDone { call: id, result } => {
                 // If the call was given up earlier, its requests were already queued again.
-                let call = self.calls.remove(&id)?;
+                let Some(call) = self.calls.remove(&id) else { return };
                 let items: usize = call.requests.iter().map(|request| request.items.len()).sum();
                 let error = match result {
-                    Ok(responses) if responses.len() == items => {
-                        self.respond(&call, responses, effects);
-                        return Some(Ok(()));
-                    }
+                    Ok(responses) if responses.len() == items => return self.respond(&call, responses, effects),
                     Ok(responses) => CallError::Broken(format!("{} responses for {items} items", responses.len())),
                     Err(error) => error,
                 };
-                let replica = call.replica;
                 self.requeue(call, may_have_been_applied(&error));
-                Some(Err(FailedCall { call: id, replica, error }))
+                self.resume_at = now.plus(RETRY_PAUSE);
             }
         }
     }
 
-    pub fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
-    }
-
-    pub fn can_send(&self) -> bool {
+    fn can_send(&self) -> bool {
         let has_room = self.calls.len() < CONCURRENT_CALLS_MAX && self.is_batch_large_enough();
-        self.is_waiting() && (self.calls.is_empty() || has_room)
+        !self.waiting.is_empty() && (self.calls.is_empty() || has_room)
     }
 
     /// Whether the next call would be as large as every running one. A log entry costs the replicas as much as dozens of
@@ -192,8 +177,21 @@ impl<I: Item> Batcher<I> {
         self.calls.values().all(|call| self.waiting.len() >= call.requests.len() - call.expired)
     }
 
-    /// Sends as many waiting requests as fit into one call. `travel` is the time that it may spend on the network.
-    pub fn send(&mut self, call: CallId, replica: ReplicaId, travel: Duration, now: MonotonicTime) -> Effect {
+    /// Sends waiting requests to the leader, if there is room for another call.
+    pub fn send(&mut self, route: Route, last_call: &mut CallId, now: MonotonicTime, effects: &mut Vec<Effect>) {
+        while now >= self.resume_at && self.can_send() {
+            *last_call += 1;
+            effects.push(self.start_call(*last_call, route));
+        }
+    }
+
+    /// When [`Self::send`] has something to do without any further input.
+    pub fn next_send(&self) -> Option<MonotonicTime> {
+        self.can_send().then_some(self.resume_at)
+    }
+
+    /// Puts as many waiting requests as fit into one call.
+    fn start_call(&mut self, call: CallId, route: Route) -> Effect {
         let mut requests: Vec<PendingRequest<I>> = Vec::new();
         let mut size = 0;
         while let Some(request) = self.waiting.front() {
@@ -205,22 +203,9 @@ impl<I: Item> Batcher<I> {
             requests.extend(self.waiting.pop_front());
         }
         let items = requests.iter().flat_map(|request| &request.items).cloned().collect();
-        let last_deadline = requests.last().map_or(now, |request| request.deadline);
-        let timeout = (CALL_TIMEOUT + travel).min(last_deadline.since(now));
         let works = requests.iter().map(|request| request.id).collect();
-        self.calls.insert(call, Call { replica, sent: now, requests, expired: 0 });
-        I::effect(Output::Call { call, replica, items, timeout, works })
-    }
-
-    /// When the oldest unanswered call was sent.
-    pub fn oldest_call(&self) -> Option<MonotonicTime> {
-        self.calls.values().map(|call| call.sent).min()
-    }
-
-    /// Whether clients wait for so much data that it can delay other messages.
-    pub fn has_bulk_in_flight(&self) -> bool {
-        let open = self.calls.values().flat_map(|call| &call.requests[call.expired..]);
-        open.flat_map(|request| &request.items).map(I::size).sum::<usize>() >= BULK_SIZE_MIN
+        self.calls.insert(call, Call { route, requests, expired: 0 });
+        I::effect(Output::Call { call, replica: route.replica, items, works })
     }
 
     pub fn has(&self, call: CallId) -> bool {
@@ -251,9 +236,11 @@ impl<I: Item> Batcher<I> {
         self.waiting.make_contiguous().sort_by_key(|request| request.id);
     }
 
-    /// Gives up all calls except those to `leader`, so that their requests are sent again without waiting for a timeout.
-    pub fn abandon_calls_except(&mut self, leader: Option<ReplicaId>) {
-        let others: Vec<_> = self.calls.extract_if(.., |_, call| Some(call.replica) != leader).collect();
+    /// A leader was found. Gives up the calls to other leaders or terms, because a leader that hangs or is cut off never
+    /// answers them.
+    pub fn follow(&mut self, route: Route) {
+        self.resume_at = MonotonicTime::ZERO;
+        let others: Vec<_> = self.calls.extract_if(.., |_, call| call.route != route).collect();
         for (_, call) in others {
             self.requeue(call, true);
         }
@@ -300,19 +287,6 @@ impl Batcher<Operation> {
     pub fn waiting_since(&self) -> Option<MonotonicTime> {
         Some(MonotonicTime::from_origin(self.next_deadline()?.since_origin().saturating_sub(self.timeout)))
     }
-
-    /// Called when another cluster has replaced this one, so that order numbers and versions repeat. Trades that require a
-    /// version fail, because it can stand for another price now. All other requests go to the new cluster.
-    pub fn change_cluster(&mut self, effects: &mut Vec<Effect>) {
-        self.counts.newest_order = 0;
-        self.waiting.retain(|request| {
-            let is_bound = request.items.iter().any(Operation::is_bound_to_cluster);
-            if is_bound {
-                effects.push(Effect::Operations(Output::Respond { id: request.id, result: Err(cluster_changed()) }));
-            }
-            !is_bound
-        });
-    }
 }
 
 /// False only if the call did not reach the leader, or the leader rejected it before the log.
@@ -322,12 +296,6 @@ fn may_have_been_applied(error: &CallError) -> bool {
         CallError::Api(ApiError { outcome, .. }) => *outcome != Some(CommitStatus::NotApplied),
         CallError::Timeout | CallError::Broken(_) => true,
     }
-}
-
-/// The outcome is unknown, because the backup from which the new cluster was made can contain the trade.
-pub(super) fn cluster_changed() -> ApiError {
-    ApiError::new(ErrorKind::WrongCluster, "the cluster was replaced while the trade waited")
-        .with_outcome(CommitStatus::Unknown)
 }
 
 fn outcome_unknown() -> ApiError {

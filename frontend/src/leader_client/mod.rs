@@ -1,11 +1,10 @@
 //! The gateway, the frontend's client of the leader. It forwards operations and queries.
 //!
-//! [`state`] is the state machine that decides what to send. `task` runs it and does the I/O. HTTP
-//! handlers use the handle [`Gateway`]. A submitted trade is executed even if its client disconnects.
+//! `Replicas` checks the health of the replicas and finds the leader. [`state`] is the state machine that decides what
+//! to send. `task` runs it and does the I/O. HTTP handlers use the handle [`Gateway`]. A submitted trade is executed even
+//! if its client disconnects.
 
 pub mod batcher;
-mod contact;
-pub mod discovery;
 pub mod outages;
 pub mod state;
 mod task;
@@ -23,7 +22,8 @@ use bazaar_domain::{
     version::{self, ClusterVersion},
 };
 use bazaar_service::{
-    Caller, Clock,
+    Clock,
+    link::replicas::Replicas,
     server::fair::{Pool, Share},
 };
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use self::{contact::Contact, outages::Outage};
+use self::outages::Outage;
 use crate::{
     leader_client::{
         batcher::Item,
@@ -41,84 +41,83 @@ use crate::{
     metrics,
 };
 
-/// The driver's state for other tasks.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct GatewayStatus {
-    /// The replica to which trades are sent.
-    pub(crate) leader: Option<ReplicaId>,
-    /// The cluster of the current or the last leader.
-    cluster: Option<Arc<str>>,
-    /// As the current or the last leader has reported it. Every health check renews it.
-    cluster_version: Option<ClusterVersion>,
-    /// What to add to a timeout for the distance between the hosts.
-    pub(crate) travel_time: Duration,
-    /// Oldest first.
-    pub(crate) outages: Vec<Outage>,
-}
+/// A new connection with TLS takes three round trips, and its request may cause three more.
+const TRAVEL_ROUND_TRIPS: u32 = 6;
+/// How long [`Gateway::leader`] waits if none is known. That covers a usual failover.
+const LEADER_PATIENCE: Duration = Duration::from_millis(200);
 
-type SharedStatus = Arc<Mutex<GatewayStatus>>;
+/// The last changes of the leader, oldest first.
+type SharedOutages = Arc<Mutex<Vec<Outage>>>;
 
-/// Handle to the gateway; cheap to clone. The driver's task ends when the last handle is dropped.
+/// Handle to the gateway; cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     inboxes: Inboxes,
+    replicas: Arc<Replicas>,
     /// One place for each trade that can wait, and for each order that a read can return.
     places: Pool,
-    status: SharedStatus,
+    outages: SharedOutages,
 }
 
 impl Gateway {
-    /// The caller must run the returned [`Contact`].
-    pub(crate) fn start(config: &ClusterConfig, caller: Caller, clock: Clock) -> (Self, Contact, JoinHandle<()>) {
+    /// The caller must run `replicas`, and abort the returned task at its end.
+    pub(crate) fn start(config: &ClusterConfig, replicas: Arc<Replicas>, clock: Clock) -> (Self, JoinHandle<()>) {
         let places = Pool::new(config.frontend.queued_trades_max.max(1));
-        let status = SharedStatus::default();
-        let (inboxes, contact, task) = task::Driver::new(config, caller, clock, Arc::clone(&status)).spawn();
-        (Self { inboxes, places, status }, contact, task)
+        let outages = SharedOutages::default();
+        let deadline = Duration::from_millis(config.frontend.trade_deadline_ms);
+        let (inboxes, work) = task::Driver::new(deadline, Arc::clone(&replicas), clock, Arc::clone(&outages)).start();
+        (Self { inboxes, replicas, places, outages }, tokio::spawn(work))
     }
 
-    pub(crate) fn status(&self) -> GatewayStatus {
-        self.status.lock().clone()
+    /// The last changes of the leader, oldest first.
+    pub(crate) fn outages(&self) -> Vec<Outage> {
+        self.outages.lock().clone()
     }
 
-    /// The cluster of the current or the last leader; `None` until a leader was found.
+    /// The replica to which trades are sent.
+    pub(crate) fn route(&self) -> Option<ReplicaId> {
+        self.replicas.directory().leader().map(|(id, _)| id)
+    }
+
+    /// What to add to the timeout of an HTTP request for the distance between the hosts.
+    pub(crate) fn travel_time(&self) -> Duration {
+        self.replicas.longest_round_trip() * TRAVEL_ROUND_TRIPS
+    }
+
+    /// The cluster of this frontend. It is known once a leader was found, so always after a response, and never changes.
     pub(crate) fn cluster(&self) -> Option<Arc<str>> {
-        self.status.lock().cluster.clone()
+        self.replicas.cluster()
     }
 
-    /// Executes each operation at most once, and returns one decision for each, in order. Retries until the deadline. `checked`
-    /// is the [`Self::cluster`] to which required versions and order numbers belong. The caller must pass the value that
-    /// it has compared them with, because the cluster can change at any moment.
+    /// Like [`Self::cluster`], but waits for a leader if necessary.
     ///
     /// # Errors
-    /// `overloaded`, `no_leader`, `no_quorum` or `upgrading` if this attempt had no effect; `outcome_unknown`; or
-    /// `wrong_cluster` if a trade requires a version and the cluster has changed.
-    pub(crate) async fn execute(
-        &self,
-        operations: Vec<Operation>,
-        checked: Option<Arc<str>>,
-    ) -> Result<Vec<Decision>, ApiError> {
-        self.require_version(operations.iter().map(Operation::min_version).max().unwrap_or_default()).await?;
-        self.submit(&self.inboxes.operations, operations, checked).await
-    }
-
-    /// Whether the current or the last leader has reported a cluster version below this one.
-    pub(crate) fn is_before(&self, version: ClusterVersion) -> bool {
-        self.status.lock().cluster_version.is_some_and(|current| current < version)
-    }
-
-    /// Whether the cluster is known to have this version. Until a leader was found, this and [`Self::is_before`] are false.
-    pub(crate) fn has_reached(&self, version: ClusterVersion) -> bool {
-        self.status.lock().cluster_version >= Some(version)
-    }
-
-    /// The leader could only reject the whole call, with the requests of other clients in it.
-    async fn require_version(&self, needed: ClusterVersion) -> Result<(), ApiError> {
-        if needed > version::OLDEST && self.cluster().is_none() {
-            // This frontend has just started, and does not know the version yet. A read waits for a leader, as a trade does.
-            self.submit(&self.inboxes.queries, vec![NewestOrder.into()], None).await?;
+    /// As [`Self::query`].
+    pub(crate) async fn find_cluster(&self) -> Result<Arc<str>, ApiError> {
+        if self.cluster().is_none() {
+            self.query(NewestOrder).await?;
         }
-        let version = self.status.lock().cluster_version.unwrap_or(version::OLDEST);
-        if needed > version { Err(ApiError::upgrading()) } else { Ok(()) }
+        Ok(self.cluster().expect("a leader has responded"))
+    }
+
+    /// Executes each operation at most once, and returns one decision for each, in order. Retries until the deadline.
+    ///
+    /// # Errors
+    /// `overloaded`, `no_leader`, `no_quorum` or `upgrading` if this attempt had no effect; or `outcome_unknown`.
+    pub(crate) async fn execute(&self, operations: Vec<Operation>) -> Result<Vec<Decision>, ApiError> {
+        self.require_version(operations.iter().map(Operation::min_version).max().unwrap_or_default()).await?;
+        self.submit(&self.inboxes.operations, operations).await
+    }
+
+    /// A leader with an older program cannot decode a newer request. It would close the link, with the requests of other
+    /// clients on it.
+    async fn require_version(&self, needed: ClusterVersion) -> Result<(), ApiError> {
+        if needed > version::FIRST && self.route().is_none() {
+            // A read waits for a leader, as a trade does.
+            self.submit(&self.inboxes.queries, vec![NewestOrder.into()]).await?;
+        }
+        let current = self.replicas.directory().leader().map(|(_, report)| report.cluster_version);
+        if current.unwrap_or(version::FIRST) >= needed { Ok(()) } else { Err(ApiError::upgrading()) }
     }
 
     /// The output is current: the leader reads after this call has begun.
@@ -128,34 +127,27 @@ impl Gateway {
     pub(crate) async fn query<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output, ApiError> {
         let sent = query.clone().into();
         self.require_version(sent.min_version()).await.map_err(|error| ApiError { outcome: None, ..error })?;
-        query.decode_output(&self.submit(&self.inboxes.queries, vec![sent], None).await?[0])
+        query.decode_output(&self.submit(&self.inboxes.queries, vec![sent]).await?[0])
     }
 
-    /// Like [`Self::query`], and also returns the cluster that has responded.
-    pub(crate) async fn query_with_cluster<Q: TypedQuery>(
-        &self,
-        query: Q,
-    ) -> Result<(Option<Arc<str>>, Q::Output), ApiError> {
-        loop {
-            let before = self.cluster();
-            let output = self.query(query.clone()).await?;
-            let cluster = self.cluster();
-            // The cluster is unknown until the gateway finds a leader.
-            if before.is_none() || before == cluster {
-                return Ok((cluster, output));
-            }
-        }
-    }
-
-    /// The current leader. If it is unknown, waits for the end of the search.
+    /// The current leader.
     ///
     /// # Errors
     /// `no_leader` or `no_quorum`.
     pub(crate) async fn leader(&self) -> Result<LeaderView, ApiError> {
-        // This takes no place, so that `/readyz` succeeds while the queue is full.
-        let (reply, response) = oneshot::channel();
-        self.inboxes.leader.send(reply).map_err(|_| stopping())?;
-        response.await.map_err(|_| stopping())?
+        let mut changes = self.replicas.watch();
+        let found = async { changes.wait_for(|directory| directory.leader().is_some()).await.is_ok() };
+        let _ = tokio::time::timeout(LEADER_PATIENCE, found).await;
+        let directory = self.replicas.directory();
+        let (leader, report) = directory.leader().ok_or_else(|| directory.why_no_leader())?;
+        Ok(LeaderView {
+            leader,
+            address: directory.address(leader).unwrap_or_default().to_owned(),
+            term: report.term,
+            ready: true,
+            quorum_ack_age_ms: report.quorum_ack_age_ms,
+            cluster_id: directory.cluster().map(ToString::to_string),
+        })
     }
 
     pub(crate) fn update_gauges(&self) {
@@ -164,9 +156,9 @@ impl Gateway {
     }
 
     async fn take_places(&self, items: &[impl Item]) -> Result<Share, ApiError> {
-        if items.len() <= self.places.size()
-            && let Some(places) = self.places.take(items.iter().map(Item::size).sum()).await
-        {
+        let fits = items.len() <= self.places.size();
+        let places = if fits { self.places.take(items.iter().map(Item::size).sum()).await } else { None };
+        if let Some(places) = places {
             return Ok(places);
         }
         metrics::GATEWAY_OVERLOADED.counter().increment(1);
@@ -178,11 +170,10 @@ impl Gateway {
         &self,
         inbox: &mpsc::UnboundedSender<Submission<I>>,
         items: Vec<I>,
-        cluster: Option<Arc<str>>,
     ) -> Result<Vec<I::Response>, ApiError> {
         let places = self.take_places(&items).await?;
         let (reply, response) = oneshot::channel();
-        inbox.send((items, PendingResponse::new(reply, places, cluster))).map_err(|_| stopping())?;
+        inbox.send((items, PendingResponse::new(reply, places))).map_err(|_| stopping())?;
         match response.await {
             Ok(result) => result,
             Err(_) if I::IS_WRITE => {

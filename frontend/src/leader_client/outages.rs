@@ -88,12 +88,6 @@ impl Outages {
         self.newest.iter()
     }
 
-    /// Called when another cluster has replaced this one.
-    pub fn clear(&mut self) {
-        self.newest.clear();
-        self.counts.newest_order = 0;
-    }
-
     /// Handles the state after an event. `waiting_since` returns the arrival of the oldest unanswered trade. Returns
     /// whether anything changed.
     pub fn observe(
@@ -121,7 +115,8 @@ impl Outages {
         if signal == Signal::Answer {
             self.last_answer = Some(now);
         }
-        (self.leader, self.counts) = (leader, counts);
+        self.leader = leader;
+        self.counts = counts;
         is_change || is_updated
     }
 
@@ -157,7 +152,8 @@ fn update(
         outage.waited_from = waiting_since();
     }
     if outage.found.is_none() && leader.is_some() {
-        (outage.successor, outage.found) = (leader, Some(now));
+        outage.successor = leader;
+        outage.found = Some(now);
     }
     if signal == Signal::Answer {
         match outage.found {

@@ -2,74 +2,81 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
+    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use ::metrics::{Counter, Histogram};
 use bazaar_domain::{
-    ApiError, MonotonicTime, Operation, ReplicaId,
-    api::{Data, Health, LeaderView, Role},
-    config::ClusterConfig,
-    internal::{FROM_FRONTEND, OPERATIONS_PATH, QUERIES_PATH, Submitted},
+    ApiError, Operation, ReplicaId,
+    internal::{ClientHello, Refusal, ReplyTo, Submitted, ToReplica},
     query::{Query, QueryResult},
 };
 use bazaar_service::{
-    CallError, Caller, Clock, RequestContext,
+    CallError, Clock, RequestContext,
+    link::{Dialer, LinkSender, directory::Directory, replicas::Replicas},
     server::fair::Share,
     telemetry::{request_log, traces::Span},
 };
-use serde::{Serialize, de::DeserializeOwned};
-use tokio::{
-    sync::{mpsc, oneshot, watch},
-    task::{JoinHandle, JoinSet},
-};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    SharedStatus,
-    contact::Contact,
+    SharedOutages,
+    batcher::{Input, Item, Output, WorkId},
     outages::{Outages, Signal},
+    state::{Effect, Event, Machine, Route},
 };
-use crate::{
-    leader_client::{
-        batcher::{Input, Item, Output, WorkId, cluster_changed},
-        state::{Effect, Event, Machine, Settings},
-    },
-    metrics,
-};
+use crate::metrics;
 
 /// Maximum number of requests that one step of the state machine accepts.
 const ARRIVALS_PER_STEP_MAX: usize = 1_024;
-/// Timeout of a request to a follower to take over.
-const ASK_TO_LEAD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest sleep when the state machine needs no tick.
 const IDLE_SLEEP: Duration = Duration::from_secs(1);
 
+type QueryLinks = Arc<Mutex<BTreeMap<ReplicaId, LinkSender<ToReplica>>>>;
 type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
 pub(super) type Submission<I> = (Vec<I>, PendingResponse<I>);
 
-/// The queues of the driver. They are bounded by the gateway's places, and `leader` by the number of connections.
+/// The queues of the driver. They are bounded by the gateway's places.
 #[derive(Clone)]
 pub(super) struct Inboxes {
     pub(super) operations: mpsc::UnboundedSender<Submission<Operation>>,
     pub(super) queries: mpsc::UnboundedSender<Submission<Query>>,
-    pub(super) leader: mpsc::UnboundedSender<Reply<LeaderView>>,
 }
 
 /// What the driver needs to know to send one kind of item.
-trait Lane: Item<Response: Send> + Serialize + Send + Sync + 'static {
-    const PATH: &str;
+trait Lane: Item<Response: Send> + Send + 'static {
     const EVENT: fn(Input<Self>) -> Event;
-    /// The body of the leader's response.
-    type Body: DeserializeOwned + Send + Into<Vec<Self::Response>>;
+    type Reply: DeserializeOwned + Send;
+
+    fn message(items: Vec<Self>, to: ReplyTo<Result<Self::Reply, Refusal>>) -> ToReplica;
+
+    fn responses(reply: Self::Reply) -> Vec<Self::Response>;
+
+    fn link(driver: &Driver, replica: ReplicaId) -> Option<LinkSender<ToReplica>>;
 
     fn pending(driver: &mut Driver) -> &mut HashMap<WorkId, PendingResponse<Self>>;
 }
 
 impl Lane for Operation {
-    const PATH: &str = OPERATIONS_PATH;
     const EVENT: fn(Input<Self>) -> Event = Event::Operations;
-    type Body = Submitted;
+    type Reply = Submitted;
+
+    fn message(items: Vec<Self>, to: ReplyTo<Result<Submitted, Refusal>>) -> ToReplica {
+        ToReplica::Submit(items, to)
+    }
+
+    fn responses(reply: Submitted) -> Vec<Self::Response> {
+        reply.decisions
+    }
+
+    fn link(driver: &Driver, replica: ReplicaId) -> Option<LinkSender<ToReplica>> {
+        driver.replicas.link(replica)
+    }
 
     fn pending(driver: &mut Driver) -> &mut HashMap<WorkId, PendingResponse<Self>> {
         &mut driver.pending_operations
@@ -77,20 +84,40 @@ impl Lane for Operation {
 }
 
 impl Lane for Query {
-    const PATH: &str = QUERIES_PATH;
     const EVENT: fn(Input<Self>) -> Event = Event::Queries;
-    type Body = Vec<QueryResult>;
+    type Reply = Vec<QueryResult>;
+
+    fn message(items: Vec<Self>, to: ReplyTo<Result<Vec<QueryResult>, Refusal>>) -> ToReplica {
+        ToReplica::Read(items, to)
+    }
+
+    fn responses(reply: Vec<QueryResult>) -> Vec<QueryResult> {
+        reply
+    }
+
+    fn link(driver: &Driver, replica: ReplicaId) -> Option<LinkSender<ToReplica>> {
+        driver.query_links.lock().get(&replica).filter(|link| link.is_open()).cloned()
+    }
 
     fn pending(driver: &mut Driver) -> &mut HashMap<WorkId, PendingResponse<Self>> {
         &mut driver.pending_queries
     }
 }
 
+/// Queries have a link of their own, so that a large page does not delay trades, nor a large batch reads.
+async fn keep_query_link(replicas: Arc<Replicas>, links: QueryLinks, id: ReplicaId, mut dialer: Dialer) -> Infallible {
+    let cluster = replicas.joined().await;
+    loop {
+        if let Ok(mut link) = dialer.dial(ClientHello { wants_status: false }, Some(&cluster)).await {
+            links.lock().insert(id, link.sender());
+            while link.receive().await.is_some() {}
+        }
+    }
+}
+
 /// A client's request that has no response yet.
 pub(super) struct PendingResponse<I: Item> {
     arrived: Instant,
-    /// The cluster to which the versions and order numbers in the request belong.
-    cluster: Option<Arc<str>>,
     /// For logs and traces.
     context: Option<RequestContext>,
     /// The context of the last call that contained this request.
@@ -104,15 +131,16 @@ pub(super) struct PendingResponse<I: Item> {
 
 impl<I: Item> PendingResponse<I> {
     /// For the current request.
-    pub(super) fn new(reply: Reply<Vec<I::Response>>, places: Share, cluster: Option<Arc<str>>) -> Self {
+    pub(super) fn new(reply: Reply<Vec<I::Response>>, places: Share) -> Self {
         let context = RequestContext::current();
-        Self { arrived: Instant::now(), cluster, context, shared: None, attempts: 0, reply, _places: places }
+        Self { arrived: Instant::now(), context, shared: None, attempts: 0, reply, _places: places }
     }
 
     /// Logs slow and failed requests, and ends their spans. The log line connects the ID of the client's request with
     /// that of the call, which the leader and the catalog log.
     fn log_result(&self, error: Option<&ApiError>) {
-        let (Some(context), took) = (&self.context, self.arrived.elapsed()) else { return };
+        let Some(context) = &self.context else { return };
+        let took = self.arrived.elapsed();
         if let Some(trace) = &context.trace {
             let shared = self.shared.as_ref().and_then(|shared| shared.trace.as_ref());
             Span::note("gateway", trace, took, shared);
@@ -165,37 +193,21 @@ struct GatewayMetrics {
 
 pub(super) struct Driver {
     machine: Machine,
-    caller: Caller,
+    replicas: Arc<Replicas>,
+    query_links: QueryLinks,
     clock: Clock,
-    /// The service address of each replica.
-    addresses: BTreeMap<ReplicaId, String>,
-    /// The addresses of the replicas that can become the leader, for [`Contact`].
-    candidates: watch::Sender<BTreeMap<ReplicaId, String>>,
     /// Bounded by the places that they hold.
     pending_operations: HashMap<WorkId, PendingResponse<Operation>>,
     pending_queries: HashMap<WorkId, PendingResponse<Query>>,
-    pending_leader: Vec<Reply<LeaderView>>,
     next_work: WorkId,
-    /// Running health checks and calls. Bounded by the state machine.
-    tasks: JoinSet<Event>,
-    leader: Option<ReplicaId>,
-    /// The unreachable leader that was already logged.
-    unreachable_leader: Option<ReplicaId>,
-    cluster: Option<Arc<str>>,
+    calls: FuturesUnordered<BoxFuture<'static, Event>>,
     outages: Outages,
-    status: SharedStatus,
+    shared_outages: SharedOutages,
     metrics: Arc<GatewayMetrics>,
 }
 
 impl Driver {
-    pub(super) fn new(config: &ClusterConfig, caller: Caller, clock: Clock, status: SharedStatus) -> Self {
-        let settings = Settings {
-            replicas: config.replicas.iter().map(|replica| replica.id).collect(),
-            trade_deadline: Duration::from_millis(config.frontend.trade_deadline_ms),
-            health_check_interval: Duration::from_millis(config.frontend.health_check_interval_ms.max(1)),
-        };
-        let addresses: BTreeMap<_, _> =
-            config.replicas.iter().map(|replica| (replica.id, replica.service.to_string())).collect();
+    pub(super) fn new(trade_deadline: Duration, replicas: Arc<Replicas>, clock: Clock, outages: SharedOutages) -> Self {
         let metrics = GatewayMetrics {
             sent_trades: metrics::GATEWAY_SENT_TRADES.counter(),
             sent_requests: metrics::GATEWAY_SENT_REQUESTS.counter(),
@@ -205,87 +217,69 @@ impl Driver {
             new_leaders: metrics::GATEWAY_NEW_LEADERS.counter(),
         };
         Self {
-            machine: Machine::new(settings),
-            caller,
+            machine: Machine::new(trade_deadline),
+            replicas,
+            query_links: QueryLinks::default(),
             clock,
-            candidates: watch::Sender::new(addresses.clone()),
-            addresses,
             pending_operations: HashMap::new(),
             pending_queries: HashMap::new(),
-            pending_leader: Vec::new(),
             next_work: 0,
-            tasks: JoinSet::new(),
-            leader: None,
-            unreachable_leader: None,
-            cluster: None,
+            calls: FuturesUnordered::new(),
             outages: Outages::default(),
-            status,
+            shared_outages: outages,
             metrics: Arc::new(metrics),
         }
     }
 
-    /// Runs in a new task until the inboxes are dropped.
-    pub(super) fn spawn(mut self) -> (Inboxes, Contact, JoinHandle<()>) {
-        let (events, mut contact_events) = mpsc::channel(1);
-        let contact = Contact { caller: self.caller.clone(), replicas: self.candidates.subscribe(), events };
+    /// Returns the queues, and the work for the driver's task, which never ends.
+    pub(super) fn start(mut self) -> (Inboxes, impl Future<Output = ()>) {
         let (operations, mut new_operations) = mpsc::unbounded_channel();
         let (queries, mut new_queries) = mpsc::unbounded_channel();
-        let (leader, mut leader_requests) = mpsc::unbounded_channel();
-        let task = tokio::spawn(async move {
-            let (mut operations, mut queries) = (Vec::new(), Vec::new());
+        let replicas = Arc::clone(&self.replicas);
+        let query_links = Arc::clone(&self.query_links);
+        let driving = async move {
+            let mut directory = self.replicas.watch();
+            let mut operations = Vec::new();
+            let mut queries = Vec::new();
             loop {
                 let wake = self.machine.next_wake().unwrap_or_else(|| self.clock.now().plus(IDLE_SLEEP));
                 let event = tokio::select! {
-                    1.. = new_operations.recv_many(&mut operations, ARRIVALS_PER_STEP_MAX) => {
-                        self.fail_outdated(&mut operations);
-                        self.accept(&mut operations)
-                    }
+                    1.. = new_operations.recv_many(&mut operations, ARRIVALS_PER_STEP_MAX) => self.accept(&mut operations),
                     1.. = new_queries.recv_many(&mut queries, ARRIVALS_PER_STEP_MAX) => self.accept(&mut queries),
-                    reply = leader_requests.recv() => {
-                        let Some(reply) = reply else { return };
-                        self.pending_leader.push(reply);
-                        Event::LeaderRequested
-                    }
-                    Some(event) = contact_events.recv() => event,
-                    Some(done) = self.tasks.join_next() => match done {
-                        Ok(event) => event,
-                        // The runtime is shutting down.
-                        Err(error) if error.is_cancelled() => return,
-                        Err(error) => std::panic::resume_unwind(error.into_panic()),
-                    },
+                    Some(event) = self.calls.next() => event,
+                    _ = directory.changed() => Event::Leader(route(&directory.borrow_and_update())),
                     () = tokio::time::sleep_until(self.clock.instant(wake).into()) => Event::Tick,
                 };
                 self.step(event);
             }
-        });
-        (Inboxes { operations, queries, leader }, contact, task)
+        };
+        let work = async move {
+            let keep = |id, dialer| keep_query_link(Arc::clone(&replicas), Arc::clone(&query_links), id, dialer);
+            tokio::join!(driving, replicas.for_each(keep));
+        };
+        (Inboxes { operations, queries }, work)
     }
 
     fn step(&mut self, event: Event) {
-        self.learn_from_health(&event);
         let signal = self.signal(&event);
+        let before = self.machine.leader();
         let now = self.clock.now();
-        let is_about_replicas = matches!(event, Event::ProbeDone { .. } | Event::Elected(_) | Event::RoundTrip { .. });
         let effects = self.machine.step(event, now);
-        if is_about_replicas {
-            self.update_replicas();
+        let leader = self.machine.leader();
+        if leader != before {
+            self.metrics.new_leaders.increment(u64::from(leader.is_some()));
+            metrics::GATEWAY_LEADER_ID.gauge().set(leader.unwrap_or(0) as f64);
         }
-        // Before clients get responses of another cluster.
-        self.update_cluster();
-        self.update_status(now, signal);
+        let has_changed =
+            self.outages.observe(now, signal, leader, || self.machine.waiting_since(), self.machine.counts());
+        if has_changed {
+            *self.shared_outages.lock() = self.outages.all().copied().collect();
+        }
         for effect in effects {
-            self.perform(effect);
-        }
-        self.update_leader();
-    }
-
-    /// Fails requests whose cluster has changed while they were in the inbox, where the state machine could not.
-    fn fail_outdated(&self, arrivals: &mut Vec<Submission<Operation>>) {
-        let outdated = arrivals.extract_if(.., |(operations, pending)| {
-            operations.iter().any(Operation::is_bound_to_cluster) && pending.cluster != self.cluster
-        });
-        for (_, pending) in outdated {
-            let _ = pending.reply.send(Err(cluster_changed()));
+            match effect {
+                Effect::Operations(output) => self.perform(output),
+                Effect::Queries(output) => self.perform(output),
+            }
         }
     }
 
@@ -300,35 +294,7 @@ impl Driver {
         I::EVENT(Input::Arrived(works))
     }
 
-    fn url(&self, replica: ReplicaId, path: &str) -> String {
-        self.caller.url(&self.addresses[&replica], path)
-    }
-
-    fn perform(&mut self, effect: Effect) {
-        match effect {
-            Effect::Operations(output) => self.perform_output(output),
-            Effect::Queries(output) => self.perform_output(output),
-            Effect::Leader(mut result) => {
-                if let Ok(view) = &mut result {
-                    view.address.clone_from(&self.addresses[&view.leader]);
-                    view.cluster_id = self.machine.cluster().map(ToString::to_string);
-                }
-                for reply in self.pending_leader.drain(..) {
-                    let _ = reply.send(result.clone());
-                }
-            }
-            Effect::AskToLead { replica, leader } => self.ask_to_lead(replica, leader),
-            Effect::Probe { probe, replica, timeout } => {
-                let (caller, url) = (self.caller.clone(), self.url(replica, &format!("/health?{FROM_FRONTEND}")));
-                self.tasks.spawn(async move {
-                    let result = caller.get_json::<Data<Health>>(&url, timeout).await;
-                    Event::ProbeDone { probe, result: result.map(|health| health.data) }
-                });
-            }
-        }
-    }
-
-    fn perform_output<I: Lane>(&mut self, output: Output<I>) {
+    fn perform<I: Lane>(&mut self, output: Output<I>) {
         match output {
             Output::Respond { id, result } => {
                 let pending = I::pending(self).remove(&id).expect("each request gets one response");
@@ -336,7 +302,7 @@ impl Driver {
                 // This fails if the client has disconnected.
                 let _ = pending.reply.send(result);
             }
-            Output::Call { call, replica, items, timeout, works } => {
+            Output::Call { call, replica, items, works } => {
                 let metrics = Arc::clone(&self.metrics);
                 if I::IS_WRITE {
                     metrics.queue.record(I::pending(self)[&works[0]].arrived.elapsed());
@@ -344,13 +310,14 @@ impl Driver {
                     metrics.sent_requests.increment(1);
                 }
                 let (shared, span) = self.share::<I>(&works);
-                let (caller, url, cluster) = (self.caller.clone(), self.url(replica, I::PATH), self.cluster.clone());
-                self.tasks.spawn(async move {
-                    let (started, id) = (Instant::now(), shared.as_ref().map(|context| &context.id));
-                    let post = caller.post_to(cluster.as_deref(), &url, &items, timeout, id);
-                    let result: Result<I::Body, CallError> = match &shared {
-                        Some(context) => context.scope(post).await,
-                        None => post.await,
+                let started = Instant::now();
+                let sent = I::link(self, replica).map(|link| link.call(|to| I::message(items, to), shared.as_deref()));
+                let waiting = async move {
+                    let result = match sent {
+                        Some(reply) => {
+                            reply.await.and_then(|reply| reply.map_err(|error| CallError::Api(error.into())))
+                        }
+                        None => Err(CallError::Refused),
                     };
                     if result.is_err() {
                         metrics.failed_calls.increment(1);
@@ -358,29 +325,11 @@ impl Driver {
                         metrics.call.record(started.elapsed());
                     }
                     end_call(span, replica, shared.as_deref(), result.as_ref().err());
-                    I::EVENT(Input::CallDone { call, result: result.map(Into::into) })
-                });
+                    I::EVENT(Input::CallDone { call, result: result.map(I::responses) })
+                };
+                self.calls.push(waiting.boxed());
             }
         }
-    }
-
-    fn ask_to_lead(&mut self, replica: ReplicaId, leader: ReplicaId) {
-        if self.unreachable_leader.replace(leader) != Some(leader) {
-            let address = &self.addresses[&leader];
-            tracing::warn!(
-                leader,
-                address,
-                "cannot reach the leader, but replica {replica} can; asking replica {replica} to take over"
-            );
-        }
-        let (caller, url) = (self.caller.clone(), self.url(replica, "/lead"));
-        let timeout = ASK_TO_LEAD_TIMEOUT + self.machine.travel_time();
-        self.tasks.spawn(async move {
-            if let Err(error) = caller.post::<(), ()>(&url, &(), timeout, None).await {
-                tracing::debug!(%error, replica, "the replica did not accept the request to take over");
-            }
-            Event::Tick
-        });
     }
 
     /// Creates the context of a call with these requests, and a span if one of them is traced.
@@ -411,29 +360,6 @@ impl Driver {
         (shared, span)
     }
 
-    /// Notes what a replica says about the cluster, before the state machine uses it.
-    fn learn_from_health(&mut self, event: &Event) {
-        let (Event::ProbeDone { result: Ok(health), .. } | Event::Elected(health)) = event else { return };
-        // A stray replica of another cluster keeps reporting that it leads. Its addresses must not replace ours.
-        if matches!(event, Event::Elected(_)) && health.cluster_id.as_deref() != self.cluster.as_deref() {
-            return;
-        }
-        if health.role == Role::Leader && health.ready {
-            self.status.lock().cluster_version = Some(health.cluster_version);
-        }
-        for voter in &health.voters {
-            // A follower's data can be outdated, so only the leader can change a known address.
-            let is_new = match self.addresses.get(&voter.id) {
-                Some(known) => *known != voter.service && health.role == Role::Leader && health.ready,
-                None => true,
-            };
-            if is_new {
-                tracing::info!(replica = voter.id, address = voter.service, "new address of a replica");
-                self.addresses.insert(voter.id, voter.service.clone());
-            }
-        }
-    }
-
     fn signal(&self, event: &Event) -> Signal {
         match event {
             // A late response of an old leader says nothing about the current one.
@@ -441,59 +367,15 @@ impl Driver {
                 Signal::Answer
             }
             Event::Queries(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => Signal::Contact,
-            Event::ProbeDone { result: Ok(health), .. } if Some(health.id) == self.leader => Signal::Contact,
+            Event::Leader(Ok(route)) if Some(route.replica) == self.machine.leader() => Signal::Contact,
             _ => Signal::None,
         }
     }
+}
 
-    /// Updates the state for other tasks.
-    fn update_status(&mut self, now: MonotonicTime, signal: Signal) {
-        let (leader, counts) = (self.machine.leader(), self.machine.counts());
-        if self.outages.observe(now, signal, leader, || self.machine.waiting_since(), counts) {
-            let mut status = self.status.lock();
-            status.leader = leader;
-            status.outages = self.outages.all().copied().collect();
-        }
-    }
-
-    fn update_replicas(&mut self) {
-        self.status.lock().travel_time = self.machine.travel_time();
-        let current: BTreeMap<_, _> =
-            self.machine.replicas().iter().map(|id| (*id, self.addresses[id].clone())).collect();
-        if *self.candidates.borrow() != current {
-            self.candidates.send_replace(current);
-        }
-    }
-
-    /// Handles a change of the cluster: it was restored from a backup or replaced.
-    fn update_cluster(&mut self) {
-        if self.machine.cluster() == self.cluster.as_ref() {
-            return;
-        }
-        let before = std::mem::replace(&mut self.cluster, self.machine.cluster().cloned());
-        let mut status = self.status.lock();
-        status.cluster.clone_from(&self.cluster);
-        if let Some(before) = before {
-            let now = self.cluster.as_deref();
-            tracing::warn!(%before, now, "the cluster was restored or replaced; restarting order streams");
-            self.outages.clear();
-        }
-    }
-
-    fn update_leader(&mut self) {
-        let leader = self.machine.leader();
-        if leader == self.leader {
-            return;
-        }
-        match leader {
-            Some(replica) => {
-                self.unreachable_leader = None;
-                self.metrics.new_leaders.increment(1);
-                tracing::info!(replica, "found the leader");
-            }
-            None => tracing::info!(replica = self.leader, "lost the leader; searching for the new one"),
-        }
-        metrics::GATEWAY_LEADER_ID.gauge().set(leader.unwrap_or(0) as f64);
-        self.leader = leader;
+fn route(directory: &Directory) -> Result<Route, ApiError> {
+    match directory.leader() {
+        Some((replica, report)) => Ok(Route { replica, term: report.term }),
+        None => Err(directory.why_no_leader()),
     }
 }

@@ -31,7 +31,8 @@ impl CacheLog {
     }
 
     pub(crate) fn append(&self, names: impl Iterator<Item = StockName>) {
-        if self.lines.try_send(names.take(LINE_NAMES_MAX).collect()).is_err() {
+        let queued = self.lines.try_send(names.take(LINE_NAMES_MAX).collect());
+        if queued.is_err() {
             crate::metrics::CACHE_LOG_DROPPED.counter().increment(1);
         }
     }

@@ -1,13 +1,13 @@
 //! Client for the catalog, which serves lookups that the cache cannot.
 //!
-//! Single stocks go over the connection in [`super::link`]. Lists use HTTP, because a long one would hold up invalidations.
+//! Single stocks go over the link in [`super::link`]. Lists use HTTP, because a long one would hold up invalidations.
 
 use std::{sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, HeaderValue};
 use bazaar_domain::{
-    Address, ApiError, ErrorKind, Rejection, Stock,
-    api::{ErrorBody, StockView, stock_list::StockPage},
+    Address, ApiError, ErrorKind, Rejection,
+    api::{ErrorBody, stock_list::StockPage},
     config::ReadConsistency,
     internal::{Fetch, Reading, headers},
     limits::INTERNAL_BODY_BYTES_MAX,
@@ -44,25 +44,13 @@ pub(crate) enum Consistency {
     Stale,
 }
 
-#[derive(Debug, Clone)]
-pub(crate) struct FetchedStock {
-    pub(crate) response: StockResponse,
-    /// Whether it can enter the cache (R9).
-    pub(crate) cacheable: bool,
-    /// Whether the catalog marked it as possibly old.
-    pub(crate) stale: bool,
-}
-
 /// A lookup that waits for the connection. Dropping it fails the lookup.
 #[derive(Debug)]
 pub(crate) struct QueuedFetch {
     pub(crate) fetch: Fetch,
     pub(crate) context: Option<RequestContext>,
-    pub(crate) reply: oneshot::Sender<ClusterReading>,
+    pub(crate) reply: oneshot::Sender<Reading<Option<Arc<StockResponse>>>>,
 }
-
-/// A stock, and the cluster that it was read from.
-type ClusterReading = (Reading<Option<Stock>>, Option<Arc<str>>);
 
 /// The catalog's response to `GET /stocks`.
 #[derive(Debug)]
@@ -107,16 +95,22 @@ impl Catalog {
         consistency == Consistency::Stale || self.fallback == ReadConsistency::StaleOk
     }
 
+    /// Returns the stock, and whether it may be old.
+    ///
     /// # Errors
     /// `stock_not_found`, `no_leader` or `catalog_unavailable`.
-    pub(crate) async fn stock(&self, fetch: Fetch, consistency: Consistency) -> Result<FetchedStock, ApiError> {
+    pub(crate) async fn stock(
+        &self,
+        fetch: Fetch,
+        consistency: Consistency,
+    ) -> Result<(Arc<StockResponse>, bool), ApiError> {
         if self.routing().is_disconnected() {
             return Err(unavailable(&"not connected"));
         }
         let (reply, response) = oneshot::channel();
         let queued = QueuedFetch { fetch, context: RequestContext::current(), reply };
         self.fetches.try_send(queued).map_err(|_| unavailable(&"too many lookups are waiting"))?;
-        let (reading, cluster) = response.await.map_err(|_| unavailable(&"not connected"))?;
+        let reading = response.await.map_err(|_| unavailable(&"not connected"))?;
         let stale = match (consistency, reading.serving.check()) {
             (Consistency::Stale, _) => reading.check_has_stocks().map(|()| true)?,
             (Consistency::Current, Ok(())) => false,
@@ -124,12 +118,7 @@ impl Catalog {
             (Consistency::Current, Err(_)) if self.accepts_stale(consistency) && reading.value.is_some() => true,
             (Consistency::Current, Err(error)) => return Err(error),
         };
-        let stock = reading.value.ok_or_else(not_found)?;
-        if stock.name != fetch.name {
-            return Err(unavailable(&"it returned another stock"));
-        }
-        let response = StockResponse::new(StockView::from(&stock), reading.index, cluster);
-        Ok(FetchedStock { response, cacheable: reading.cacheable && !stale, stale })
+        Ok((reading.value.ok_or_else(not_found)?, stale))
     }
 
     pub(crate) async fn stocks(
@@ -176,10 +165,6 @@ impl Catalog {
             return Ok((std::mem::take(response.headers_mut()), body.into()));
         }
         Err(match serde_json::from_slice::<ErrorBody>(&body) {
-            // The frontend has validated the request, so the catalog runs an older program that lacks a parameter.
-            Ok(ErrorBody { error }) if error.kind == ErrorKind::InvalidRequest => {
-                ApiError { outcome: None, ..ApiError::upgrading() }
-            }
             Ok(ErrorBody { error }) => error,
             Err(_) => unavailable(&format_args!("unexpected response with status {}", response.status())),
         })

@@ -5,10 +5,7 @@ use std::{collections::BTreeMap, future::Future, ops::Bound, pin::pin, sync::Arc
 
 use bazaar_domain::{
     ApiError, ErrorKind, Stock, StockName,
-    api::{
-        StockView,
-        stock_list::{StockList, StockPage},
-    },
+    api::stock_list::{StockList, StockPage},
     limits::PAGE_STOCKS_MAX,
     query::{Page, StocksChangedAfter, StocksFrom, TypedQuery},
 };
@@ -34,17 +31,13 @@ impl Lookups {
     /// Reads a stock that is not in the cache.
     ///
     /// # Errors
-    /// `stock_not_found`, `upgrading`, or the catalog's error if the leader cannot respond either.
+    /// `stock_not_found`, or the catalog's error if the leader cannot respond either.
     pub(crate) async fn fetch(
         &self,
         gateway: &Gateway,
         name: StockName,
         consistency: Consistency,
     ) -> Result<LookupResult, ApiError> {
-        if gateway.is_before(name.min_version()) {
-            // A catalog that cannot decode the name would close the connection, which carries the lease and all lookups.
-            return Err(ApiError { outcome: None, ..ApiError::upgrading() });
-        }
         let need = if self.catalog.accepts_stale(consistency) {
             Need::Any
         } else if self.leased_until().is_some() {
@@ -53,20 +46,15 @@ impl Lookups {
             Need::Quickest
         };
         let first = self.catalog.routing().first(need, self.clock.now());
-        let catalog = async {
-            match consistency {
-                Consistency::Current => self.stock(name).await,
-                Consistency::Stale => self.fetch_uncached(name, consistency).await,
-            }
-        };
+        let catalog = self.read_catalog(name, consistency);
         let leader = async {
             let started = self.clock.now();
             let found = stock(gateway, name).await?;
             let now = self.clock.now();
             self.catalog.routing().leader_took(now.since(started), now);
-            self.count(Ok(found))
+            Ok(found)
         };
-        catalog_or_leader(first, sleep(PATIENCE), catalog, leader).await
+        Ok(self.count(catalog_or_leader(first, sleep(PATIENCE), catalog, leader).await?))
     }
 
     /// Reads a page of stocks, or all of them.
@@ -79,9 +67,10 @@ impl Lookups {
         page: Option<&StockPage>,
         consistency: Consistency,
     ) -> Result<ListResponse, ApiError> {
-        let (id, started) = (RequestId::current_or_fresh(), self.clock.now());
+        let id = RequestId::current_or_fresh();
+        let started = self.clock.now();
         let need = if self.catalog.accepts_stale(consistency) { Need::Any } else { Need::Current };
-        let first = self.catalog.routing().first_for_list(need, started);
+        let first = self.catalog.routing().first(need, started);
         let is_overdue = || self.clock.now().since(started) >= LIST_PATIENCE;
         let patience = async {
             sleep(PATIENCE).await;
@@ -90,20 +79,28 @@ impl Lookups {
             }
         };
         let leader = async {
-            let has_stalled = is_overdue();
-            let (list, log_index, cluster) = match page {
+            let (list, log_index) = match page {
                 Some(page) => one_page(gateway, page).await?,
                 None => all_stocks(gateway).await?,
             };
             let is_short = list.data.len() <= PAGE_STOCKS_MAX;
-            // Only a list of one page is as good from the leader as from the catalog.
-            if has_stalled && is_short {
-                self.catalog.routing().list_stalled(self.clock.now());
-            }
             let body = if is_short { json_line(&list) } else { offload(move || json_line(&list)).await };
-            Ok(ListResponse { body: body.into(), log_index: log_index.map(Into::into), cluster, stale: false })
+            Ok(ListResponse {
+                body: body.into(),
+                log_index: Some(log_index.into()),
+                cluster: gateway.cluster(),
+                stale: false,
+            })
         };
-        catalog_or_leader(first, patience, self.catalog.stocks(page, consistency, &id), leader).await
+        let catalog = async {
+            let list = self.catalog.stocks(page, consistency, &id).await?;
+            // Unlike a link, this request has had no handshake.
+            if gateway.cluster().is_some_and(|own| list.cluster != Some(own)) {
+                return Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog belongs to another cluster"));
+            }
+            Ok(list)
+        };
+        catalog_or_leader(first, patience, catalog, leader).await
     }
 }
 
@@ -117,7 +114,8 @@ async fn catalog_or_leader<T>(
     catalog: impl Future<Output = Result<T, ApiError>>,
     leader: impl Future<Output = Result<T, ApiError>>,
 ) -> Result<T, ApiError> {
-    let (mut catalog, mut leader) = (pin!(catalog), pin!(leader));
+    let mut catalog = pin!(catalog);
+    let mut leader = pin!(leader);
     let (source, result) = tokio::select! {
         biased;
         result = &mut catalog, if first == Source::Catalog => (Source::Catalog, result),
@@ -143,8 +141,8 @@ fn is_response<T>(result: &Result<T, ApiError>) -> bool {
     result.as_ref().err().is_none_or(|error| error.kind == ErrorKind::StockNotFound)
 }
 
-async fn read_page<Q: TypedQuery>(gateway: &Gateway, query: Q) -> Result<(Option<Arc<str>>, Q::Output), ApiError> {
-    timeout(LEADER_TIMEOUT, gateway.query_with_cluster(query)).await.unwrap_or_else(|_| Err(no_answer()))
+pub(crate) async fn read<Q: TypedQuery>(gateway: &Gateway, query: Q) -> Result<Q::Output, ApiError> {
+    timeout(LEADER_TIMEOUT, gateway.query(query)).await.unwrap_or_else(|_| Err(no_answer()))
 }
 
 fn no_answer() -> ApiError {
@@ -152,62 +150,42 @@ fn no_answer() -> ApiError {
 }
 
 async fn stock(gateway: &Gateway, name: StockName) -> Result<LookupResult, ApiError> {
-    let (stocks, log_index, cluster) = read(gateway, Bound::Included(name), 1).await?;
-    let stock = stocks.first().filter(|stock| stock.name == name).ok_or_else(not_found)?;
-    let response = Arc::new(StockResponse::new(StockView::from(stock), log_index, cluster));
+    let page = read(gateway, StocksFrom { from: Bound::Included(name), limit: 1 }).await?;
+    let stock = page.items.first().filter(|stock| stock.name == name).ok_or_else(not_found)?;
+    let response = Arc::new(StockResponse::new(stock, gateway.cluster()));
     Ok(LookupResult { response, cache_status: CacheStatus::Bypass, stale: false })
 }
 
-/// Stocks with their log index, if they all have the same, and their cluster.
-type LeaderList = (StockList, Option<u64>, Option<Arc<str>>);
-
-async fn one_page(gateway: &Gateway, page: &StockPage) -> Result<LeaderList, ApiError> {
-    let (stocks, log_index, cluster) = read(gateway, page.start(), page.limit + 1).await?;
-    Ok((page.select(stocks.iter()), Some(log_index), cluster))
+/// Returns the stocks with their log index.
+async fn one_page(gateway: &Gateway, page: &StockPage) -> Result<(StockList, u64), ApiError> {
+    let found = read(gateway, StocksFrom { from: page.start(), limit: page.limit + 1 }).await?;
+    Ok((page.select(found.items.iter()), found.log_index))
 }
 
 /// Reads all stocks in pages. A basket between two pages would show only in the second. So after each page, the stocks
 /// that were read so far are brought up to date with the changes since.
-async fn all_stocks(gateway: &Gateway) -> Result<LeaderList, ApiError> {
+async fn all_stocks(gateway: &Gateway) -> Result<(StockList, u64), ApiError> {
     let by_name = |page: Page<Stock>| page.items.into_iter().map(|stock| (stock.name, stock));
-    let (cluster, mut page) = read_page(gateway, StocksFrom { from: Bound::Unbounded, limit: PAGE_STOCKS_MAX }).await?;
+    let mut page = read(gateway, StocksFrom { from: Bound::Unbounded, limit: PAGE_STOCKS_MAX }).await?;
     if page.items.is_empty() {
         // In a new cluster, the catalog is about to list the initial stocks.
         return Err(no_answer());
     }
-    let (mut stocks, mut log_index) = (BTreeMap::new(), Some(page.log_index));
+    let mut stocks = BTreeMap::new();
+    let mut log_index = page.log_index;
     loop {
-        let (page_index, next_after) = (page.log_index, page.items.last().filter(|_| page.more).map(|last| last.name));
+        let page_index = page.log_index;
+        let next_after = page.items.last().filter(|_| page.more).map(|last| last.name);
         stocks.extend(by_name(page));
-        while let Some(index) = log_index.filter(|index| *index < page_index) {
-            match read_page(gateway, StocksChangedAfter(index)).await {
-                Ok((of, Some(changed))) if of == cluster => {
-                    log_index = Some(changed.log_index);
-                    stocks.extend(by_name(changed));
-                }
-                // The leader has just started, the cluster was restored, or stocks change faster than they can be read.
-                Ok(_) => return Err(no_answer()),
-                // A cluster without this query has no baskets either, and each stock on its own is current.
-                Err(error) if error.kind == ErrorKind::Upgrading => log_index = None,
-                Err(error) => return Err(error),
-            }
+        while log_index < page_index {
+            // There is no page if the leader has just started, or stocks change faster than they can be read.
+            let changed = read(gateway, StocksChangedAfter(log_index)).await?.ok_or_else(no_answer)?;
+            log_index = changed.log_index;
+            stocks.extend(by_name(changed));
         }
-        if gateway.cluster() != cluster {
-            return Err(no_answer());
-        }
-        let Some(after) = next_after else { return Ok((StockList::all(stocks.values()), log_index, cluster)) };
-        (_, page) = read_page(gateway, StocksFrom { from: Bound::Excluded(after), limit: PAGE_STOCKS_MAX }).await?;
+        let Some(after) = next_after else { return Ok((StockList::all(stocks.values()), log_index)) };
+        page = read(gateway, StocksFrom { from: Bound::Excluded(after), limit: PAGE_STOCKS_MAX }).await?;
     }
-}
-
-/// Reads stocks by name from the leader, with the log index at which they were current and their cluster.
-pub(crate) async fn read(
-    gateway: &Gateway,
-    from: Bound<StockName>,
-    limit: usize,
-) -> Result<(Vec<Stock>, u64, Option<Arc<str>>), ApiError> {
-    let (cluster, page) = read_page(gateway, StocksFrom { from, limit }).await?;
-    Ok((page.items, page.log_index, cluster))
 }
 
 #[cfg(test)]

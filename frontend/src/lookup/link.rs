@@ -1,38 +1,38 @@
-//! Keeps the connection to the catalog. It carries the cache's lease, its invalidations and its misses (R14).
+//! Keeps the link to the catalog. It carries the cache's lease, its invalidations and its misses.
+//!
+//! Only this task adds to the cache, and it handles the catalog's messages in order (R7).
 
-use std::{collections::VecDeque, net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bazaar_domain::{
-    MonotonicTime,
-    api::position::is_cluster_id,
-    internal::{CatalogToFrontend, FETCHES_MAX, FrontendToCatalog, LINK_PATH, SubscribeRequest, UnsubscribeRequest},
-    version::ClusterVersion,
+    MonotonicTime, Stock,
+    internal::{CacheHello, CatalogToFrontend, FETCHES_MAX, FrontendToCatalog, InvalidatedStocks, Reading},
 };
 use bazaar_service::{
-    RequestContext,
-    link::{Dialer, Link, ticks},
+    RequestContext, RequestId,
+    link::{Dialer, Link, replicas::Replicas, ticks},
     telemetry::traces::Span,
 };
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    leader_client::Gateway,
-    lookup::{Lookups, catalog_client::QueuedFetch},
-};
+use crate::lookup::{Lookups, cache::StockResponse, catalog_client::QueuedFetch};
 
 /// If the catalog does not confirm in this time, the lease expires on its own.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Messages with lookups that wait for a response. Further lookups are combined into the next one.
 const FETCH_MESSAGES_MAX: usize = 128;
-/// Before this cluster version, the catalog may be a program that closes the connection after a prefetch.
-const PREFETCH_VERSION: ClusterVersion = 5;
 
 type CatalogLink = Link<FrontendToCatalog, CatalogToFrontend>;
 
 pub(crate) struct LinkTask {
     pub(crate) lookups: Arc<Lookups>,
-    pub(crate) gateway: Gateway,
+    pub(crate) replicas: Arc<Replicas>,
     pub(crate) dialer: Dialer,
     pub(crate) queue: mpsc::Receiver<QueuedFetch>,
     /// The address of the public listener.
@@ -43,89 +43,84 @@ pub(crate) struct LinkTask {
 }
 
 impl LinkTask {
-    /// Stays connected until `shutdown`, then returns the lease. A closed connection does not end the lease: the catalog
-    /// waits for it all the same, and repeats a lost invalidation on the next connection.
+    /// Stays connected until `shutdown`, then returns the lease.
     pub(crate) async fn run(mut self, shutdown: CancellationToken) {
-        while let Some(dialed) = shutdown.run_until_cancelled(self.dialer.dial(LINK_PATH, None)).await {
-            if let Some(mut link) = dialed
-                && shutdown.run_until_cancelled(self.serve(&mut link)).await.is_none()
-            {
-                return self.leave(link).await;
+        let incarnation = rand::random();
+        loop {
+            let cluster = self.replicas.cluster();
+            let hello = CacheHello { incarnation, public: self.replicas.public().unwrap_or(self.public) };
+            let dialing = self.dialer.dial(hello, cluster.as_deref());
+            let Some(dialed) = shutdown.run_until_cancelled(dialing).await else { return };
+            if let Ok(mut link) = dialed {
+                let has_closed = shutdown.run_until_cancelled(self.serve(&mut link, cluster.is_some())).await.is_some();
+                self.lookups.change(|cache, _| cache.disconnect());
+                if !has_closed {
+                    return self.leave(link).await;
+                }
+                if cluster.is_none() && self.replicas.cluster().is_some() {
+                    continue;
+                }
             }
             self.lookups.catalog.routing().disconnected();
-            self.lookups.no_lease_expected();
+            self.lookups.is_refused.store(true, Ordering::Relaxed);
             // Dropping the lookups sends them to the leader.
             while self.queue.try_recv().is_ok() {}
         }
     }
 
-    /// Returns when the connection has closed.
-    async fn serve(&mut self, link: &mut CatalogLink) {
+    /// Returns when the link has closed.
+    ///
+    /// A frontend that has not found a leader yet cannot tell whether the catalog belongs to its cluster. It uses the link
+    /// without a cache, so that clients can get old values, and opens another one as soon as it knows.
+    async fn serve(&mut self, link: &mut CatalogLink, knows_cluster: bool) {
         let lookups = &self.lookups;
-        let (frontend, mut public) = (lookups.frontend, self.public);
-        if public.ip().is_unspecified() {
-            public.set_ip(self.dialer.local_ip().unwrap_or(public.ip()));
-        }
-        link.send(&FrontendToCatalog::Hello { frontend, public }, None);
+        let wants_lease = knows_cluster && lookups.is_on();
         let mut renewals = ticks(self.renew_every);
         let mut in_flight = VecDeque::new();
         let mut queued = Vec::new();
-        // The log index, the ticket and the names of the newest prefetch.
-        let mut prefetch = None;
         let mut was_leased = false;
         loop {
             tokio::select! {
+                _ = self.replicas.joined(), if !knows_cluster => return,
                 _ = renewals.tick() => {
-                    let session = lookups.session();
                     if lookups.leased_until().is_some() != was_leased {
                         was_leased = !was_leased;
-                        tracing::info!(session, "the cache's lease {}", if was_leased { "began" } else { "ended" });
+                        tracing::info!("the cache's lease {}", if was_leased { "began" } else { "ended" });
                     }
-                    let request = lookups.is_on().then_some(SubscribeRequest { frontend, session });
                     // The lease counts from before the request is sent, so it ends here before it ends for the catalog.
                     let now = lookups.clock.now();
                     lookups.catalog.routing().asked(now);
-                    let lists_stall = lookups.catalog.routing().lists_stall(now);
-                    link.offer(&FrontendToCatalog::Renew { asked_at: now.since_origin(), request, lists_stall });
+                    link.offer(&FrontendToCatalog::Renew { asked_at: now.since_origin(), wants_lease });
                 }
-                // A lookup never joins a message that has been sent, so the catalog reads after it has begun (R11).
+                // A lookup never joins a message that has been sent, so the catalog reads after it has begun.
                 1.. = self.queue.recv_many(&mut queued, FETCHES_MAX), if in_flight.len() < FETCH_MESSAGES_MAX => {
                     let span = send_fetches(link, &queued);
                     in_flight.push_back((std::mem::take(&mut queued), span));
                 }
                 received = link.receive() => match received {
                     None => return,
-                    Some((CatalogToFrontend::Renewed { asked_at, reply, serving }, _)) => {
+                    Some((CatalogToFrontend::Renewed { asked_at, lease, serving }, _)) => {
                         let asked_at = MonotonicTime::from_origin(asked_at);
                         lookups.catalog.routing().responded(asked_at, serving, lookups.clock.now());
-                        if let Some(reply) = reply {
-                            lookups.lease_reply(&reply, asked_at);
+                        if let Some(duration) = lease {
+                            lookups.change(|cache, now| cache.renewed(asked_at, duration, now));
                         }
+                        lookups.is_refused.store(wants_lease && lease.is_none(), Ordering::Relaxed);
                     }
-                    Some((CatalogToFrontend::Invalidate(batch), cause)) => {
-                        let ack = cause.scope(async { lookups.invalidate(&batch) }).await;
-                        // Before the acknowledgement, so that the catalog responds as soon as it exposes the change.
-                        if let Some((ticket, names)) = lookups.to_prefetch(&batch)
-                            && self.gateway.has_reached(PREFETCH_VERSION)
-                        {
-                            prefetch = Some((batch.index, ticket, names.clone()));
-                            link.send(&FrontendToCatalog::Prefetch { index: batch.index, names }, None);
-                        }
-                        link.send(&FrontendToCatalog::Acknowledge(ack), None);
+                    Some((CatalogToFrontend::Invalidate(stocks), cause)) => {
+                        let acknowledgement = cause.scope(async { invalidate(lookups, &stocks) }).await;
+                        link.send(&acknowledgement, None);
                         (self.on_change)();
                     }
-                    Some((CatalogToFrontend::Fetched { cluster_id, readings }, _)) => {
+                    Some((CatalogToFrontend::Fetched(readings), _)) => {
                         let Some((fetches, _span)) = in_flight.pop_front() else { return };
-                        let cluster = valid_cluster(cluster_id);
                         for (fetch, reading) in fetches.into_iter().zip(readings) {
-                            // The client may have disconnected, or the leader was quicker.
-                            let _ = fetch.reply.send((reading, cluster.clone()));
+                            complete(lookups, fetch, &reading, link.cluster());
                         }
                     }
-                    Some((CatalogToFrontend::Prefetched { index, cluster_id, readings }, _)) => {
-                        // The response to an earlier prefetch is older than the ticket, and must not be judged by it (R9).
-                        if let Some((_, ticket, names)) = prefetch.take_if(|(newest, ..)| *newest == index) {
-                            lookups.refill(ticket, names.into_iter().zip(readings), valid_cluster(cluster_id).as_ref());
+                    Some((CatalogToFrontend::Prefetched(stocks), _)) => {
+                        for stock in &stocks {
+                            lookups.change(|cache, _| cache.refill(stock, Some(Arc::clone(link.cluster()))));
                         }
                     }
                 },
@@ -133,17 +128,33 @@ impl LinkTask {
         }
     }
 
-    /// Stops using the cache first: after this message the catalog no longer waits for this frontend's acknowledgements.
-    async fn leave(self, mut link: CatalogLink) {
+    /// The cache must be empty: after this message, the catalog no longer waits for this frontend.
+    async fn leave(self, link: CatalogLink) {
         drop(self.queue);
-        let request = UnsubscribeRequest { frontend: self.lookups.frontend, session: self.lookups.end_session() };
-        link.send(&FrontendToCatalog::Leave(request), None);
-        let _ = tokio::time::timeout(LEAVE_TIMEOUT, async { while link.receive().await.is_some() {} }).await;
+        link.send(&FrontendToCatalog::Leave, None);
+        let _ = tokio::time::timeout(LEAVE_TIMEOUT, link.closed()).await;
     }
 }
 
-fn valid_cluster(id: Option<String>) -> Option<Arc<str>> {
-    id.filter(|id| is_cluster_id(id)).map(Arc::from)
+/// Drops the stocks that the catalog is about to change, and returns the acknowledgement.
+fn invalidate(lookups: &Lookups, stocks: &InvalidatedStocks) -> FrontendToCatalog {
+    lookups.counters.invalidations.increment(1);
+    let request = RequestId::current();
+    tracing::debug!(request = request.as_ref().map(RequestId::as_str), ?stocks, "invalidating stocks");
+    FrontendToCatalog::Acknowledge { prefetch: lookups.change(|cache, _| cache.invalidate(stocks)) }
+}
+
+/// Stores the catalog's response in the cache, and passes it to the lookup that waits for it.
+fn complete(lookups: &Lookups, queued: QueuedFetch, reading: &Reading<Option<Stock>>, cluster: &Arc<str>) {
+    let response = reading.value.map(|stock| Arc::new(StockResponse::new(&stock, Some(Arc::clone(cluster)))));
+    match &response {
+        Some(response) if reading.cacheable => lookups.change(|cache, _| cache.fill(Arc::clone(response))),
+        Some(_) if queued.fetch.for_cache => lookups.counters.refused_fills.increment(1),
+        _ => {}
+    }
+    let Reading { index, cacheable, serving, .. } = *reading;
+    // The client may have disconnected, or the leader was quicker.
+    let _ = queued.reply.send(Reading { value: response, index, cacheable, serving });
 }
 
 /// Sends lookups in one message, and returns the span that their traces share.

@@ -13,8 +13,6 @@ pub(crate) const PATIENCE: Duration = Duration::from_millis(250);
 const QUICK: Duration = Duration::from_millis(10);
 /// While the catalog is slow, one lookup measures the leader this often.
 const MEASURE_LEADER_EVERY: Duration = Duration::from_secs(1);
-/// After a list from the catalog has stalled, lists come from the leader for this long.
-const AVOID_LISTS_FOR: Duration = Duration::from_secs(30);
 const UNANSWERED_MAX: usize = 64;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +50,6 @@ pub(crate) struct Routing {
     catalog_times: [Duration; 2],
     /// What the last lookup at the leader took, and until when that counts.
     leader_time: (Duration, MonotonicTime),
-    avoid_lists_until: MonotonicTime,
 }
 
 impl Routing {
@@ -90,19 +87,6 @@ impl Routing {
 
     pub(crate) fn leader_took(&mut self, took: Duration, now: MonotonicTime) {
         self.leader_time = (took, now.plus(MEASURE_LEADER_EVERY));
-    }
-
-    /// A list has stalled although renewals work, for example because the network loses large packets.
-    pub(crate) fn list_stalled(&mut self, now: MonotonicTime) {
-        self.avoid_lists_until = now.plus(AVOID_LISTS_FOR);
-    }
-
-    pub(crate) fn lists_stall(&self, now: MonotonicTime) -> bool {
-        now < self.avoid_lists_until
-    }
-
-    pub(crate) fn first_for_list(&mut self, need: Need, now: MonotonicTime) -> Source {
-        if self.lists_stall(now) { Source::Leader } else { self.first(need, now) }
     }
 
     pub(crate) fn first(&mut self, need: Need, now: MonotonicTime) -> Source {

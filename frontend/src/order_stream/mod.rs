@@ -15,7 +15,7 @@ use std::{sync::Arc, time::Duration};
 use ::metrics::{Counter, Gauge};
 use bazaar_domain::{
     ApiError, ErrorKind, Order, Position,
-    query::{NewestOrder, OrdersAfter},
+    query::{NewestOrder, OrdersAfter, Page},
 };
 use bazaar_service::server::fair::{Client, Pool};
 use tokio::sync::{Notify, watch};
@@ -97,24 +97,16 @@ impl Streams {
 
     /// The position of the newest order, with number 0 if there are no orders.
     async fn newest(&self) -> Result<Position, ApiError> {
-        let (cluster, order) = self.gateway.query_with_cluster(NewestOrder).await?;
-        Ok(Position { number: order.map_or(0, |order| order.number), cluster })
+        let order = self.gateway.query(NewestOrder).await?;
+        Ok(Position { number: order.map_or(0, |order| order.number), cluster: self.gateway.cluster() })
     }
 
     /// The orders after a number, without gaps.
-    async fn page(&self, after: u64, limit: usize) -> Result<Page, ApiError> {
-        let (cluster, page) = self.gateway.query_with_cluster(OrdersAfter { after, limit }).await?;
+    async fn page(&self, after: u64, limit: usize) -> Result<Page<Order>, ApiError> {
+        let page = self.gateway.query(OrdersAfter { after, limit }).await?;
         if page.items.iter().zip(after..).any(|(order, previous)| order.number - 1 != previous) {
             return Err(ApiError::new(ErrorKind::Internal, "the leader's orders have a gap; run: bazaar check"));
         }
-        Ok(Page { cluster, orders: page.items, more: page.more })
+        Ok(page)
     }
-}
-
-/// Consecutive orders of one cluster.
-struct Page {
-    cluster: Option<Arc<str>>,
-    orders: Vec<Order>,
-    /// Whether more orders follow.
-    more: bool,
 }

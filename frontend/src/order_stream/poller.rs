@@ -2,10 +2,10 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use bazaar_domain::{Position, limits::PAGE_ORDERS_MAX};
+use bazaar_domain::{limits::PAGE_ORDERS_MAX, query::Page};
 use tokio::time::{sleep, timeout};
 
-use super::{Page, Streams, ring::Ring};
+use super::{Streams, ring::Ring};
 
 /// Shortest pause between two reads, unless the first one returned a full page.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -21,7 +21,7 @@ impl Streams {
             if self.ring.receiver_count() > 0 {
                 tokio::select! {
                     () = self.ring.closed() => {}
-                    never = self.poll_clusters() => match never {},
+                    never = self.poll() => match never {},
                 }
                 // The next subscription starts with a new buffer.
                 self.ring.send_replace(None);
@@ -29,22 +29,12 @@ impl Streams {
         }
     }
 
-    async fn poll_clusters(&self) -> Infallible {
-        loop {
-            let newest = self.start_ring().await;
-            self.poll_cluster(newest).await;
-        }
-    }
-
-    /// Reads the orders after a position, until another cluster answers.
-    async fn poll_cluster(&self, Position { number: mut last, cluster }: Position) {
+    async fn poll(&self) -> Infallible {
+        let mut last = self.start_ring().await;
         let mut pause = PAUSE_MIN;
         loop {
             match self.page(last, PAGE_ORDERS_MAX).await {
-                // The cluster was restored or replaced. Its orders do not continue those in the buffer, even if their
-                // numbers do, so the caller starts a new buffer (ADR 0016).
-                Ok(page) if page.cluster != cluster => return,
-                Ok(Page { orders, more, .. }) => {
+                Ok(Page { items: orders, more, .. }) => {
                     pause = if orders.is_empty() { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
                     if let Some(newest) = orders.last() {
                         last = newest.number;
@@ -66,13 +56,13 @@ impl Streams {
         }
     }
 
-    /// Creates an empty buffer for the orders after the newest one, and returns its position.
-    async fn start_ring(&self) -> Position {
+    /// Creates an empty buffer for the orders after the newest one, and returns its number.
+    async fn start_ring(&self) -> u64 {
         loop {
             match self.newest().await {
                 Ok(newest) => {
                     self.ring.send_replace(Some(Ring::starting_after(newest.clone())));
-                    return newest;
+                    return newest.number;
                 }
                 Err(error) => tracing::debug!(%error, "cannot read the newest order"),
             }

@@ -40,11 +40,9 @@ pub(super) enum RingRead {
     UpToDate,
     /// The next order is no longer in the buffer.
     Behind,
-    /// The subscription has not yet started with this cluster, whose newest order has this position.
-    NewCluster(Position),
 }
 
-/// The newest orders of one cluster. Invariant: their numbers have no gaps, and end with `last`.
+/// The newest orders. Invariant: their numbers have no gaps, and end with `last`.
 #[derive(Debug)]
 pub(super) struct Ring {
     cluster: Option<Arc<str>>,
@@ -56,10 +54,6 @@ impl Ring {
     /// An empty buffer for the orders after `newest`.
     pub(super) fn starting_after(newest: Position) -> Self {
         Self { cluster: newest.cluster, events: VecDeque::new(), last: newest.number }
-    }
-
-    pub(super) fn cluster(&self) -> Option<&Arc<str>> {
-        self.cluster.as_ref()
     }
 
     pub(super) fn last(&self) -> u64 {
@@ -90,7 +84,8 @@ impl Ring {
 }
 
 fn chunk<'a>(last: u64, events: impl Iterator<Item = &'a Event>, filter: &Filter) -> Chunk {
-    let (mut bytes, mut count) = (BytesMut::new(), 0);
+    let mut bytes = BytesMut::new();
+    let mut count = 0;
     for (account, event) in events {
         if matches!(filter, Filter::Account(wanted) if wanted != account) {
             continue;
@@ -109,7 +104,7 @@ pub(super) fn chunk_of(last: u64, cluster: Option<Arc<str>>, orders: &[Order], f
 /// The first chunk of a stream, so that a client that reconnects before the first order misses nothing.
 ///
 /// The event has data, because some libraries forget the id of an event without. It omits the optional space after
-/// `data:`, because the Python client that earlier versions documented takes every line with `data: ` for an order or a reset.
+/// `data:`, so that a simple client can take every line with `data: ` for an order or a reset.
 pub(super) fn start(position: &Position) -> Chunk {
     let data = json!({ "cluster_id": position.cluster.as_deref() });
     Chunk { bytes: format!("event: start\nid: {position}\ndata:{data}\n\n").into(), last: position.number, count: 0 }

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{
-    Page, Streams,
+    Streams,
     ring::{CHUNK_ORDERS_MAX, Chunk, Filter, Ring, RingRead, chunk_of, reset, start},
 };
 
@@ -30,9 +30,9 @@ pub(crate) struct Subscription {
     streams: Arc<Streams>,
     ring: watch::Receiver<Option<Ring>>,
     after: u64,
-    /// The cluster that `after` belongs to. At first this is what the client has sent.
-    cluster: Option<Arc<str>>,
-    /// Whether the position was checked against the current cluster.
+    /// The cluster that the client has named for its first position.
+    named: Option<Arc<str>>,
+    /// Whether the position was checked against this cluster.
     is_started: bool,
     /// The event `start`, if it needs no check and was not sent yet.
     first: Option<Chunk>,
@@ -59,7 +59,7 @@ impl Subscription {
         streams.wakeup.notify_one();
         let first = if is_new { Some(start(&after)) } else { None };
         let Position { number: after, cluster } = after;
-        Self { streams, ring, after, cluster, is_started: is_new, first, may_read, filter, slot }
+        Self { streams, ring, after, named: cluster, is_started: is_new, first, may_read, filter, slot }
     }
 
     /// The stream's body. It ends when the frontend stops or the client loses its permission.
@@ -94,21 +94,16 @@ impl Subscription {
             return self.first.take();
         }
         loop {
-            let next = match &*self.ring.borrow_and_update() {
-                None => RingRead::UpToDate,
-                Some(ring) if self.is_started && ring.cluster() == self.cluster.as_ref() => {
-                    ring.after(self.after, &self.filter)
-                }
-                Some(ring) => RingRead::NewCluster(Position { number: ring.last(), cluster: ring.cluster().cloned() }),
-            };
+            let next =
+                self.ring.borrow_and_update().as_ref().map(|ring| (ring.last(), ring.after(self.after, &self.filter)));
             let chunk = match next {
-                RingRead::Chunk(chunk) => Some(chunk),
-                RingRead::UpToDate => {
+                Some((last, _)) if !self.is_started => self.start(last).await,
+                Some((_, RingRead::Chunk(chunk))) => Some(chunk),
+                Some((_, RingRead::Behind)) => self.catch_up().await,
+                Some((_, RingRead::UpToDate)) | None => {
                     self.ring.changed().await.ok()?;
                     continue;
                 }
-                RingRead::Behind => self.catch_up().await,
-                RingRead::NewCluster(newest) => self.start(newest).await,
             };
             match chunk {
                 // The filter has left nothing. Waiting on lets `next` send its comments in time.
@@ -119,19 +114,14 @@ impl Subscription {
         }
     }
 
-    /// The first chunk of a cluster. If the client's position is not in this cluster, the client gets all orders from
+    /// The first chunk. `last` is the newest order in the buffer. If the client's position is not in this cluster, the client gets all orders from
     /// the start. `None` if the leader cannot be reached now.
-    async fn start(&mut self, newest: Position) -> Option<Chunk> {
-        let Position { number: mut last, cluster } = newest;
-        let is_other_cluster = self.cluster.is_some() && self.cluster != cluster;
-        if is_other_cluster || self.after > last {
-            // The client can be ahead of the buffer, even by a restore, but not of the leader.
-            let newest = self.streams.newest().await.ok()?;
-            if newest.cluster != cluster {
-                // The buffer is outdated. A reset now would send the client back to the old cluster's orders.
-                return None;
-            }
-            last = newest.number;
+    async fn start(&mut self, mut last: u64) -> Option<Chunk> {
+        let cluster = self.streams.gateway.cluster();
+        let is_other_cluster = self.named.is_some() && self.named != cluster;
+        if self.after > last {
+            // The client can be ahead of the buffer, but not of the leader.
+            last = self.streams.newest().await.ok()?.number;
         }
         let after = self.after;
         let message = if is_other_cluster {
@@ -141,7 +131,7 @@ impl Subscription {
             Some(format!(
                 "order {after} does not exist in this cluster, whose last order is {last}; all of its orders follow"
             ))
-        } else if after > 0 && !is_own(self.cluster.as_deref(), cluster.as_deref()) {
+        } else if after > 0 && !is_own(self.named.as_deref(), cluster.as_deref()) {
             // The client can hold orders that the restore has lost, and whose numbers were issued again (ADR 0016).
             Some(format!(
                 "position {after} names no cluster, and this one was restored from a backup; all of its orders follow"
@@ -152,7 +142,6 @@ impl Subscription {
         // The timeout in `next` can cancel this function at any await. The state changes only after the last one,
         // or the client could miss the reset.
         self.is_started = true;
-        self.cluster.clone_from(&cluster);
         Some(match message {
             Some(message) => reset(cluster, &message),
             None => start(&Position { number: after, cluster }),
@@ -161,23 +150,27 @@ impl Subscription {
 
     /// Reads orders from the leader that are no longer in the buffer. `None` if that fails.
     async fn catch_up(&self) -> Option<Chunk> {
-        let (after, newest) = (self.after, self.ring.borrow().as_ref()?.last());
+        let after = self.after;
+        let newest = self.ring.borrow().as_ref()?.last();
+        let cluster = self.streams.gateway.cluster();
         let _turn = self.streams.page_reads.take(1).await?;
         // A client resumes at its account's last order, which can be millions of orders ago. The index skips them.
         if let Filter::Account(account @ Some(_)) = &self.filter {
-            let (account, limit) = (account.clone(), CHUNK_ORDERS_MAX);
-            let query = FindOrders { name: None, account, after, before: newest + 1, newest_first: false, limit };
-            if let Ok((cluster, Some(found))) = self.streams.gateway.query_with_cluster(query).await
-                && cluster == self.cluster
-            {
+            let account = account.clone();
+            let query = FindOrders {
+                name: None,
+                account,
+                after,
+                before: newest + 1,
+                newest_first: false,
+                limit: CHUNK_ORDERS_MAX,
+            };
+            if let Ok(Some(found)) = self.streams.gateway.query(query).await {
                 return Some(chunk_of(found.next.unwrap_or(newest), cluster, &found.orders, &self.filter));
             }
         }
         match self.streams.page(after, CHUNK_ORDERS_MAX).await {
-            // After a restore, the page does not continue what the client has. The poller notices the new cluster too,
-            // and then `start` sends a reset.
-            Ok(page) if page.cluster != self.cluster => None,
-            Ok(Page { cluster, orders, .. }) => Some(chunk_of(orders.last()?.number, cluster, &orders, &self.filter)),
+            Ok(page) => Some(chunk_of(page.items.last()?.number, cluster, &page.items, &self.filter)),
             Err(error) => {
                 tracing::debug!(%error, "cannot read older orders for a stream");
                 None

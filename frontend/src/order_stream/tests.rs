@@ -14,7 +14,7 @@ fn order(number: u64) -> Order {
         price: Cents::new(1_599).unwrap(),
         stock_version: number + 1,
         log_index: number + 10,
-        time: None,
+        time: Default::default(),
         reference: None,
         account: None,
         basket: None,
@@ -33,7 +33,7 @@ fn orders(numbers: std::ops::RangeInclusive<u64>) -> Vec<Order> {
 #[test]
 fn an_event_has_the_orders_number_and_cluster_as_id() {
     let chunk = chunk_of(7, Some("c".into()), &orders(7..=7), &Filter::All);
-    let expected = "event: order\nid: 7@c\ndata: {\"number\":7,\"name\":\"GameStart\",\"type\":\"buy\",\"quantity\":3,\"price\":15.99,\"stock_version\":8,\"key\":\"k7\"}\n\n";
+    let expected = "event: order\nid: 7@c\ndata: {\"number\":7,\"name\":\"GameStart\",\"type\":\"buy\",\"quantity\":3,\"price\":15.99,\"stock_version\":8,\"time\":\"1970-01-01T00:00:00.000Z\",\"key\":\"k7\"}\n\n";
     assert_eq!((std::str::from_utf8(&chunk.bytes).unwrap(), chunk.last, chunk.count), (expected, 7, 1));
 }
 

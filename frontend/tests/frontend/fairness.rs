@@ -79,7 +79,8 @@ async fn unfinished_batches_take_only_their_share_of_the_memory() {
     let head = "POST /orders/batch HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 4194304\r\n\r\n";
     let mut open = Vec::new();
     for expected in ["100"; 8].into_iter().chain(["503"]) {
-        let (mut stream, mut answer) = (TcpStream::connect(bazaar.public).await.unwrap(), [0; 12]);
+        let mut stream = TcpStream::connect(bazaar.public).await.unwrap();
+        let mut answer = [0; 12];
         stream.write_all(head.as_bytes()).await.unwrap();
         stream.read_exact(&mut answer).await.unwrap();
         assert_eq!(String::from_utf8_lossy(&answer), format!("HTTP/1.1 {expected}"));
@@ -103,7 +104,8 @@ async fn takes_all_streams(greedy: impl Fn() -> RequestBuilder, other: RequestBu
 #[tokio::test]
 async fn streams_are_shared_between_addresses_and_between_tokens() {
     let options = || Options { streams_max: 8, pages_max: 8, ..Options::default() };
-    let (open, (guarded, _dir)) = (bazaar_of(options(), "").await, guarded_of(options(), "").await);
+    let open = bazaar_of(options(), "").await;
+    let (guarded, _dir) = guarded_of(options(), "").await;
     for path in ["/orders/stream", "/ui/events"] {
         let url = format!("http://{}{path}", open.public);
         takes_all_streams(|| open.client.get(&url), other_client().get(&url)).await;

@@ -14,18 +14,17 @@ use std::{
 use axum::{
     Router,
     extract::{Request, State},
-    http::HeaderMap,
     response::{IntoResponse, Response},
-    routing::{get, post},
+    routing::get,
 };
 use bazaar_domain::{
     ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, Operation, Order, Outcome, ReplicaId, Stock, StockName,
     Timestamp, Trade,
-    api::{Data, Health, Role, StockView},
+    api::{Data, Health, Role, ServiceAddress, StockView},
     config::ClusterConfig,
     internal::{
-        CatalogToFrontend, Fetch, FrontendLease, FrontendToCatalog, InvalidationAck, LINK_PATH, Reading, Serving,
-        Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest, headers,
+        CacheHello, CatalogToFrontend, ClientHello, Fetch, FrontendToCatalog, Protocol, Reading, Serving, StatusReport,
+        Submitted, ToReplica, headers,
     },
     inventory::decide,
     order::{Decision, StoredOutcome},
@@ -33,8 +32,10 @@ use bazaar_domain::{
 };
 use bazaar_frontend::{Listeners, Options, run};
 use bazaar_service::{
-    ApiFailure, HttpLimits, Postcard, RequestId,
-    link::{Link, LinkSender},
+    ApiFailure, HttpLimits, RequestId,
+    link::{Hello, LinkSender},
+    process::start::Replaced,
+    security::tls::Identity,
 };
 use bazaar_tests::openapi;
 use parking_lot::{Mutex, MutexGuard};
@@ -71,13 +72,16 @@ pub(crate) struct World {
     pub(crate) refused_keys: BTreeSet<String>,
     /// The frontend's newest connection, and the public address that it has named.
     pub(crate) link: Option<(LinkSender<CatalogToFrontend>, SocketAddr)>,
-    pub(crate) ack: Option<InvalidationAck>,
-    /// The last prefetch. The fake does not respond to it.
-    pub(crate) prefetch: Option<(u64, Vec<StockName>)>,
+    /// The stocks to prefetch, in the last acknowledgement. The fake does not send them.
+    pub(crate) ack: Option<Vec<StockName>>,
     /// The catalog keeps its connection, but ignores all messages.
     pub(crate) catalog_is_silent: bool,
-    pub(crate) subscribed: Option<SubscribeRequest>,
-    pub(crate) unsubscribed: Option<UnsubscribeRequest>,
+    /// The number of requests for a lease.
+    pub(crate) renewals: usize,
+    pub(crate) has_left: bool,
+    replicas: Vec<ServiceAddress>,
+    /// Cancelled to close all links.
+    links: CancellationToken,
     /// The number of trades in each call.
     pub(crate) requests: Vec<usize>,
     /// The number of order reads that the leader answered.
@@ -112,6 +116,7 @@ pub(crate) struct Bazaar {
     pub(crate) client: reqwest::Client,
     shutdown: CancellationToken,
     frontend: JoinHandle<anyhow::Result<()>>,
+    config: Arc<ClusterConfig>,
 }
 
 /// Starts a frontend with default settings and waits until it is ready.
@@ -128,7 +133,7 @@ pub(crate) async fn bazaar_with(settings: &str) -> Bazaar {
 pub(crate) async fn bazaar_of(options: Options, settings: &str) -> Bazaar {
     let bazaar = start_of(options, settings, 60_000).await;
     if !settings.contains("cache_size = 0") {
-        bazaar.until("a lease", |world| world.subscribed.is_some()).await;
+        bazaar.until("a lease", |world| world.renewals > 0).await;
     }
     bazaar.until_ready().await;
     bazaar
@@ -159,10 +164,11 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
         refused_keys: BTreeSet::new(),
         link: None,
         ack: None,
-        prefetch: None,
         catalog_is_silent: false,
-        subscribed: None,
-        unsubscribed: None,
+        renewals: 0,
+        has_left: false,
+        replicas: Vec::new(),
+        links: CancellationToken::new(),
         requests: Vec::new(),
         reads: 0,
         ids: Vec::new(),
@@ -172,18 +178,23 @@ async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar
     let mut text = format!("[frontend]\n{settings}\n[catalog]\nservice = \"{catalog}\"\n");
     for id in 1..=3 {
         let service = serve(replica_routes(id, Arc::clone(&shared))).await;
+        shared.world().replicas.push(ServiceAddress { id, service: service.to_string() });
         text += &format!("[[replica]]\nid = {id}\nservice = \"{service}\"\n");
         text += "peers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n";
     }
-    let config = Arc::new(ClusterConfig::parse(&text).unwrap());
+    start_frontend(options, Arc::new(ClusterConfig::parse(&text).unwrap()), shared).await
+}
+
+async fn start_frontend(options: Options, config: Arc<ClusterConfig>, shared: Arc<Shared>) -> Bazaar {
     let listeners = Listeners { public: bind().await, internal: bind().await, admin: bind().await };
     let address = |listener: &TcpListener| listener.local_addr().unwrap();
-    let (public, internal, admin) =
-        (address(&listeners.public), address(&listeners.internal), address(&listeners.admin));
+    let public = address(&listeners.public);
+    let internal = address(&listeners.internal);
+    let admin = address(&listeners.admin);
     let shutdown = CancellationToken::new();
-    let frontend = tokio::spawn(run(options, listeners, config, shutdown.clone()));
+    let frontend = tokio::spawn(run(options, listeners, Arc::clone(&config), shutdown.clone()));
     let client = bazaar_service::security::tls::http_client().build().unwrap();
-    Bazaar { shared, public, internal, admin, client, shutdown, frontend }
+    Bazaar { shared, public, internal, admin, client, shutdown, frontend, config }
 }
 
 async fn bind() -> TcpListener {
@@ -236,7 +247,8 @@ impl Answer {
 
 pub(crate) async fn send(request: reqwest::RequestBuilder) -> Answer {
     let response = tokio::time::timeout(TIMEOUT, openapi::send(request)).await.expect("an answer in time").unwrap();
-    let (status, headers) = (response.status().as_u16(), response.headers().clone());
+    let status = response.status().as_u16();
+    let headers = response.headers().clone();
     Answer { status, headers, text: response.text().await.unwrap() }
 }
 
@@ -279,6 +291,21 @@ impl Bazaar {
         tokio::time::timeout(TIMEOUT, wait).await.expect("the frontend is not ready in time");
     }
 
+    /// Simulates a restore from a backup with the first `orders` orders. The frontend ends, and is started again.
+    pub(crate) async fn restore(self, orders: usize) -> Self {
+        self.shared.world().restore(orders);
+        self.restart().await
+    }
+
+    /// Waits until the frontend has noticed a restore, and starts the next one.
+    pub(crate) async fn restart(self) -> Self {
+        let ended = tokio::time::timeout(TIMEOUT, self.frontend).await.expect("the frontend does not end").unwrap();
+        assert!(ended.unwrap_err().is::<Replaced>());
+        let bazaar = start_frontend(Options::default(), self.config, self.shared).await;
+        bazaar.until_ready().await;
+        bazaar
+    }
+
     pub(crate) async fn stop(self) -> Arc<Shared> {
         self.shutdown.cancel();
         tokio::time::timeout(TIMEOUT, self.frontend).await.expect("the frontend does not stop").unwrap().unwrap();
@@ -289,7 +316,7 @@ impl Bazaar {
 fn catalog_routes(shared: Arc<Shared>) -> Router {
     Router::new()
         .route("/stocks", get(catalog_list))
-        .route(LINK_PATH, get(connect))
+        .route(CacheHello::PATH, get(connect))
         .route("/readyz", get(catalog_ready))
         .with_state(shared)
 }
@@ -311,9 +338,13 @@ async fn catalog_list(State(shared): State<Arc<Shared>>) -> Response {
         .into_response()
 }
 
-async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Response {
-    let (response, mut link) = Link::accept(&request).unwrap();
-    tokio::spawn(async move {
+async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Result<Response, ApiFailure> {
+    let cluster = shared.world().cluster_id.clone();
+    let hello = Hello::<CacheHello>::of(&request, Identity::Catalog, &cluster)?;
+    let (response, mut link) = hello.accept(&cluster);
+    shared.world().link = Some((link.sender(), hello.details.public));
+    let closing = shared.world().links.clone();
+    tokio::spawn(closing.run_until_cancelled_owned(async move {
         while let Some((message, cause)) = link.receive().await {
             let mut world = shared.world();
             if let FrontendToCatalog::Fetch(fetches) = &message {
@@ -321,30 +352,24 @@ async fn connect(State(shared): State<Arc<Shared>>, request: Request) -> Respons
             }
             match message {
                 _ if world.catalog_is_silent => {}
-                FrontendToCatalog::Hello { public, .. } => world.link = Some((link.sender(), public)),
-                FrontendToCatalog::Renew { asked_at, request, .. } => {
-                    let lease = match world.lease_millis {
-                        0 => FrontendLease::Refused,
-                        millis => FrontendLease::Granted(Duration::from_millis(millis)),
-                    };
-                    let reply =
-                        request.map(|request| SubscribeReply { incarnation: 1, session: request.session, lease });
-                    world.subscribed = request;
-                    link.offer(&CatalogToFrontend::Renewed { asked_at, reply, serving: world.serving() });
+                FrontendToCatalog::Renew { asked_at, wants_lease } => {
+                    let lease = Some(Duration::from_millis(world.lease_millis));
+                    let lease = lease.filter(|lease| wants_lease && !lease.is_zero());
+                    world.renewals += usize::from(wants_lease);
+                    link.offer(&CatalogToFrontend::Renewed { asked_at, lease, serving: world.serving() });
                 }
-                FrontendToCatalog::Acknowledge(ack) => world.ack = Some(ack),
+                FrontendToCatalog::Acknowledge { prefetch } => world.ack = Some(prefetch),
                 FrontendToCatalog::Fetch(fetches) => {
                     tokio::spawn(cause.scope(fetch(Arc::clone(&shared), link.sender(), fetches)));
                 }
-                FrontendToCatalog::Prefetch { index, names } => world.prefetch = Some((index, names)),
-                FrontendToCatalog::Leave(request) => {
-                    world.unsubscribed = Some(request);
+                FrontendToCatalog::Leave => {
+                    world.has_left = true;
                     return;
                 }
             }
         }
-    });
-    response
+    }));
+    Ok(response)
 }
 
 async fn fetch(shared: Arc<Shared>, link: LinkSender<CatalogToFrontend>, fetches: Vec<Fetch>) {
@@ -354,76 +379,61 @@ async fn fetch(shared: Arc<Shared>, link: LinkSender<CatalogToFrontend>, fetches
     }
     let mut world = shared.world();
     world.ids.extend(RequestId::current().map(|id| id.as_str().to_owned()));
-    let (index, cacheable, serving) = (world.log_index, world.cacheable, world.serving());
-    let read = |fetch: &Fetch| Reading { value: world.stocks.get(&fetch.name).copied(), index, cacheable, serving };
-    let readings = fetches.iter().map(read).collect();
-    link.send(&CatalogToFrontend::Fetched { cluster_id: Some(world.cluster_id.clone()), readings }, None);
+    let read = |fetch: &Fetch| Reading {
+        value: world.stocks.get(&fetch.name).copied(),
+        index: world.log_index,
+        cacheable: world.cacheable && fetch.for_cache,
+        serving: world.serving(),
+    };
+    link.send(&CatalogToFrontend::Fetched(fetches.iter().map(read).collect()), None);
 }
 
 type Replica = (ReplicaId, Arc<Shared>);
 
 fn replica_routes(id: ReplicaId, shared: Arc<Shared>) -> Router {
-    Router::new()
-        .route("/health", get(health))
-        .route("/operations", post(submit))
-        .route("/queries", post(reads))
-        .with_state((id, shared))
+    Router::new().route(ClientHello::PATH, get(connect_replica)).route("/health", get(health)).with_state((id, shared))
 }
 
+/// For the dashboard.
 async fn health(State((id, shared)): State<Replica>) -> axum::Json<Data<Health>> {
     let world = shared.world();
-    let role = if world.leader == Some(id) { Role::Leader } else { Role::Follower };
-    axum::Json(Data {
-        data: Health {
-            leader: world.leader,
-            term: 5,
-            ready: world.leader.is_some(),
-            quorum_ack_age_ms: Some(12),
-            last_log_index: Some(world.log_index),
-            committed: Some(world.log_index),
-            applied: Some(world.log_index),
-            orders: world.orders.len() as u64,
-            cluster_version: world.cluster_version,
-            cluster_id: Some(world.cluster_id.clone()),
-            ..Health::new(id, role)
-        },
-    })
-}
-
-fn not_leader(leader: Option<ReplicaId>) -> ApiFailure {
-    ApiError::new(ErrorKind::NotLeader, "not the leader")
-        .with_leader(leader)
-        .with_outcome(CommitStatus::NotApplied)
-        .into()
-}
-
-async fn submit(
-    State((id, shared)): State<Replica>,
-    head: HeaderMap,
-    Postcard(operations): Postcard<Vec<Operation>>,
-) -> Result<Postcard<Submitted>, ApiFailure> {
-    let mut world = shared.world();
-    world.check_cluster(&head)?;
-    if world.leader != Some(id) {
-        return Err(not_leader(world.leader));
-    }
-    let trade =
-        |operation: &Operation| if let Operation::Trade(trade) = operation { Some(trade.clone()) } else { None };
-    let Some(trades) = operations.iter().map(trade).collect::<Option<Vec<Trade>>>() else {
-        // The fake executes only trades. Any operation can get this decision.
-        let decisions = vec![Decision::KeyReused; operations.len()];
-        return Ok(Postcard(Submitted { log_index: world.log_index, decisions }));
+    let StatusReport { role, leader, term, ready, quorum_ack_age_ms, .. } = world.report(id);
+    let position = Some(world.log_index);
+    let health = Health {
+        leader,
+        term,
+        ready,
+        quorum_ack_age_ms,
+        last_log_index: position,
+        committed: position,
+        applied: position,
+        orders: world.orders.len() as u64,
+        cluster_id: Some(world.cluster_id.clone()),
+        ..Health::new(id, role)
     };
-    if world.is_overloaded {
-        world.refused_keys.extend(trades.iter().map(|trade| trade.key.as_str().to_owned()));
-        return Err(ApiFailure::new(ErrorKind::Overloaded, "overloaded"));
-    }
-    let decisions = world.execute(&trades);
-    if world.lost_answers > 0 {
-        world.lost_answers -= 1;
-        return Err(ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(CommitStatus::Unknown).into());
-    }
-    Ok(Postcard(Submitted { log_index: world.log_index, decisions }))
+    axum::Json(Data { data: health })
+}
+
+async fn connect_replica(State((id, shared)): State<Replica>, request: Request) -> Result<Response, ApiFailure> {
+    let cluster = shared.world().cluster_id.clone();
+    let (response, mut link) = Hello::<ClientHello>::of(&request, Identity::Replica(id), &cluster)?.accept(&cluster);
+    let closing = shared.world().links.clone();
+    tokio::spawn(closing.run_until_cancelled_owned(async move {
+        while let Some((message, _)) = link.receive().await {
+            let mut world = shared.world();
+            match message {
+                _ if world.cluster_id != cluster => return,
+                ToReplica::CheckHealth { .. } => link.send(&world.report(id), None),
+                ToReplica::Submit(operations, caller) => {
+                    link.reply(caller, &world.submit(id, &operations).map_err(Into::into))
+                }
+                ToReplica::Read(queries, caller) => link.reply(caller, &world.reads(id, &queries).map_err(Into::into)),
+                ToReplica::Lead => {}
+                ToReplica::Leave => return,
+            }
+        }
+    }));
+    Ok(response)
 }
 
 impl World {
@@ -431,18 +441,60 @@ impl World {
         if self.catalog_is_current { Serving::Yes } else { Serving::NoLease }
     }
 
-    /// Simulates a restore from a backup with the first `orders` orders.
+    /// Replaces the cluster with one that has the first `orders` orders.
     pub(crate) fn restore(&mut self, orders: usize) {
         self.cluster_id = "restored-1".into();
+        std::mem::take(&mut self.links).cancel();
         self.orders.truncate(orders);
         self.outcomes.retain(|key, _| self.orders.iter().any(|order| order.key == *key));
     }
 
-    fn check_cluster(&self, head: &HeaderMap) -> Result<(), ApiFailure> {
-        let is_meant = head[headers::CLUSTER_ID] == self.cluster_id.as_str();
-        let refused =
-            || ApiError::new(ErrorKind::WrongCluster, "another cluster").with_outcome(CommitStatus::NotApplied);
-        if is_meant { Ok(()) } else { Err(refused().into()) }
+    fn report(&self, id: ReplicaId) -> StatusReport {
+        StatusReport {
+            role: if self.leader == Some(id) { Role::Leader } else { Role::Follower },
+            leader: self.leader,
+            term: 5,
+            ready: self.leader.is_some(),
+            quorum_ack_age_ms: Some(12),
+            cluster_version: self.cluster_version,
+            voters: self.replicas.clone(),
+        }
+    }
+
+    fn check_leader(&self, id: ReplicaId) -> Result<(), ApiError> {
+        if self.leader == Some(id) {
+            return Ok(());
+        }
+        Err(ApiError::new(ErrorKind::NotLeader, "not the leader").with_outcome(CommitStatus::NotApplied))
+    }
+
+    fn submit(&mut self, id: ReplicaId, operations: &[Operation]) -> Result<Submitted, ApiError> {
+        self.check_leader(id)?;
+        let trade =
+            |operation: &Operation| if let Operation::Trade(trade) = operation { Some(trade.clone()) } else { None };
+        let Some(trades) = operations.iter().map(trade).collect::<Option<Vec<Trade>>>() else {
+            // The fake executes only trades. Any operation can get this decision.
+            return Ok(Submitted { log_index: self.log_index, decisions: vec![Decision::KeyReused; operations.len()] });
+        };
+        if self.is_overloaded {
+            self.refused_keys.extend(trades.iter().map(|trade| trade.key.as_str().to_owned()));
+            return Err(ApiError::new(ErrorKind::Overloaded, "overloaded"));
+        }
+        let decisions = self.execute(&trades);
+        if self.lost_answers > 0 {
+            self.lost_answers -= 1;
+            return Err(ApiError::new(ErrorKind::OutcomeUnknown, "lost").with_outcome(CommitStatus::Unknown));
+        }
+        Ok(Submitted { log_index: self.log_index, decisions })
+    }
+
+    fn reads(&mut self, id: ReplicaId, queries: &[Query]) -> Result<Vec<QueryResult>, ApiError> {
+        self.check_leader(id)?;
+        if self.is_overloaded {
+            return Err(ApiError::new(ErrorKind::Overloaded, "overloaded"));
+        }
+        self.reads += queries.len();
+        Ok(queries.iter().map(|query| self.read(query)).collect())
     }
 
     /// Executes the trades of one call.
@@ -470,7 +522,7 @@ impl World {
                     price: stock.price,
                     stock_version: stock.version,
                     log_index: self.log_index,
-                    time: Some(order_time()),
+                    time: order_time(),
                     reference: trade.reference.clone(),
                     account: None,
                     basket: None,
@@ -483,7 +535,7 @@ impl World {
             StoredOutcome { fingerprint: trade.fingerprint(), log_index: self.log_index, outcome: outcome.clone() };
         self.outcomes.insert(trade.key.clone(), stored);
         let Outcome::Accepted { number, stock_version } = outcome else { return Decision::Fresh(outcome) };
-        Decision::Ordered { number, stock_version, price: self.stocks[&trade.name].price, time: Some(order_time()) }
+        Decision::Ordered { number, stock_version, price: self.stocks[&trade.name].price, time: order_time() }
     }
 
     fn read(&self, query: &Query) -> QueryResult {
@@ -511,21 +563,4 @@ impl World {
             }
         }
     }
-}
-
-async fn reads(
-    State((id, shared)): State<Replica>,
-    head: HeaderMap,
-    Postcard(reads): Postcard<Vec<Query>>,
-) -> Result<Postcard<Vec<QueryResult>>, ApiFailure> {
-    let mut world = shared.world();
-    world.check_cluster(&head)?;
-    if world.leader != Some(id) {
-        return Err(not_leader(world.leader));
-    }
-    if world.is_overloaded {
-        return Err(ApiFailure::new(ErrorKind::Overloaded, "overloaded"));
-    }
-    world.reads += reads.len();
-    Ok(Postcard(reads.iter().map(|read| world.read(read)).collect()))
 }

@@ -40,21 +40,17 @@ async fn the_admin_listener_returns_metrics() {
 #[tokio::test]
 async fn the_lease_is_requested_with_the_public_address_and_returned_at_shutdown() {
     let bazaar = bazaar().await;
-    let asked = bazaar.shared.world().subscribed.unwrap();
-    assert_eq!((asked.session, bazaar.shared.world().link.as_ref().unwrap().1), (1, bazaar.public));
-    let shared = bazaar.stop().await;
-    let world = shared.world();
-    let back = world.unsubscribed.expect("the lease is returned");
-    assert_eq!((back.frontend, back.session), (asked.frontend, 1));
+    assert_eq!(bazaar.shared.world().link.as_ref().unwrap().1, bazaar.public);
+    assert!(bazaar.stop().await.world().has_left);
 }
 
 #[tokio::test]
-async fn after_a_lapse_a_lease_for_the_next_session_is_requested() {
+async fn without_a_renewal_lookups_bypass_the_cache() {
     let bazaar = start("", 300).await;
     bazaar.until_ready().await;
     bazaar.shared.world().lease_millis = 0;
-    bazaar.until("session 2", |world| world.subscribed.as_ref().is_some_and(|asked| asked.session == 2)).await;
-    assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "bypass");
+    let bypassed = async { while bazaar.get("/stocks/GameStart").await.header("x-cache") != "bypass" {} };
+    tokio::time::timeout(std::time::Duration::from_secs(10), bypassed).await.expect("the lease ends");
 }
 
 #[tokio::test]

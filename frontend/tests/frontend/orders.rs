@@ -91,19 +91,12 @@ async fn a_key_returns_the_result_of_its_trade() {
 }
 
 #[tokio::test]
-async fn pages_work_during_an_upgrade_and_accounts_right_after_it() {
+async fn pages_have_the_right_orders_in_both_directions() {
     const ORDERS: u64 = 2_100;
     let bazaar = bazaar().await;
     let name = |number: u64| if number % 1_000 < 2 { "BoarCo" } else { "GameStart" };
     let sell = |number| json!({"key": format!("k{number}"), "name": name(number), "type": "sell", "quantity": 1});
     bazaar.post("/orders/batch", json!({"orders": Vec::from_iter((1..=ORDERS).map(sell))}).to_string()).await;
-    let until_status = async |status| {
-        let has_status = || async { (bazaar.get("/orders?account=a").await.status == status).then_some(()) };
-        bazaar_tests::wait_until("the frontend knows the version", has_status).await.unwrap();
-    };
-    bazaar.shared.world().cluster_version = 4;
-    until_status(503).await;
-    assert_eq!(bazaar.post("/baskets/1/confirm", "").await.kind(), "upgrading");
     for (query, cursor, first, expected) in [
         ("name=BoarCo", "after", 0, &[1, 1_000, 1_001, 2_000, 2_001][..]),
         ("name=BoarCo&limit=1&before=2001", "after", 1, &[1_000, 1_001, 2_000]),
@@ -114,7 +107,8 @@ async fn pages_work_during_an_upgrade_and_accounts_right_after_it() {
         ("order=desc", "before", 0, &[]),
         ("order=desc&after=18446744073709551615", "before", 9, &[]),
     ] {
-        let (mut next, mut numbers) = (Some(first), Vec::new());
+        let mut next = Some(first);
+        let mut numbers = Vec::new();
         while let Some(position) = next {
             let page = bazaar.get(&format!("/orders?{query}&{cursor}={position}")).await.json();
             numbers.extend(page["data"].as_array().unwrap().iter().map(|order| order["number"].as_u64().unwrap()));
@@ -122,6 +116,4 @@ async fn pages_work_during_an_upgrade_and_accounts_right_after_it() {
         }
         assert_eq!(numbers, expected, "{query}");
     }
-    bazaar.shared.world().cluster_version = 5;
-    until_status(200).await;
 }

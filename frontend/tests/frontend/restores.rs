@@ -20,7 +20,7 @@ async fn an_old_etag_makes_no_new_trade_but_repeats_one_from_the_backup() {
     let first_tag = etag(&bazaar).await;
     let first = buy(&bazaar, "kept", &first_tag).await;
     let old = etag(&bazaar).await;
-    bazaar.shared.world().restore(1);
+    let bazaar = bazaar.restore(1).await;
     for (key, tag, replayed) in [("a", old.as_str(), ""), ("a", &old, "true"), ("b", "\"2\"", "")] {
         let answer = buy(&bazaar, key, tag).await;
         assert_eq!((answer.status, answer.header("idempotency-replayed")), (412, replayed), "{tag}");
@@ -31,9 +31,9 @@ async fn an_old_etag_makes_no_new_trade_but_repeats_one_from_the_backup() {
 }
 
 #[tokio::test]
-async fn a_new_etag_works_before_the_frontend_has_noticed_the_restore() {
+async fn a_new_etag_works_after_the_restore() {
     let bazaar = bazaar_with("cache_size = 0").await;
-    bazaar.shared.world().restore(0);
+    let bazaar = bazaar.restore(0).await;
     let tag = etag(&bazaar).await;
     let lookup = bazaar.client.get(format!("http://{}/stocks/GameStart", bazaar.public));
     assert_eq!(send(lookup.header("if-none-match", &tag)).await.status, 304);
@@ -51,9 +51,16 @@ async fn a_waiting_trade_does_not_take_its_version_into_the_next_cluster() {
             bazaar.until("the first attempt", |world| !world.requests.is_empty()).await;
             let mut world = bazaar.shared.world();
             world.restore(0);
-            (world.cluster_id, world.stocks, world.lost_answers) = ("bazaar-2".into(), stocks, 0);
+            world.stocks = stocks;
+            world.lost_answers = 0;
         };
-        let (answer, ()) = tokio::join!(buy(&bazaar, "k", tag), replace);
+        // The real process ends, and with it the request.
+        tokio::select! {
+            answer = buy(&bazaar, "k", tag) => panic!("{}", answer.text),
+            () = replace => {}
+        }
+        let bazaar = bazaar.restart().await;
+        let answer = buy(&bazaar, "k", tag).await;
         assert_eq!((answer.status, bazaar.shared.world().orders.len()), (412, 0), "{tag}");
     }
 }
@@ -61,7 +68,7 @@ async fn a_waiting_trade_does_not_take_its_version_into_the_next_cluster() {
 #[tokio::test]
 async fn versions_in_a_batch_must_name_the_restored_cluster() {
     let bazaar = bazaar().await;
-    bazaar.shared.world().restore(0);
+    let bazaar = bazaar.restore(0).await;
     for (cluster, error) in
         [(None, Some("stock_changed")), (Some("bazaar-1"), Some("stock_changed")), (Some("restored-1"), None)]
     {
@@ -82,7 +89,7 @@ async fn versions_in_a_batch_must_name_the_restored_cluster() {
 async fn answers_name_their_cluster_and_order_numbers_of_another_are_refused() {
     let bazaar = bazaar().await;
     bazaar.post_keyed("k", TRADE).await;
-    bazaar.shared.world().restore(1);
+    let bazaar = bazaar.restore(1).await;
     for (path, status) in [
         ("/orders/1", 421),
         ("/orders?after=1", 421),

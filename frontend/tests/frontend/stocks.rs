@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bazaar_domain::internal::{CatalogToFrontend, InvalidatedStocks, InvalidationBatch, Reading, Serving};
+use bazaar_domain::internal::{CatalogToFrontend, InvalidatedStocks};
 use bazaar_service::Caller;
 use tokio::sync::Notify;
 
@@ -37,9 +37,7 @@ async fn a_known_version_is_answered_with_304() {
 #[tokio::test]
 async fn after_a_restore_a_known_version_is_not_answered_with_304() {
     let bazaar = bazaar().await;
-    bazaar.shared.world().restore(0);
-    // The frontend notices the new cluster with its next call to the leader.
-    assert_eq!(bazaar.get("/orders/1").await.status, 404);
+    let bazaar = bazaar.restore(0).await;
     let url = format!("http://{}/stocks/GameStart", bazaar.public);
     let answer = send(bazaar.client.get(&url).header("if-none-match", "\"1@bazaar-1\"")).await;
     assert_eq!((answer.status, answer.text.as_str()), (200, GAME_START));
@@ -63,13 +61,13 @@ async fn a_cache_of_size_0_is_bypassed_and_requests_no_lease() {
         assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "bypass");
     }
     assert_eq!(bazaar.shared.fetches(), 2);
-    assert!(bazaar.shared.world().subscribed.is_none());
+    assert_eq!(bazaar.shared.world().renewals, 0);
 }
 
 #[tokio::test]
 async fn once_ready_a_frontend_needs_no_catalog_for_lookups() {
     let bazaar = start("", 0).await;
-    bazaar.until("a lease request", |world| world.subscribed.is_some()).await;
+    bazaar.until("a lease request", |world| world.renewals > 0).await;
     for _ in 0..2 {
         assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "bypass");
     }
@@ -126,6 +124,7 @@ async fn with_stale_ok_lookups_return_old_values_while_the_catalog_has_no_lease(
     let current = bazaar.get("/stocks/GameStart").await;
     assert_eq!((current.status, current.header("x-consistency")), (200, ""));
     bazaar.shared.world().catalog_is_current = false;
+    bazaar.shared.world().cacheable = false;
     let cached = bazaar.get("/stocks/GameStart").await;
     assert_eq!((cached.header("x-cache"), cached.header("x-consistency")), ("hit", ""));
     let stale = bazaar.get("/stocks/BoarCo").await;
@@ -203,57 +202,33 @@ async fn lookups(bazaar: &Bazaar, count: usize) -> Vec<tokio::task::JoinHandle<S
 }
 
 #[tokio::test]
-async fn concurrent_misses_share_a_fetch() {
+async fn a_lookup_that_waits_for_the_catalog_is_answered_by_the_leader_when_the_link_closes() {
     let bazaar = bazaar().await;
-    let gate = Arc::new(Notify::new());
-    *bazaar.shared.gate.lock() = Some(Arc::clone(&gate));
-    let tasks = lookups(&bazaar, 20).await;
-    gate.notify_one();
+    *bazaar.shared.gate.lock() = Some(Arc::new(Notify::new()));
+    let tasks = lookups(&bazaar, 3).await;
+    bazaar.shared.world().link.as_ref().unwrap().0.close();
     for task in tasks {
         assert_eq!(task.await.unwrap(), GAME_START);
     }
-    assert_eq!(bazaar.shared.fetches(), 1);
 }
 
 #[tokio::test]
-async fn an_answer_older_than_an_invalidation_is_returned_but_not_cached() {
+async fn the_cache_is_empty_after_its_link_has_closed() {
     let bazaar = bazaar().await;
-    let gate = Arc::new(Notify::new());
-    *bazaar.shared.gate.lock() = Some(Arc::clone(&gate));
-    let tasks = lookups(&bazaar, 1).await;
-    let index = bazaar.shared.world().log_index + 1;
-    let batch = InvalidationBatch {
-        incarnation: 1,
-        session: 1,
-        batch: 1,
-        index,
-        stocks: InvalidatedStocks::Named(vec!["GameStart".parse().unwrap()]),
-    };
-    bazaar.shared.world().link.as_ref().unwrap().0.send(&CatalogToFrontend::Invalidate(batch), None);
-    bazaar.until("the acknowledgement", |world| world.ack.is_some()).await;
-    let ack = bazaar.shared.world().ack.unwrap();
-    assert_eq!((ack.session, ack.batch, ack.incarnation), (1, 1, 1));
-    gate.notify_one();
-    for task in tasks {
-        assert_eq!(task.await.unwrap(), GAME_START);
-    }
-    *bazaar.shared.gate.lock() = None;
-    bazaar.shared.world().log_index = index;
-    assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "miss");
-    assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "hit");
+    cache(&bazaar, "GameStart").await;
+    let (old, _) = bazaar.shared.world().link.clone().unwrap();
+    old.close();
+    bazaar.until("the next link", |world| !world.link.as_ref().unwrap().0.is(&old)).await;
+    cache(&bazaar, "BoarCo").await;
+    assert_ne!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "hit");
 }
 
 #[tokio::test]
-async fn an_invalidated_stock_is_prefetched_unless_the_catalog_may_be_an_old_program() {
-    for cluster_version in [4, 5] {
-        let bazaar = start("", 60_000).await;
-        bazaar.shared.world().cluster_version = cluster_version;
-        bazaar.until_ready().await;
-        cache(&bazaar, "GameStart").await;
-        invalidate(&bazaar, "GameStart").await;
-        let expected = (cluster_version == 5).then(|| (6, vec!["GameStart".parse().unwrap()]));
-        assert_eq!(bazaar.shared.world().prefetch, expected);
-    }
+async fn an_invalidated_stock_is_prefetched() {
+    let bazaar = bazaar().await;
+    cache(&bazaar, "GameStart").await;
+    invalidate(&bazaar, "GameStart").await;
+    assert_eq!(bazaar.shared.world().ack, Some(vec!["GameStart".parse().unwrap()]));
 }
 
 #[tokio::test]
@@ -262,8 +237,8 @@ async fn a_removed_stock_frees_its_place_in_the_cache() {
     cache(&bazaar, "BoarCo").await;
     cache(&bazaar, "GameStart").await;
     invalidate(&bazaar, "GameStart").await;
-    let readings = vec![Reading { value: None, index: 6, cacheable: false, serving: Serving::Yes }];
-    let prefetched = CatalogToFrontend::Prefetched { index: 6, cluster_id: None, readings };
+    let stock = bazaar.shared.world().stocks[&"GameStart".parse().unwrap()];
+    let prefetched = CatalogToFrontend::Prefetched(vec![bazaar_domain::Stock { is_removed: true, ..stock }]);
     bazaar.shared.world().link.as_ref().unwrap().0.send(&prefetched, None);
     bazaar.shared.world().log_index = 6;
     cache(&bazaar, "MenhirCo").await;
@@ -276,20 +251,8 @@ async fn cache(bazaar: &Bazaar, name: &str) {
     bazaar_tests::wait_until("the stock is cached", is_hit).await.unwrap();
 }
 
-/// Announces a change at log index 6.
 async fn invalidate(bazaar: &Bazaar, name: &str) {
     let stocks = InvalidatedStocks::Named(vec![name.parse().unwrap()]);
-    let batch = InvalidationBatch { incarnation: 1, session: 1, batch: 1, index: 6, stocks };
-    bazaar.shared.world().link.as_ref().unwrap().0.send(&CatalogToFrontend::Invalidate(batch), None);
+    bazaar.shared.world().link.as_ref().unwrap().0.send(&CatalogToFrontend::Invalidate(stocks), None);
     bazaar.until("the acknowledgement", |world| world.ack.is_some()).await;
-}
-
-#[tokio::test]
-async fn during_an_upgrade_the_catalog_gets_no_name_that_it_may_not_know() {
-    let bazaar = start("", 60_000).await;
-    bazaar.shared.world().cluster_version = 4;
-    bazaar.until_ready().await;
-    assert_eq!(bazaar.get("/stocks/BRK/A").await.kind(), "upgrading");
-    assert_eq!(bazaar.get("/stocks?stock_name=BRK/A").await.status, 404);
-    assert_eq!(bazaar.shared.fetches(), 0);
 }

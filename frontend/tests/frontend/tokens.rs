@@ -86,7 +86,8 @@ async fn every_public_path_except_probes_and_the_api_description_needs_a_token()
         ("post", "/order"),
     ];
     let others = others.map(|(method, path)| (method.into(), path.into()));
-    let (mut asked, mut open) = (0, Vec::new());
+    let mut asked = 0;
+    let mut open = Vec::new();
     for (method, path) in described.chain(others) {
         let url = format!("http://{}{path}", bazaar.public);
         let request = || bazaar.client.request(method.to_uppercase().parse().unwrap(), &url);
@@ -201,7 +202,8 @@ async fn tokens_have_separate_idempotency_keys() {
         let of_shop = bazaar.trade_as("shop", key, OTHER_TRADE).await;
         assert_eq!((of_till.status, of_shop.status), (200, 200), "{}", of_shop.text);
         assert_eq!((of_till.header("idempotency-key"), of_shop.header("idempotency-replayed")), (key, ""));
-        let (first, second) = (2 * turn as u64 + 1, 2 * turn as u64 + 2);
+        let first = 2 * turn as u64 + 1;
+        let second = 2 * turn as u64 + 2;
         for (token, body, number) in [("till", TRADE, first), ("shop", OTHER_TRADE, second)] {
             let again = bazaar.trade_as(token, key, body).await;
             assert_eq!(again.header("idempotency-replayed"), "true", "{token}");

@@ -77,13 +77,13 @@ async fn a_trade_can_require_a_price_and_a_version() {
 #[tokio::test]
 async fn an_operation_is_not_sent_before_the_cluster_has_its_version() {
     let bazaar = bazaar_with("health_check_interval_ms = 10").await;
-    bazaar.shared.world().cluster_version = 3;
+    bazaar.shared.world().cluster_version = 0;
     bazaar.until_answer("/orders", BUY_3, 503).await;
     let calls = bazaar.shared.world().requests.len();
     let refused = bazaar.post("/orders", BUY_3).await;
     assert_eq!((refused.kind().as_str(), refused.header("retry-after")), ("upgrading", "1"));
     assert_eq!(bazaar.shared.world().requests.len(), calls);
-    bazaar.shared.world().cluster_version = 4;
+    bazaar.shared.world().cluster_version = 1;
     bazaar.until_answer("/orders", r#"{"name":"GameStart","type":"sell","quantity":1}"#, 200).await;
 }
 
@@ -118,8 +118,8 @@ async fn without_a_leader_a_trade_fails_at_its_deadline() {
     assert_eq!((answer.status, answer.kind().as_str()), (503, "no_leader"));
     assert_eq!((answer.header("retry-after"), answer.header("idempotency-key")), ("1", "k1"));
     assert_eq!(answer.json()["error"]["outcome"], "unknown");
-    let ready = bazaar.get("/readyz").await;
-    assert_eq!((ready.status, ready.kind().as_str()), (503, "no_leader"));
+    let not_ready = || async { Some(bazaar.get("/readyz").await).filter(|ready| ready.status == 503) };
+    assert_eq!(bazaar_tests::wait_until("the frontend is not ready", not_ready).await.unwrap().kind(), "no_leader");
 }
 
 #[tokio::test]

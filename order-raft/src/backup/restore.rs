@@ -65,7 +65,8 @@ fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Result<()> {
     );
     let db = StateDb::open_read_only(&unpacked.path)?;
     let Some(last_applied) = db.position()?.last_applied else { bail!("damaged: it has no log position") };
-    let (term, index) = (last_applied.leader_id.term, last_applied.index);
+    let term = last_applied.leader_id.term;
+    let index = last_applied.index;
     ensure!(
         (term, index) == (manifest.term, manifest.index),
         "damaged: it ends at log index {index}, term {term}, but its manifest says index {}, term {}",
@@ -125,7 +126,8 @@ pub(super) struct Draft {
 
 impl Draft {
     pub(super) fn begin(data: &Path) -> Result<Self> {
-        let (shown, path) = (data.display(), data.join(DRAFT_FOLDER));
+        let shown = data.display();
+        let path = data.join(DRAFT_FOLDER);
         let is_new = match fs::read_dir(data) {
             Ok(entries) => {
                 for entry in entries {
@@ -193,7 +195,9 @@ impl Draft {
         // Move these two files last: without them, an incomplete restore is not used as a cluster.
         let names: Vec<String> = folders.chain([CLUSTER_ID_FILE, BOOTSTRAPPED_FILE].map(str::to_owned)).collect();
         self.finish(&names)?;
-        let (term, index, digest) = (last.leader_id.term, last.index, totals.digest.to_string());
+        let term = last.leader_id.term;
+        let index = last.index;
+        let digest = totals.digest.to_string();
         Ok(Restored { cluster_id, replicas, from_cluster_id, term, index, orders: totals.orders, digest })
     }
 
@@ -201,7 +205,8 @@ impl Draft {
     fn finish(self, names: &[String]) -> Result<()> {
         sync_all(&self.path).with_context(|| format!("cannot sync {}", self.path.display()))?;
         for (moved, name) in names.iter().enumerate() {
-            let (from, to) = (self.path.join(name), self.data.join(name));
+            let from = self.path.join(name);
+            let to = self.data.join(name);
             if let Err(error) = fs::rename(&from, &to) {
                 // Another process may have created this file. Undo the earlier renames.
                 for name in &names[..moved] {

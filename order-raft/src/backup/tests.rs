@@ -8,7 +8,7 @@ use std::{
 };
 
 use bazaar_domain::{
-    Cents, Command, Listing, ListingChange, Quantity, Side, Trade, config::ClusterConfig, records::digest::Digest,
+    Cents, Command, Listing, ListingChange, Quantity, Side, Trade, config::ClusterConfig, digest::Digest,
 };
 use bazaar_service::backup::{Archive, Manifest, NullSink, Restored, read_archive};
 use openraft::RaftLogReader;
@@ -107,7 +107,7 @@ pub(super) fn config() -> ClusterConfig {
 
 fn trade(db: &StateDb) {
     let mut state = AppliedState::default();
-    let change = ListingChange::List { price: Cents::new(100).unwrap(), quantity: 1_000, max_quantity: None };
+    let change = ListingChange::list(Cents::new(100).unwrap(), 1_000);
     let name = "A".parse().unwrap();
     let listing = Command::new(vec![Listing { key: "list".parse().unwrap(), name, change }]);
     let buy = |index: u64| {
@@ -156,7 +156,7 @@ async fn a_restored_replica_has_the_backups_state_and_an_empty_log_after_it() {
         assert_eq!((identity.cluster_id.as_ref(), identity.raft_id()), (Some(&restored.cluster_id), id));
         assert_eq!((identity.starts, identity.has_log), (1, true));
 
-        let mut log = LogStore::open(&root.join(LOG_FOLDER), |fault: String| panic!("{fault}")).unwrap();
+        let mut log = LogStore::open(&root.join(LOG_FOLDER), |fault| panic!("{fault}")).unwrap();
         assert_eq!(log.positions(), LogPositions { first: None, last: None, purged: Some(last) });
         assert_eq!(log.owner().unwrap(), Some(LogOwner { cluster_id: restored.cluster_id.clone(), id }));
         assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(TERM, id)));

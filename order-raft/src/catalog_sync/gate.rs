@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use bazaar_domain::{MonotonicTime, config::LeaseConfig};
+use bazaar_domain::{MonotonicTime, config::LeaseConfig, internal::LeaseGrant};
 use bazaar_service::Clock;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::{
-    catalog_sync::lease::{Granted, Release, read_may_be_answered},
+    catalog_sync::lease::{Release, read_may_be_answered},
     state_machine::State,
 };
 
@@ -47,10 +47,17 @@ impl Gate {
     }
 
     /// See [`Release::earlier_leases_end`].
-    pub fn earlier_leases_end(&self, term: u64, end: std::time::Instant) {
-        if self.lock().earlier_leases_end(term, self.clock.at(end)) {
+    pub fn earlier_leases_end(&self, term: u64, end: MonotonicTime) {
+        let is_sooner = self.lock().earlier_leases_end(term, end);
+        if is_sooner {
             self.changed.send_modify(|_| {});
         }
+    }
+
+    /// Whether this replica leads in `term`, and all leases of earlier leaders have ended.
+    pub fn has_outlasted_predecessors(&self, term: u64) -> bool {
+        let release = self.lock();
+        release.term() == Some(term) && !release.waits_for_predecessors(self.clock.now())
     }
 
     /// The term in which this replica leads.
@@ -67,18 +74,14 @@ impl Gate {
     ///
     /// The floor is read under the lock. So it is not below any index that was released before, because an index is
     /// applied before it is released.
-    pub fn grant(&self, term: u64, quorum_ack_sent_at: std::time::Instant, committed: u64) -> Option<Granted> {
+    pub fn grant(&self, term: u64, backed_until: MonotonicTime, committed: u64) -> Option<LeaseGrant> {
         let mut release = self.lock();
         if release.term() != Some(term) {
             // A quorum in one term says nothing about who leads in another.
             return None;
         }
-        if quorum_ack_sent_at < self.clock.instant(MonotonicTime::ZERO) {
-            // The clock would round this time up to its start, which would make the lease too long.
-            return None;
-        }
         let floor = committed.max(self.state.applied_index());
-        release.grant(self.clock.at(quorum_ack_sent_at), floor, self.clock.now())
+        release.grant(backed_until, floor, self.clock.now())
     }
 
     /// Records that the catalog has exposed everything up to `index`.

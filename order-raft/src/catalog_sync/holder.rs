@@ -1,4 +1,4 @@
-//! What a replica knows about the catalog: which process it is, and how much it has delayed trades (R15).
+//! What a replica knows about the catalog: which process it is, and how much it has delayed trades (R10).
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,7 +47,7 @@ struct Known {
 impl Known {
     fn holder(&self, incarnation: u64) -> Holder {
         let round_trip = self.link.as_ref().and_then(LinkSender::round_trip).unwrap_or_default();
-        Holder { incarnation: incarnation.into(), round_trip, usual: self.commit_time.unwrap_or(round_trip) }
+        Holder { incarnation, round_trip, usual: self.commit_time.unwrap_or(round_trip) }
     }
 }
 
@@ -113,7 +113,8 @@ impl CatalogHolder {
     }
 
     pub(super) fn tick(&self) {
-        let (mut known, now) = (self.known.lock(), self.clock.now());
+        let mut known = self.known.lock();
+        let now = self.clock.now();
         known.budget.tick(now);
         if known.budget.silent_for(now) > self.leases.ttl() * 3 / 4 {
             known.interrupted_until = now.plus(self.leases.ttl() * 2);
@@ -123,7 +124,8 @@ impl CatalogHolder {
     /// Records a request for a lease, and returns whether the budget allows one.
     pub(super) fn admits(&self) -> bool {
         let mut known = self.known.lock();
-        let (holder, was_suspended) = (known.holder(known.incarnation), known.budget.is_suspended());
+        let holder = known.holder(known.incarnation);
+        let was_suspended = known.budget.is_suspended();
         let admits = known.budget.admits(holder, self.clock.now());
         if admits && was_suspended {
             tracing::info!("the catalog gets leases again");
@@ -140,9 +142,11 @@ impl CatalogHolder {
 
     /// Records that the catalog has acknowledged a change, which it could have done at `due`.
     pub(super) fn acknowledged(&self, due: MonotonicTime) {
-        let (mut known, now) = (self.known.lock(), self.clock.now());
+        let mut known = self.known.lock();
+        let now = self.clock.now();
         let (incarnation, lease_end) = known.leased;
-        let (holder, was_suspended) = (known.holder(incarnation), known.budget.is_suspended());
+        let holder = known.holder(incarnation);
+        let was_suspended = known.budget.is_suspended();
         known.budget.charge(holder, now.since(due), now.min(lease_end).since(due), now);
         if known.budget.is_suspended() && !was_suspended {
             tracing::warn!(
@@ -155,7 +159,8 @@ impl CatalogHolder {
 
     /// A follower grants no leases, but a failover to it is slow unless the catalog reaches it.
     pub fn status_as_follower(&self) -> HolderStatus {
-        let (known, now) = (self.known.lock(), self.clock.now());
+        let known = self.known.lock();
+        let now = self.clock.now();
         let round_trip = known.link.as_ref().and_then(LinkSender::round_trip);
         let problem = if now < known.interrupted_until { Some("loses contact".into()) } else { None };
         HolderStatus { problem, ..known.budget.status(round_trip, now) }

@@ -6,9 +6,7 @@
 //! This is the rule for writes in Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File
 //! Cache Consistency" (1989), section 2. `docs/leases.md` lists our rules.
 
-use std::time::Duration;
-
-use bazaar_domain::{MonotonicTime, config::LeaseConfig};
+use bazaar_domain::{MonotonicTime, config::LeaseConfig, internal::LeaseGrant};
 
 /// A lease that this leader has granted to the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -17,15 +15,6 @@ struct Grant {
     floor: u64,
     /// When the lease has expired for certain, with the margin for clock drift.
     end: MonotonicTime,
-}
-
-/// A lease as the catalog receives it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Granted {
-    /// Counted from when the catalog sent its request.
-    pub duration: Duration,
-    /// The catalog may use the lease only after it has exposed this index.
-    pub floor: u64,
 }
 
 /// The leader's side of the leases in one term.
@@ -38,7 +27,7 @@ pub struct Release {
     predecessors_until: MonotonicTime,
     /// Leases that may be valid, oldest first.
     grants: Vec<Grant>,
-    /// The highest index that the catalog has reported as exposed (R7). It stays true in later terms.
+    /// The highest index that the catalog has reported as exposed (R8). It stays true in later terms.
     exposed: u64,
 }
 
@@ -69,6 +58,11 @@ impl Release {
         is_sooner
     }
 
+    /// Whether leases of earlier leaders may still be valid.
+    pub fn waits_for_predecessors(&self, now: MonotonicTime) -> bool {
+        now < self.predecessors_until
+    }
+
     /// This replica no longer leads, so it releases nothing without the catalog's acknowledgement.
     pub fn follow(&mut self) {
         self.term = None;
@@ -79,24 +73,25 @@ impl Release {
         self.term
     }
 
-    /// Grants a lease (R1). `quorum_ack_sent_at` is when the leader *sent* the newest message that a quorum has
-    /// answered in this term. `floor` must be applied here, and not below any released index. The grant is recorded
-    /// before it is sent (R3). Returns `None` if this replica does not lead, or that message is at least one TTL old.
-    pub fn grant(&mut self, quorum_ack_sent_at: MonotonicTime, floor: u64, now: MonotonicTime) -> Option<Granted> {
+    /// Grants a lease that lasts until `backed_until`: at most one TTL after the leader *sent* a message that a quorum has
+    /// acknowledged in this term (R1). `floor` must be applied here, and not below any released index. The grant is
+    /// recorded before it is sent (R3). Returns `None` if this replica does not lead, or that time has passed.
+    pub fn grant(&mut self, backed_until: MonotonicTime, floor: u64, now: MonotonicTime) -> Option<LeaseGrant> {
         self.term?;
         // A successor may have been elected right after the quorum responded, and it waits for only one TTL (R4). A full
         // TTL from now could outlast that wait. Ongaro's dissertation uses the same bound for reads (section 6.4.1).
-        let duration = self.config.ttl().saturating_sub(now.since(quorum_ack_sent_at));
+        let duration = backed_until.since(now);
+        assert!(duration <= self.config.ttl(), "a lease of {duration:?} would outlast the wait of the next leader");
         if duration.is_zero() {
             return None;
         }
         // The new grant does not replace valid older ones: the catalog keeps using those until it reaches the new floor.
         self.grants.retain(|grant| grant.end > now);
         self.grants.push(Grant { floor, end: now.plus(self.config.granted(duration)) });
-        Some(Granted { duration, floor })
+        Some(LeaseGrant { duration, floor })
     }
 
-    /// Records that the catalog has exposed everything up to `index` (R7).
+    /// Records that the catalog has exposed everything up to `index` (R8).
     pub fn exposed(&mut self, index: u64) {
         // A catalog that lost writes in a crash reports less than before. The earlier report still holds, because that
         // catalog is silent at first (R6), and must then catch up to the floor of a new lease (R2).
@@ -113,7 +108,7 @@ impl Release {
     pub fn released(&self, applied: u64, now: MonotonicTime) -> u64 {
         // The catalog exposes an index only when no cache has older values. That holds no matter who leads.
         let confirmed = self.exposed.min(applied);
-        if self.term.is_none() || now < self.predecessors_until {
+        if self.term.is_none() || self.waits_for_predecessors(now) {
             // The catalog may hold a lease from another leader, whose floor this replica does not know (R4).
             return confirmed;
         }
@@ -191,7 +186,7 @@ mod tests {
     #[test]
     fn a_valid_grant_blocks_the_entries_above_its_floor() {
         let mut release = leader();
-        let granted = release.grant(at(2_000), 40, at(2_000)).unwrap();
+        let granted = release.grant(at(3_000), 40, at(2_000)).unwrap();
         assert_eq!(granted.duration, Duration::from_millis(1_000));
         assert_eq!(release.released(APPLIED, at(2_500)), 40);
         assert_eq!(release.released(APPLIED, at(3_099)), 40, "the leader adds the margin for clock drift");
@@ -201,8 +196,8 @@ mod tests {
     #[test]
     fn the_lowest_floor_of_all_valid_grants_counts() {
         let mut release = leader();
-        release.grant(at(2_000), 40, at(2_000)).unwrap();
-        release.grant(at(2_200), 90, at(2_200)).unwrap();
+        release.grant(at(3_000), 40, at(2_000)).unwrap();
+        release.grant(at(3_200), 90, at(2_200)).unwrap();
         assert_eq!(release.released(APPLIED, at(2_300)), 40);
         assert_eq!(release.released(APPLIED, at(3_200)), 90);
     }
@@ -210,16 +205,16 @@ mod tests {
     #[test]
     fn a_grant_starts_when_the_acknowledged_message_was_sent() {
         let mut release = leader();
-        let granted = release.grant(at(2_000), 1, at(2_400)).unwrap();
+        let granted = release.grant(at(3_000), 1, at(2_400)).unwrap();
         assert_eq!(granted.duration, Duration::from_millis(600));
-        assert_eq!(release.grant(at(1_000), 1, at(2_000)), None, "a leader without a recent quorum grants nothing");
+        assert_eq!(release.grant(at(2_000), 1, at(2_000)), None, "a leader without a recent quorum grants nothing");
     }
 
     #[test]
     fn a_replica_that_does_not_lead_grants_and_releases_nothing() {
         let mut release = leader();
         release.follow();
-        assert_eq!(release.grant(at(5_000), 1, at(5_000)), None);
+        assert_eq!(release.grant(at(6_000), 1, at(5_000)), None);
         assert_eq!(release.released(APPLIED, at(9_000)), 0);
         assert_eq!(release.next_change(at(0)), None);
     }

@@ -75,13 +75,16 @@ impl Publisher {
                 // Other leaders may have published since this one last did. A new leader asks while it commits its
                 // first entry, so the question does not prolong the failover.
                 self.leading = leading;
-                (self.copy, self.caught_up) = (CatalogCopy::Unknown, false);
+                self.copy = CatalogCopy::Unknown;
+                self.caught_up = false;
             }
             Event::Connected(connected) => {
                 // The catalog may have applied the last call or not, or have restarted with an older copy. In an idle
                 // cluster no batch would reveal that, and it would never reach the floor of a lease (R2).
                 self.connected = connected;
-                (self.copy, self.caught_up, self.in_flight) = (CatalogCopy::Unknown, false, None);
+                self.copy = CatalogCopy::Unknown;
+                self.caught_up = false;
+                self.in_flight = None;
             }
             Event::Applied(index) => self.applied = self.applied.max(index),
             Event::Replied(reply) => {
@@ -91,12 +94,16 @@ impl Publisher {
                     if matches!(self.copy, CatalogCopy::NeedsInventory) { self.applied } else { call.applied };
                 self.caught_up |= reply.exposed >= current;
                 // The position need not be the end of our batch, because a late call of another leader may have moved
-                // it on. The next batch starts where the catalog is (R13).
+                // it on. The next batch starts where the catalog is (R9).
                 self.copy =
                     if reply.needs_inventory { CatalogCopy::NeedsInventory } else { CatalogCopy::At(reply.applied) };
                 effects.push(Effect::Exposed(reply.exposed));
             }
-            Event::Missing => (self.copy, self.caught_up, self.in_flight) = (CatalogCopy::NeedsInventory, false, None),
+            Event::Missing => {
+                self.copy = CatalogCopy::NeedsInventory;
+                self.caught_up = false;
+                self.in_flight = None;
+            }
         }
         effects.extend(self.next_call(now));
         effects
@@ -108,7 +115,7 @@ impl Publisher {
     }
 
     /// The catalog has acknowledged everything that was sent before this time, and its lease must end at most one TTL
-    /// later (R14). `None` while it catches up: it could not use a lease, but trades would wait for its end.
+    /// later (R10). `None` while it catches up: it could not use a lease, but trades would wait for its end.
     pub fn acknowledged_until(&self, now: MonotonicTime) -> Option<MonotonicTime> {
         if self.caught_up { Some(self.sent_at().unwrap_or(now)) } else { None }
     }
@@ -134,7 +141,7 @@ mod tests {
     use super::*;
 
     fn reply(applied: u64) -> Event {
-        Event::Replied(PublishReply { incarnation: 1, applied, exposed: applied, needs_inventory: false })
+        Event::Replied(PublishReply { applied, exposed: applied, needs_inventory: false })
     }
 
     fn leading(applied: u64) -> Publisher {
@@ -173,7 +180,7 @@ mod tests {
     #[test]
     fn the_inventory_is_sent_if_the_catalog_asks_for_it() {
         let mut publisher = leading(3);
-        let reply = PublishReply { incarnation: 1, applied: 2, exposed: 2, needs_inventory: true };
+        let reply = PublishReply { applied: 2, exposed: 2, needs_inventory: true };
         let effects = publisher.step(Event::Replied(reply), MonotonicTime::ZERO);
         assert_eq!(effects, [Effect::Exposed(2), Effect::SendInventory]);
     }

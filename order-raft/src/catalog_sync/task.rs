@@ -37,8 +37,7 @@ pub struct PublishTask {
     pub gate: Arc<Gate>,
     pub holder: Arc<CatalogHolder>,
     /// Grants a lease that ends at most one TTL after the given time, if this replica may (R1).
-    pub grant: Box<dyn Fn(Instant) -> Option<LeaseGrant> + Send + Sync>,
-    pub cluster_id: String,
+    pub grant: Box<dyn Fn(MonotonicTime) -> Option<LeaseGrant> + Send + Sync>,
     pub clock: Clock,
 }
 
@@ -108,7 +107,8 @@ impl Driver {
     fn follow_term(&mut self, leads: Option<u64>) {
         // The gate also notifies of each release.
         if leads != self.leads {
-            (self.leads, self.waiting_since) = (leads, None);
+            self.leads = leads;
+            self.waiting_since = None;
             // The applied index comes first: the publisher needs it for the catalog's first reply.
             self.step(Event::Applied(self.task.state.applied_index()));
             self.step(Event::Leading(leads.is_some()));
@@ -127,9 +127,9 @@ impl Driver {
             metrics::REFUSED_LEASES.counter().increment(u64::from(self.leads.is_some()));
         } else if let Some(link) = self.link.as_ref().filter(|link| link.is_open())
             && let Some(acknowledged_until) = self.publisher.acknowledged_until(clock.now())
-            && let Some(grant) = grant(clock.instant(acknowledged_until))
+            && let Some(grant) = grant(acknowledged_until)
         {
-            holder.granted(Duration::from_micros(grant.duration_micros));
+            holder.granted(grant.duration);
             link.offer(&ReplicaToCatalog::Granted { asked_at, grant });
         }
     }
@@ -154,11 +154,10 @@ impl Driver {
             match effect {
                 Effect::Exposed(_) if self.task.holder.has_rival() => {}
                 Effect::Exposed(index) => self.task.gate.exposed(index),
-                Effect::AskPosition => self.send_batch(PublishBatch::empty(&self.task.cluster_id), &[]),
+                Effect::AskPosition => self.send_batch(PublishBatch::empty(), &[]),
                 Effect::SendAfter { previous } => match self.task.state.recent_after(previous, PUBLISH_CHANGES_MAX) {
                     Some(RecentRange { through, changes, contexts }) => {
-                        let cluster_id = self.task.cluster_id.clone();
-                        self.send_batch(PublishBatch { cluster_id, previous, through, changes }, &contexts);
+                        self.send_batch(PublishBatch { previous, through, changes }, &contexts);
                     }
                     None => self.step(Event::Missing),
                 },
@@ -178,7 +177,9 @@ impl Driver {
     fn send_batch(&mut self, batch: PublishBatch, contexts: &[Arc<RequestContext>]) {
         let span = Span::call("publish", contexts.iter().filter_map(|context| context.trace.clone()));
         let context = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
-        let (previous, through, has_changes) = (batch.previous, batch.through, !batch.changes.is_empty());
+        let previous = batch.previous;
+        let through = batch.through;
+        let has_changes = !batch.changes.is_empty();
         let commit_time = self.task.holder.commit_time();
         self.link().send(&ReplicaToCatalog::Batch { batch, commit_time }, context.as_ref());
         if has_changes {
@@ -187,12 +188,13 @@ impl Driver {
     }
 
     fn send_inventory(&self) {
-        let (state, cluster_id, link) =
-            (Arc::clone(&self.task.state), self.task.cluster_id.clone(), self.link().sender());
+        let state = Arc::clone(&self.task.state);
+        let link = self.link().sender();
         // On this thread, reading and encoding a large inventory would delay the leader's heartbeats.
-        tokio::spawn(offload(move || match state.inventory_snapshot(&cluster_id) {
+        tokio::spawn(offload(move || match state.inventory_snapshot() {
             Ok(inventory) => {
-                let (index, stocks) = (inventory.index, inventory.stocks.len());
+                let index = inventory.index;
+                let stocks = inventory.stocks.len();
                 tracing::info!(index, stocks, "sending the inventory to the catalog");
                 link.send(&ReplicaToCatalog::Inventory(inventory), None);
             }

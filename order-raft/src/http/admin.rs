@@ -19,7 +19,7 @@ use bazaar_domain::{
     status::raft_view::{DiskView, EntryView, FollowerView, LogView, MembershipView, RaftView, VoteView},
 };
 use bazaar_service::{
-    ApiFailure, Auth, Json, JsonResponse, Postcard, Query, Routes, Tls, offload, openapi,
+    ApiFailure, Auth, Json, JsonResponse, Query, Routes, Tls, offload, openapi,
     security::{auth::tokens::Permission, tls::Identity},
     server::probes::liveness_and_metrics,
 };
@@ -28,6 +28,7 @@ use tokio::{sync::Mutex, task::spawn_blocking};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
+use crate::raft::fault::Fault;
 use crate::{
     catalog_sync::gate::Gate,
     http::{LEADER_ERRORS, backup, gauges, service::health_routes},
@@ -41,7 +42,7 @@ use crate::{
         },
     },
     state_machine,
-    state_machine::{apply::StoreFault, invariants},
+    state_machine::invariants,
 };
 
 const ADMIN_BODY_BYTES_MAX: usize = 64 * 1024;
@@ -94,9 +95,9 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
     openapi::finish(routes, "Stock bazaar: order replica, admin", about)
 }
 
-fn store_failed(StoreFault(fault): StoreFault) -> ApiFailure {
-    tracing::error!(fault, "cannot read the state");
-    ApiFailure::new(ErrorKind::Internal, fault)
+fn store_failed(fault: Fault) -> ApiFailure {
+    tracing::error!(%fault, "cannot read the state");
+    ApiFailure::new(ErrorKind::Internal, fault.to_string())
 }
 
 /// The Raft state of this replica
@@ -243,7 +244,7 @@ async fn digest(
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
 async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
-    let response = offload(move || -> Result<_, StoreFault> {
+    let response = offload(move || -> Result<_, Fault> {
         let (log_index, records) = admin.state.inventory()?;
         let listed = |StockRecord { stock, listed }: &StockRecord| {
             let StockView {
@@ -362,16 +363,16 @@ async fn change_members(
 /// The leader repeats the request if the first answer was lost.
 async fn join(
     State(admin): Shared,
-    Postcard(request): Postcard<JoinRequest>,
-) -> Result<Postcard<JoinReply>, ApiFailure> {
+    Json(request): Json<JoinRequest, ADMIN_BODY_BYTES_MAX>,
+) -> Result<JsonResponse<JoinReply>, ApiFailure> {
     joining::join_reply(admin.node.id(), admin.node.raft_id().incarnation, Some(admin.node.cluster_id()), &request)
 }
 
 async fn rejoin(
     State(admin): Shared,
-    Postcard(request): Postcard<RejoinRequest>,
-) -> Result<Postcard<RejoinReply>, ApiFailure> {
-    Ok(Postcard(admin.node.readmit(request).await?))
+    Json(request): Json<RejoinRequest, ADMIN_BODY_BYTES_MAX>,
+) -> Result<JsonResponse<RejoinReply>, ApiFailure> {
+    Ok(JsonResponse(admin.node.readmit(request).await?))
 }
 
 /// The bootstrap state of this replica
@@ -380,8 +381,9 @@ async fn rejoin(
     responses((status = 200, description = "The bootstrap state.", body = Data<BootstrapView>)),
 )]
 async fn bootstrap_view(State(admin): Shared) -> JsonResponse<Data<BootstrapView>> {
-    let (id, incarnation, cluster_id) =
-        (admin.node.id(), admin.node.raft_id().incarnation, Some(admin.node.cluster_id().to_owned()));
+    let id = admin.node.id();
+    let incarnation = admin.node.raft_id().incarnation;
+    let cluster_id = Some(admin.node.cluster_id().to_owned());
     JsonResponse(Data { data: BootstrapView { id, incarnation, cluster_id, prepared: None } })
 }
 
@@ -390,8 +392,8 @@ async fn bootstrap_view(State(admin): Shared) -> JsonResponse<Data<BootstrapView
 #[serde(tag = "step", rename_all = "lowercase")]
 #[expect(dead_code, reason = "only a schema")]
 enum BootstrapRequest {
-    Prepare { cluster_id: String, founders: Vec<InitialMember> },
-    Begin { cluster_id: String, founders: Vec<InitialMember> },
+    Prepare { cluster_id: String, members: Vec<InitialMember> },
+    Begin { cluster_id: String, members: Vec<InitialMember> },
 }
 
 /// One step of the bootstrap of a cluster (`bazaar init`)
@@ -400,8 +402,8 @@ enum BootstrapRequest {
     post, path = "/admin/bootstrap", operation_id = "bootstrap_step", tag = "operations",
     request_body(
         content = inline(BootstrapRequest),
-        example = json!({"step": "prepare", "cluster_id": "bazaar-1", "founders": [{
-            "id": 1, "life": 42, "service": "127.0.0.1:16006", "peers": "127.0.0.1:16016", "admin": "127.0.0.1:16026",
+        example = json!({"step": "prepare", "cluster_id": "bazaar-1", "members": [{
+            "id": 1, "incarnation": 42, "service": "127.0.0.1:16006", "peers": "127.0.0.1:16016", "admin": "127.0.0.1:16026",
         }]}),
     ),
     responses((status = 200, description = "The new bootstrap state.", body = Data<BootstrapView>)),

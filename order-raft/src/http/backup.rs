@@ -84,8 +84,8 @@ fn prepare(admin: &Admin) -> Result<Outgoing, ApiFailure> {
     })?;
     // The checksums of the archive would vouch for a damaged file, and only the restore would fail.
     if let Err(damage) = StateDb::verify(&checkpoint.dir.path) {
-        admin.state.note_old_damage(&damage);
-        return Err(failed(&anyhow::Error::msg(damage)));
+        admin.state.note_old_damage(damage.clone());
+        return Err(failed(&damage.into()));
     }
     let manifest = manifest_of(&admin.node, &checkpoint.dir).map_err(|error| failed(&error))?;
     tracing::info!(index = manifest.index, orders = manifest.orders, "sending a backup");
@@ -96,7 +96,8 @@ fn prepare(admin: &Admin) -> Result<Outgoing, ApiFailure> {
 /// Reads position and totals from the checkpoint, because the replica may have applied more entries since.
 fn manifest_of(node: &Node, checkpoint: &SnapshotDir) -> Result<Manifest> {
     let db = StateDb::open_read_only(&checkpoint.path)?;
-    let (Position { last_applied, .. }, totals) = (db.position()?, db.totals()?);
+    let Position { last_applied, .. } = db.position()?;
+    let totals = db.totals()?;
     drop(db);
     let last_applied = last_applied.context("the checkpoint has no log position")?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -24,7 +24,8 @@ pub(super) fn update(admin: &Admin) {
 }
 
 fn update_status(admin: &Admin) {
-    let (status, health) = (admin.node.status(), admin.node.health());
+    let status = admin.node.status();
+    let health = admin.node.health();
     for (role, name) in ROLES {
         ROLE.gauge_of(&[name]).set(f64::from(u8::from(status.role == role)));
     }

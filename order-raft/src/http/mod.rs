@@ -2,8 +2,8 @@
 
 pub mod admin;
 mod backup;
-mod frontends;
 mod gauges;
+mod links;
 pub mod service;
 
 use bazaar_domain::ErrorKind;

@@ -1,12 +1,12 @@
-//! The routes of the service listener: trades, order reads, leases and health.
+//! The routes of the service listener: links, trades, order reads and health.
 
 use std::{sync::Arc, time::Instant};
 
 use axum::{
-    extract::{FromRequest, Path, RawQuery, Request, State},
+    extract::{FromRequest, Path, Request, State},
     http::{HeaderMap, StatusCode},
     response::{IntoResponse, Response},
-    routing::{get, post},
+    routing::get,
 };
 use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, Operation,
@@ -14,17 +14,14 @@ use bazaar_domain::{
         BatchResult, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
         position::is_own, schemas::order_example, trade_result,
     },
-    internal::{CatalogHello, FROM_FRONTEND, LINK_PATH, OPERATIONS_PATH, QUERIES_PATH, Submitted, headers},
-    limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX, READS_ORDERS_MAX},
-    query,
-    query::{OrderByNumber, OrdersAfter, QueryResult},
+    internal::{Submitted, headers},
+    limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
+    query::{OrderByNumber, OrdersAfter},
 };
 use bazaar_service::{
-    ApiFailure, JsonResponse, Payload, Postcard, Query, RequestId, Routes, Tls,
-    link::Link,
-    openapi,
+    ApiFailure, JsonResponse, Payload, Query, RequestContext, Routes, Tls, openapi,
     openapi::{KeyHeader, Ready, SUBMIT_ERRORS, TEXT, TRADE_ERRORS},
-    security::tls::{Identity, Peer},
+    security::tls::Identity,
     server::{
         extract::{accept_media_type, idempotency_key, named_cluster, parse_object, reject_if_match, required_version},
         middleware::may_have_client_key,
@@ -43,18 +40,12 @@ type Shared = State<Arc<Node>>;
 
 /// `closing` is cancelled when the listener shuts down.
 pub fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> Routes {
-    let from_frontends = super::frontends::routes(closing)
-        .routes(routes!(submit_trades))
-        .route(QUERIES_PATH, post(queries))
-        .route("/lead", post(lead));
-    let from_frontends = tls.only(|who| who == Identity::Frontend, from_frontends);
-    let from_catalog = OpenApiRouter::default().route(LINK_PATH, get(connect_catalog));
-    let from_catalog = tls.only(|who| who == Identity::Catalog, from_catalog);
-    let from_both = OpenApiRouter::default().route(OPERATIONS_PATH, post(operations));
-    let from_both = tls.only(|who| matches!(who, Identity::Frontend | Identity::Catalog), from_both);
+    let trades = OpenApiRouter::default().routes(routes!(submit_trades));
+    let trades = tls.only(|who| who == Identity::Frontend, trades);
     let routes = OpenApiRouter::default().routes(routes!(order_page)).routes(routes!(order));
     let routes = tls.only(|who| matches!(who, Identity::Frontend | Identity::Operator), routes);
-    let routes = routes.merge(from_frontends).merge(from_catalog).merge(from_both).with_state(Arc::clone(&node));
+    let routes = routes.merge(trades).with_state(Arc::clone(&node));
+    let routes = routes.merge(super::links::routes(Arc::clone(&node), tls, closing));
     let about = "Trades, order reads and health. Only the leader accepts trades and reads. The other replicas return \
                  421 `not_leader` and name the leader. A replica that has not joined a cluster returns 503 \
                  `no_leader` for most requests.";
@@ -70,7 +61,8 @@ pub fn health_routes(node: Arc<Node>) -> OpenApiRouter {
 fn check_cluster(node: &Node, request_headers: &HeaderMap) -> Result<(), ApiError> {
     match request_headers.get(headers::CLUSTER_ID) {
         Some(expected) if expected.as_bytes() != node.cluster_id().as_bytes() => {
-            let (own, expected) = (node.cluster_id(), String::from_utf8_lossy(expected.as_bytes()));
+            let own = node.cluster_id();
+            let expected = String::from_utf8_lossy(expected.as_bytes());
             let message = format!("this replica belongs to cluster {own}, but the request is for cluster {expected}");
             Err(ApiError::new(ErrorKind::WrongCluster, message))
         }
@@ -92,25 +84,18 @@ async fn ping(State(node): Shared) -> impl IntoResponse {
 /// Role and progress of this replica
 #[utoipa::path(
     get, path = "/health", tag = "probes",
-    params(("from" = Option<String>, Query, description = "`frontend` tells the leader that a frontend reaches it.")),
     responses((
         status = 200, description = "The replica's health.", body = Data<Health>,
         example = json!({"data": {
             "id": 3, "role": "leader", "leader": 3, "term": 5, "ready": true, "quorum_ack_age_ms": 12,
             "last_log_index": 40, "committed": 40, "applied": 40, "orders": 25, "cluster_id": "bazaar-1",
+            "cluster_version": 1, "program_version": 1, "damaged_copies": 0, "uptime_ms": 9000,
             "voters": [{"id": 3, "service": "127.0.0.1:16008"}],
         }}),
     )),
 )]
-async fn health(State(node): Shared, RawQuery(query): RawQuery) -> JsonResponse<Data<Health>> {
-    let mut health = node.health();
-    if query.as_deref() == Some(FROM_FRONTEND) {
-        node.heard_frontend();
-    } else {
-        // Frontends check often, and have no use for the list.
-        health.frontends = node.roster().list(Instant::now());
-    }
-    JsonResponse(Data { data: health })
+async fn health(State(node): Shared) -> JsonResponse<Data<Health>> {
+    JsonResponse(Data { data: node.health() })
 }
 
 /// Whether this replica leads with a quorum or hears from the leader
@@ -176,9 +161,9 @@ struct BatchAnswerList {
     )),
     extensions(("x-errors" = json!([LEADER_ERRORS, SUBMIT_ERRORS, TRADE_ERRORS, ErrorKind::WrongCluster]))),
 )]
-async fn submit_trades(State(node): Shared, id: RequestId, request: Request) -> Response {
+async fn submit_trades(State(node): Shared, request: Request) -> Response {
     let may_be_retry = may_have_client_key(&request);
-    match answer_trades(&node, &id, request).await {
+    match answer_trades(&node, request).await {
         Ok(response) => response,
         Err(failure) if may_be_retry => failure.undecided(true).into_response(),
         Err(failure) => failure.into_response(),
@@ -186,12 +171,12 @@ async fn submit_trades(State(node): Shared, id: RequestId, request: Request) -> 
 }
 
 /// Fails if the trades were not decided. Their rejections are part of the response.
-async fn answer_trades(node: &Arc<Node>, id: &RequestId, request: Request) -> Result<Response, ApiFailure> {
+async fn answer_trades(node: &Arc<Node>, request: Request) -> Result<Response, ApiFailure> {
     let request_headers = request.headers().clone();
     check_cluster(node, &request_headers).map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
     let Payload(body) = <Payload<INTERNAL_BODY_BYTES_MAX> as FromRequest<()>>::from_request(request, &()).await?;
     accept_media_type(&request_headers, "application/json")?;
-    submit_json(node, id, &request_headers, &body).await
+    submit_json(node, &request_headers, &body).await
 }
 
 /// Rejects required versions that may be those of another cluster, where they can stand for other prices.
@@ -204,13 +189,8 @@ fn check_versions(node: &Node, named: Option<&str>) -> Result<(), ApiError> {
     Err(ApiError::new(ErrorKind::WrongCluster, message))
 }
 
-/// Takes one trade or a batch as JSON. Frontends send records instead.
-async fn submit_json(
-    node: &Arc<Node>,
-    id: &RequestId,
-    request_headers: &HeaderMap,
-    body: &[u8],
-) -> Result<Response, ApiFailure> {
+/// Takes one trade or a batch as JSON. Frontends use their links instead.
+async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8]) -> Result<Response, ApiFailure> {
     // A batch needs no key in the header, but an invalid one is still an error.
     let key = idempotency_key(request_headers)?;
     if is_batch(body)? {
@@ -219,7 +199,7 @@ async fn submit_json(
         if orders.iter().any(|trade| trade.stock_version.is_some()) {
             check_versions(node, named_cluster(request_headers)?.as_deref())?;
         }
-        let submitted = submit(node, id, orders.into_iter().map(Operation::Trade).collect()).await?;
+        let submitted = submit(node, orders.into_iter().map(Operation::Trade).collect()).await?;
         let answers: Vec<BatchResult> =
             submitted.decisions.iter().map(|decision| trade_result(decision).1.into()).collect();
         return Ok(JsonResponse(Data { data: answers }).into_response());
@@ -231,7 +211,7 @@ async fn submit_json(
     }
     let version = version.map(|version| version.number);
     let key = key.ok_or_else(|| ApiFailure::invalid("send an Idempotency-Key header with the trade"))?;
-    let submitted = submit(node, id, vec![trade.with_key(key.clone(), version).into()]).await?;
+    let submitted = submit(node, vec![trade.with_key(key.clone(), version).into()]).await?;
     let (replayed, answer) = trade_result(submitted.decisions.first().expect("there is one decision for each trade"));
     let mut response = match answer {
         Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
@@ -256,61 +236,23 @@ fn is_batch(body: &[u8]) -> Result<bool, ApiFailure> {
     Ok(orders.is_some())
 }
 
-async fn submit(node: &Arc<Node>, id: &RequestId, operations: Vec<Operation>) -> Result<Submitted, ApiFailure> {
+pub(super) async fn submit(node: &Node, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
     if operations.is_empty() || operations.iter().map(Operation::weight).sum::<usize>() > BATCH_TRADES_MAX {
-        return Err(ApiFailure::invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
+        return Err(ApiError::invalid(format!("send 1 to {BATCH_TRADES_MAX} trades at a time")));
     }
     let count = operations.len();
     let started = Instant::now();
     let submitted = node.submit(operations).await?;
-    let (request, index, elapsed) = (id.as_str(), submitted.log_index, started.elapsed());
+    let context = RequestContext::current();
+    let request = context.as_ref().map(|context| context.id.as_str());
+    let index = submitted.log_index;
+    let elapsed = started.elapsed();
     if request_log::is_slow(elapsed) && request_log::may_log() {
         tracing::warn!(request, index, count, took_ms = elapsed.as_millis() as u64, "trades were answered slowly");
     } else {
         tracing::debug!(request, index, count, "trades answered");
     }
     Ok(submitted)
-}
-
-/// The one route by which frontends and the catalog change the replicated state.
-async fn operations(
-    State(node): Shared,
-    id: RequestId,
-    peer: Option<axum::Extension<Peer>>,
-    request_headers: HeaderMap,
-    Postcard(operations): Postcard<Vec<Operation>>,
-) -> Result<Postcard<Submitted>, ApiFailure> {
-    check_cluster(&node, &request_headers).map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
-    // Frontends face the internet. Whoever breaks into one must not be able to change prices.
-    if let Some(axum::Extension(Peer(sender))) = peer
-        && operations.iter().any(|operation| operation.is_administrative() != (sender == Identity::Catalog))
-    {
-        let message = format!("the certificate of {sender} does not permit this operation");
-        return Err(ApiError::new(ErrorKind::Forbidden, message).with_outcome(CommitStatus::NotApplied).into());
-    }
-    if !operations.iter().any(Operation::is_administrative) {
-        node.heard_frontend();
-    }
-    Ok(Postcard(submit(&node, &id, operations).await?))
-}
-
-async fn queries(
-    State(node): Shared,
-    request_headers: HeaderMap,
-    Postcard(queries): Postcard<Vec<query::Query>>,
-) -> Result<Postcard<Vec<QueryResult>>, ApiFailure> {
-    check_cluster(&node, &request_headers)?;
-    node.heard_frontend();
-    if queries.iter().map(query::Query::items_max).fold(0, usize::saturating_add) > READS_ORDERS_MAX {
-        return Err(ApiFailure::invalid(format!("ask for at most {READS_ORDERS_MAX} orders at a time")));
-    }
-    Ok(Postcard(node.read(&queries).await?))
-}
-
-/// A frontend requests this if it can reach this replica but not the leader.
-async fn lead(State(node): Shared, Postcard(()): Postcard<()>) -> Result<Postcard<()>, ApiFailure> {
-    node.offer_to_lead().await?;
-    Ok(Postcard(()))
 }
 
 /// Read an order
@@ -329,7 +271,7 @@ async fn order(
 ) -> Result<JsonResponse<Data<OrderView>>, ApiFailure> {
     check_cluster(&node, &request_headers)?;
     // `parse` would also accept '+7'.
-    let (Ok(number), false) = (number.parse(), number.starts_with('+')) else {
+    let Some(number) = number.parse().ok().filter(|_| !number.starts_with('+')) else {
         return Err(ApiFailure::invalid("an order number must be a whole number"));
     };
     match node.query(OrderByNumber(number)).await? {
@@ -379,17 +321,6 @@ async fn order_page(
         next_after,
         next_before: None,
     }))
-}
-
-async fn connect_catalog(
-    State(node): Shared,
-    Query(hello): Query<CatalogHello>,
-    request: Request,
-) -> Result<Response, ApiFailure> {
-    check_cluster(&node, request.headers())?;
-    let (response, link) = Link::accept(&request)?;
-    node.catalog().connect(hello.incarnation, link)?;
-    Ok(response)
 }
 
 #[cfg(test)]

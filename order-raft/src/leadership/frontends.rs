@@ -78,7 +78,8 @@ impl Frontends {
     /// Called while this replica does not lead, because frontends need not reach it then.
     pub fn reset(&self) {
         let mut state = self.state.lock();
-        (state.heard, state.offer) = (Instant::now(), None);
+        state.heard = Instant::now();
+        state.offer = None;
     }
 
     /// The replica that this leader should hand over to now. While any frontend reaches the leader, it ignores offers.
@@ -94,7 +95,8 @@ impl Frontends {
         if now.saturating_duration_since(state.heard) < state.silence {
             return None;
         }
-        (state.heard, state.last_handover) = (now, Some(now));
+        state.heard = now;
+        state.last_handover = Some(now);
         state.silence = (state.silence * 2).min(SILENCE_MAX.max(self.silence_min));
         Some(offer)
     }
@@ -165,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_replica_that_frontends_cannot_reach_is_avoided_for_longer_each_time() {
-        let (frontends, start) = (Frontends::new(CHECK_INTERVAL), Instant::now());
+        let frontends = Frontends::new(CHECK_INTERVAL);
+        let start = Instant::now();
         assert!(!frontends.is_avoided(SECOND, start));
         frontends.note_unreachable(SECOND, start);
         frontends.note_unreachable(SECOND, start + AVOIDED_MIN / 2);

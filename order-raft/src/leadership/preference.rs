@@ -113,7 +113,8 @@ mod tests {
     /// The seconds in which a leader with these times, in milliseconds, hands over.
     fn moves(own: u64, theirs: u64, lateness: u64) -> Vec<u64> {
         let [own, theirs, lateness] = [own, theirs, lateness].map(Duration::from_millis);
-        let (mut placement, start) = (Placement { lateness, ..Placement::default() }, Instant::now());
+        let mut placement = Placement { lateness, ..Placement::default() };
+        let start = Instant::now();
         (0..20).filter(|second| placement.should_move(own, theirs, start + Duration::from_secs(*second))).collect()
     }
 

@@ -111,7 +111,9 @@ fn first_members(identity: &Identity, config: &ClusterConfig) -> Option<BTreeMap
     }
     let member = |member: &bazaar_domain::api::InitialMember| {
         let id = RaftId { replica: member.id, incarnation: member.incarnation };
-        let (peers, service, admin) = (member.peers.clone(), member.service.clone(), member.admin.clone());
+        let peers = member.peers.clone();
+        let service = member.service.clone();
+        let admin = member.admin.clone();
         (id, Member { peers, service, admin })
     };
     Some(plan.members.iter().map(member).collect())

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bazaar_domain::{
     ReplicaId,
     api::{BootstrapPlan, RESTORED_CLUSTER},
@@ -11,9 +11,9 @@ use bazaar_service::storage::data_dir::write_durably;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::raft::fault::Fault;
 use crate::raft::{
     data_dir::{IDENTITY_FILE, LOG_FOLDER},
-    disk_errors::DAMAGED,
     log_store::{LogStore, SYNC_MARK_FILE},
     types::RaftId,
 };
@@ -26,15 +26,13 @@ pub struct Identity {
     pub cluster_id: Option<String>,
     pub replica_id: ReplicaId,
     /// Differs for each data directory, see [`RaftId`].
-    #[serde(rename = "life")]
     pub incarnation: u64,
     /// The number of starts.
-    #[serde(rename = "incarnation")]
     pub starts: u64,
     /// The log was created. If it has no owner later, it was lost and replaced by a new one.
     pub has_log: bool,
     /// The plan to which this replica agreed. The cluster starts when all members have agreed (ADR 0010).
-    #[serde(rename = "founding", default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap_plan: Option<BootstrapPlan>,
     /// A repair created this identity, so the replica asks the leader to add it until it is a voter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -51,7 +49,7 @@ impl Identity {
         let identity = match fs::read(&file) {
             Ok(bytes) => {
                 let found: Self = serde_json::from_slice(&bytes)
-                    .map_err(|error| anyhow!("{} is damaged: {error}; {DAMAGED}", file.display()))?;
+                    .map_err(|error| Fault::damaged(format!("{} is damaged: {error}", file.display())))?;
                 if let Err(mismatch) = found.check(data, replica_id, bootstrap) {
                     // Either the operator named the wrong directory, or a flipped bit makes the file name another
                     // replica or cluster. The log has a second copy, which tells them apart. Only damage may start a
@@ -59,22 +57,28 @@ impl Identity {
                     let is_confirmed = LogStore::owner_in(&data.join(LOG_FOLDER)).is_none_or(|owner| {
                         owner.id == found.raft_id() && Some(&owner.cluster_id) == found.cluster_id.as_ref()
                     });
-                    ensure!(is_confirmed, "{} does not name the owner of the Raft log; {DAMAGED}", file.display());
+                    ensure!(
+                        is_confirmed,
+                        Fault::damaged(format!("{} does not name the owner of the Raft log", file.display()))
+                    );
                     return Err(mismatch);
                 }
                 // The log is created only after the cluster is recorded, so no crash leaves this state. If the replica
                 // waited like a new one, it could carry its log into another cluster.
                 if found.cluster_id.is_none() && data.join(LOG_FOLDER).exists() {
-                    bail!("{} names no cluster, but the replica has a Raft log; {DAMAGED}", file.display());
+                    bail!(Fault::damaged(format!(
+                        "{} names no cluster, but the replica has a Raft log",
+                        file.display()
+                    )));
                 }
                 let starts = found.starts.checked_add(1);
                 let starts = starts
-                    .ok_or_else(|| anyhow!("{} is damaged: implausible start count; {DAMAGED}", file.display()))?;
+                    .ok_or_else(|| Fault::damaged(format!("{} is damaged: implausible start count", file.display())))?;
                 Self { starts, ..found }
             }
             // The identity is written before these files, so it was lost. A new one would not fit the log.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && has_run => {
-                bail!("{} is missing, but the replica has other files; {DAMAGED}", file.display())
+                bail!(Fault::damaged(format!("{} is missing, but the replica has other files", file.display())))
             }
             // A first start looks the same as a replaced disk. Only `--bootstrap` promises that this replica has never
             // voted; without it, the replica takes an id that no cluster knows (ADR 0008).
@@ -111,7 +115,8 @@ impl Identity {
 
     /// Durably creates a new incarnation of a member whose files were set aside.
     pub fn create_rejoining(data: &Path, replica_id: ReplicaId, cluster_id: String) -> Result<()> {
-        let (cluster_id, incarnation) = (Some(cluster_id), new_incarnation());
+        let cluster_id = Some(cluster_id);
+        let incarnation = new_incarnation();
         Self { cluster_id, replica_id, incarnation, starts: 0, has_log: false, bootstrap_plan: None, rejoins: true }
             .save(data)
     }

@@ -8,7 +8,7 @@ use bazaar_domain::{
     config::ClusterConfig,
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
 };
-use bazaar_service::{ApiFailure, CallError, Caller, Postcard};
+use bazaar_service::{ApiFailure, CallError, Caller, JsonResponse};
 use futures::{StreamExt, stream::FuturesUnordered};
 
 pub(crate) const BOOTSTRAP_BODY_BYTES_MAX: usize = 64 * 1024;
@@ -23,9 +23,9 @@ pub(crate) fn join_reply(
     incarnation: u64,
     own: Option<&str>,
     request: &JoinRequest,
-) -> std::result::Result<Postcard<JoinReply>, ApiFailure> {
+) -> std::result::Result<JsonResponse<JoinReply>, ApiFailure> {
     if own == Some(&request.cluster_id) {
-        return Ok(Postcard(JoinReply { id, incarnation }));
+        return Ok(JsonResponse(JoinReply { id, incarnation }));
     }
     let own = own.unwrap_or("none");
     Err(ApiFailure::new(ErrorKind::WrongCluster, format!("replica {id} belongs to cluster {own}")))
@@ -38,7 +38,7 @@ pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request:
     // Ask all at once, so that a replica that is down does not delay the request to the leader.
     let mut replies = FuturesUnordered::new();
     for url in &urls {
-        replies.push(caller.post(url, &request, ASK_TIMEOUT, None));
+        replies.push(caller.post_json(url, &request, ASK_TIMEOUT));
     }
     let mut obstacle =
         "the repair waits until the other replicas have a leader and a quorum; start them, or use 'bazaar \

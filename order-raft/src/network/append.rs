@@ -9,18 +9,19 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bazaar_service::link::LinkSender;
 use futures::{Stream, StreamExt, future, stream};
 use openraft::{
-    EntryPayload, RPCTypes,
+    EntryPayload,
     base::BoxStream,
     errors::{NetworkError, RPCError},
     raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult},
 };
 
 use super::{
-    connection::{CallError, CallInFlight, Connection, Link, unexpected},
-    frame::{Call, Reply},
-    peers::Peer,
+    client::{PeerError, call},
+    messages::{Appended, ToPeer},
+    peers::{Acknowledged, Peer, Peers},
 };
 use crate::raft::types::{LogId, TypeConfig};
 
@@ -30,8 +31,6 @@ const PIPELINE_APPENDS_MAX: usize = 16;
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 /// How long the next heartbeat waits for the reply to this one. Reads that arrive meanwhile share that next heartbeat.
 const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(5);
-/// For how long a follower gets no heartbeats after entries have failed to reach it, in multiples of its time for a call.
-const STALL_TIMEOUTS: u32 = 4;
 /// Larger appends are worth one more round trip to find out whether the follower can use them.
 const GUESS_BYTES_MAX: usize = 64 * 1024;
 
@@ -39,33 +38,77 @@ type Request = AppendEntriesRequest<TypeConfig>;
 type Response = AppendEntriesResponse<TypeConfig>;
 pub type AppendItem = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
+/// A peer with one of the links to it.
+pub(super) struct Follower {
+    pub(super) peers: Arc<Peers>,
+    pub(super) peer: Arc<Peer>,
+    pub(super) link: LinkSender<ToPeer>,
+}
+
+impl Follower {
+    /// Sends an append or a heartbeat at once. The result waits for the reply, and records it.
+    pub(super) fn append(&self, request: Request) -> impl Future<Output = Result<Response, PeerError>> + use<> {
+        let peers = Arc::clone(&self.peers);
+        let peer = Arc::clone(&self.peer);
+        let term = request.vote.leader_id.term;
+        let has_entries = !request.entries.is_empty();
+        let lease = peers.lease(term);
+        let sent = Instant::now();
+        let reply = call(&self.link, move |caller| ToPeer::Append { request, lease, caller });
+        async move {
+            let Appended { response, earlier_leases } = reply.await?;
+            let received = Instant::now();
+            match response {
+                Response::Success => {
+                    let lease_end = sent + lease;
+                    peer.state().acknowledge(Acknowledged { term, sent, received, lease_end, earlier_leases });
+                    peers.acknowledged.notify_waiters();
+                }
+                Response::HigherVote(vote) => peer.state().higher_vote = Some(vote),
+                // Its log is not what it was at the vote.
+                Response::Conflict if has_entries => peer.state().common_log = None,
+                Response::Conflict | Response::PartialSuccess(_) => {}
+            }
+            if has_entries {
+                crate::metrics::REPLICATE_SECONDS.histogram().record(received - sent);
+            }
+            Ok(response)
+        }
+    }
+}
+
 /// Sends `first` and all of `rest`, and returns the results in order. The stream may end early; Raft then starts another.
 pub(super) async fn replicate(
-    link: Arc<Link>,
+    follower: Follower,
     mut first: Request,
     rest: impl Stream<Item = Request> + Send + Unpin + 'static,
-) -> Result<BoxStream<'static, AppendItem>, CallError> {
-    let peer = Arc::clone(&link.endpoint.peer);
+) -> Result<BoxStream<'static, AppendItem>, PeerError> {
     // Raft finds the end of a follower's log by bisection, with a stream for each guess, and sends entries with each.
     // Unaided, that costs a new leader a dozen round trips, and a narrow link a dozen megabytes.
-    if skip_common_entries(&peer, &mut first) {
+    let had_all = skip_common_entries(&follower.peer, &mut first);
+    if had_all {
         return Ok(stream::iter([Ok(Ok(first.prev_log_id))]).boxed());
     }
-    let connection = link.connection().await?;
-    if let Some(item) = try_without_entries(&peer, &connection, &first).await? {
+    let guessed = try_without_entries(&follower, &first).await?;
+    if let Some(item) = guessed {
         return Ok(stream::iter([item]).boxed());
     }
     // Send each append without waiting for the reply to the one before (Raft dissertation, section 10.2.2). They share
-    // one connection, so they arrive in order, and `buffered` returns the replies in order.
+    // one link, so they arrive in order, and `buffered` returns the replies in order.
     let replies = stream::once(future::ready(first))
         .chain(skip_empty_appends(rest))
-        .then(move |request| Append::start(Arc::clone(&peer), Arc::clone(&connection), request))
-        .map(|append| async move { (append.previous, append.last, append.reply().await) })
-        .buffered(PIPELINE_APPENDS_MAX)
-        .map(move |(previous, last, reply)| match reply {
-            Ok(response) => append_item(response, previous, last),
-            Err(error) => (Err(link.rpc_error(RPCTypes::AppendEntries, error)), false),
-        });
+        .map(move |request| {
+            let previous = request.prev_log_id;
+            let last = last_log_id(&request);
+            let reply = follower.append(request);
+            async move {
+                match reply.await {
+                    Ok(response) => append_item(response, previous, last),
+                    Err(error) => (Err(error.into()), false),
+                }
+            }
+        })
+        .buffered(PIPELINE_APPENDS_MAX);
     Ok(until_incomplete(Box::pin(replies)).boxed())
 }
 
@@ -82,11 +125,7 @@ fn skip_common_entries(peer: &Peer, request: &mut Request) -> bool {
 }
 
 /// Returns the result of a large append without sending it, if the follower has all its entries or would reject it.
-async fn try_without_entries(
-    peer: &Arc<Peer>,
-    connection: &Arc<Connection>,
-    request: &Request,
-) -> Result<Option<AppendItem>, CallError> {
+async fn try_without_entries(follower: &Follower, request: &Request) -> Result<Option<AppendItem>, PeerError> {
     let bytes: usize = request
         .entries
         .iter()
@@ -99,48 +138,41 @@ async fn try_without_entries(
         return Ok(None);
     }
     let has = |entry| {
-        let question = Request { vote: request.vote, prev_log_id: entry, entries: Vec::new(), leader_commit: None };
-        Append::start(Arc::clone(peer), Arc::clone(connection), question)
+        follower.append(Request { vote: request.vote, prev_log_id: entry, entries: Vec::new(), leader_commit: None })
     };
-    let (previous, last) = (request.prev_log_id, last_log_id(request));
-    let (start, end) = (has(previous).await, has(last).await);
-    let response = match (start.reply().await?, end.reply().await?) {
+    let previous = request.prev_log_id;
+    let last = last_log_id(request);
+    let response = match future::try_join(has(previous), has(last)).await? {
         (Response::Success, Response::Conflict) => return Ok(None),
         (Response::Success, response) | (response, _) => response,
     };
-    if response == Response::Success {
-        peer.state().stalled_at = None;
-    }
     Ok(Some(append_item(response, previous, last).0))
 }
 
 /// Sends a heartbeat, and returns what is known about the follower a moment later. If it is distant, that is its reply
 /// to an earlier heartbeat; several are in flight.
-pub(super) async fn heartbeat(link: &Link, request: Request) -> Result<StreamAppendResult<TypeConfig>, CallError> {
-    let (peer, work_max) = (&link.endpoint.peer, link.endpoint.work_max);
-    // A link can lose large packets and carry small ones. If a leader that cannot replicate kept sending heartbeats,
-    // its followers would never replace it. If large packets do arrive, the disk is slow, and no election would help.
-    let is_stalled = peer.state().stalled_at.is_some_and(|at| at.elapsed() < work_max * STALL_TIMEOUTS);
-    if is_stalled && !peer.state().receives_large_packets {
-        return Err(CallError::Unreachable("log entries do not reach it".into()));
-    }
-    let (vote, matched) = (request.vote, request.prev_log_id);
-    let connection = link.connection().await?;
-    let append = Append::start(Arc::clone(peer), Arc::clone(&connection), request).await;
+pub(super) async fn heartbeat(
+    follower: Follower,
+    request: Request,
+) -> Result<StreamAppendResult<TypeConfig>, PeerError> {
+    let vote = request.vote;
+    let matched = request.prev_log_id;
+    let reply = follower.append(request);
+    let Follower { peers, peer, link } = follower;
     let reply = tokio::spawn(async move {
         // A heartbeat names the last entry that the follower has acknowledged. So a conflict means that the follower's
-        // log went backwards, and that it must not vote. If this message is lost, the next heartbeat repeats it.
-        if let (Ok(Response::Conflict), Some(entry)) = (append.reply().await, matched) {
-            let _ = connection.start(Call::Forgotten(entry)).await;
+        // log went backwards, and that it must not vote.
+        if let (Ok(Response::Conflict), Some(entry)) = (reply.await, matched) {
+            link.send(&ToPeer::Forgotten(entry), None);
         }
     });
-    // After the timeout, the task goes on until the reply arrives or the connection closes.
+    // After the timeout, the task goes on until the reply arrives or the link closes.
     let _ = tokio::time::timeout(HEARTBEAT_WAIT_MAX, reply).await;
     let state = peer.state();
     match (state.higher_vote, state.acknowledged(vote.leader_id.term)) {
         (Some(higher), _) if higher > vote => Ok(Err(StreamAppendError::HigherVote(higher))),
-        (_, Some(ack)) if ack.received.elapsed() < work_max / 2 => Ok(Ok(matched)),
-        _ => Err(CallError::Timeout(work_max / 2)),
+        (_, Some(ack)) if ack.received.elapsed() < peers.ack_age_max => Ok(Ok(matched)),
+        _ => Err(PeerError::Failed(format!("no answer within {:?}", peers.ack_age_max))),
     }
 }
 
@@ -150,9 +182,8 @@ fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl
     stream::unfold(input.fuse(), |mut input| async move {
         let mut request = input.next().await?;
         let deadline = tokio::time::Instant::now() + COMMIT_DELAY_MAX;
-        while request.entries.is_empty()
-            && let Ok(Some(next)) = tokio::time::timeout_at(deadline, input.next()).await
-        {
+        while request.entries.is_empty() {
+            let Ok(Some(next)) = tokio::time::timeout_at(deadline, input.next()).await else { break };
             request = next;
         }
         Some((request, input))
@@ -162,46 +193,6 @@ fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl
 /// An accepted append without entries still proves that the logs match up to the previous one (Raft paper, section 5.3).
 fn last_log_id(request: &Request) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
-}
-
-/// An append or a heartbeat in flight.
-struct Append {
-    peer: Arc<Peer>,
-    term: u64,
-    previous: Option<LogId>,
-    last: Option<LogId>,
-    sent: Instant,
-    call: Result<CallInFlight, CallError>,
-}
-
-impl Append {
-    async fn start(peer: Arc<Peer>, connection: Arc<Connection>, request: Request) -> Self {
-        let (term, previous, last) = (request.vote.leader_id.term, request.prev_log_id, last_log_id(&request));
-        Self { peer, term, previous, last, sent: Instant::now(), call: connection.start(Call::Append(request)).await }
-    }
-
-    async fn reply(self) -> Result<Response, CallError> {
-        let reply = match self.call?.reply().await {
-            Ok(Reply::Append(response)) => Ok(response),
-            Ok(other) => Err(unexpected(&other)),
-            Err(error) => Err(error),
-        };
-        match reply {
-            Ok(Response::Success) => self.peer.acknowledge(self.term, self.sent),
-            Ok(Response::HigherVote(vote)) => self.peer.state().higher_vote = Some(vote),
-            // Its log is not what it was at the vote.
-            Ok(Response::Conflict) if self.last != self.previous => self.peer.state().common_log = None,
-            _ => {}
-        }
-        let has_entries = self.last != self.previous;
-        if has_entries && reply.is_ok() {
-            self.peer.state().stalled_at = None;
-            crate::metrics::REPLICATE_SECONDS.histogram().record(self.sent.elapsed());
-        } else if has_entries {
-            self.peer.state().stalled_at = Some(Instant::now());
-        }
-        reply
-    }
 }
 
 /// Converts the reply to an append for openraft. The flag tells whether the peer accepted all entries.

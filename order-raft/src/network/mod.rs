@@ -1,8 +1,25 @@
-//! The peer protocol: Raft messages and snapshots, in frames over TCP.
+//! How replicas talk to each other. `bazaar_service::link` explains the transport; this is what travels over it.
 //!
-//! Every connection starts with a [hello](frame::Hello), which checks the cluster and the replica on both sides. After
-//! it, requests and replies are matched by id, and many can be in flight. Appends, heartbeats, elections, probes and
-//! snapshots use separate connections, so that none waits for another. `docs/timeouts.md` lists the timeouts.
+//! Each replica dials each other member twice, and keeps both links open whoever leads. It sends its calls over the links
+//! that it has dialed, and answers over those that it has accepted:
+//!
+//! ```text
+//!             control: votes, heartbeats   -->
+//! replica A   <--  replies, B's status           replica B
+//!             bulk: entries, snapshots     -->
+//!             <--  replies
+//! ```
+//!
+//! The [messages] are Raft's, with two additions:
+//!
+//! - The replica that has accepted a control link sends its [status](messages::PeerStatus) over it, four times a second
+//!   and at once when it loses its leader. Everything that replicas know about each other beyond Raft comes from
+//!   there: clocks, versions, whether their orders agree, and whether a majority has lost the leader.
+//! - Each append says for how long a lease may rest on its acknowledgement, and each reply says when the leases of
+//!   earlier leaders end ([`Promises`]).
+//!
+//! [`PeerNetwork`] is the dialing side and implements openraft's network. [`serve_peers`] is the accepting side. Both
+//! record what they learn in [`Peers`], which the rest of the replica reads.
 
 use std::sync::Arc;
 
@@ -10,9 +27,7 @@ use bazaar_domain::status::events::EventDetails;
 
 pub mod append;
 mod client;
-mod connection;
-pub mod frame;
-mod peer_liveness;
+pub mod messages;
 mod peers;
 mod promises;
 mod server;
@@ -25,10 +40,8 @@ mod tests;
 pub type OnSnapshot = Arc<dyn Fn(u64, EventDetails) + Send + Sync>;
 
 pub use self::{
-    client::{PeerClient, PeerNetwork},
-    frame::LeaderLost,
-    peer_liveness::{PeerLiveness, PeerState},
-    peers::Peers,
+    client::{Connection, PeerClient, PeerNetwork},
+    peers::{Liveness, Peers},
     promises::Promises,
-    server::{PeerIdentity, PeerServerConfig, RaftPeer, serve_peers},
+    server::{PeerServerConfig, RaftPeer, serve_peers},
 };

@@ -1,85 +1,73 @@
 //! Until when leases can rest on what this replica has acknowledged (rule R4 in `docs/leases.md`). Without I/O.
 //!
-//! A lease ends at most one lease duration after the leader sent a message that a quorum has acknowledged. Any two
-//! quorums overlap. So a new leader that asks a quorum learns when the leases of all earlier leaders end, and the time
-//! that it took to notice the failure is not spent a second time.
+//! A leader grants a lease only as far as a quorum has promised (R1), and any two quorums overlap. So a new leader that
+//! asks a quorum learns when the leases of all earlier leaders end. It need not wait for a whole TTL after its election,
+//! and so the time that it took to notice the failure is not spent a second time. `tests/model` checks this.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, Instant},
-};
+use std::time::Duration;
 
-use bazaar_domain::config::LeaseConfig;
+use bazaar_domain::{MonotonicTime, config::LeaseConfig};
 
-/// The share of `leases.ttl_ms` for which a leader grants leases when its quorum is close.
-const NEARBY_TTL_PERCENT: u32 = 70;
-
-#[derive(Debug, Clone, Copy)]
-struct Promise {
-    /// When the last message of the term arrived.
-    at: Instant,
-    /// The duration of the term's leases; the whole TTL until its leader has announced less.
-    duration: Duration,
-}
-
-#[derive(Debug)]
+/// All times include the margin for clock drift.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Promises {
     config: LeaseConfig,
-    by_term: BTreeMap<u64, Promise>,
-    /// The last term in which this replica led, and the duration that it chose for it.
-    own: Option<(u64, Duration)>,
+    /// The highest term seen.
+    term: u64,
+    /// When the promises to its leader end.
+    current_end: MonotonicTime,
+    /// When those to all earlier leaders end.
+    earlier_end: MonotonicTime,
 }
 
 impl Promises {
-    /// The process before this one may have acknowledged a message of any term until `started`.
-    pub fn new(config: LeaseConfig, started: Instant) -> Self {
-        Self { config, by_term: [(0, Promise { at: started, duration: config.ttl() })].into(), own: None }
+    /// The process before this one may have promised a whole TTL to any leader, until `started`.
+    pub fn new(config: LeaseConfig, started: MonotonicTime) -> Self {
+        let earlier_end = started.plus(config.granted(config.ttl()));
+        Self { config, term: 0, current_end: MonotonicTime::ZERO, earlier_end }
     }
 
-    /// Records that the leader of `term`, which may be this replica, can count it for a quorum as of `now`.
-    pub fn give(&mut self, term: u64, now: Instant) {
-        if let Some(promise) = self.by_term.get_mut(&term) {
-            promise.at = now;
-            return;
-        }
-        // A leader that announced nothing may run an older program, which can date an acknowledgement later than the
-        // message arrived here. So its leases count from the end of its term.
-        if let Some((_, previous)) = self.by_term.range_mut(1..term.max(1)).next_back()
-            && previous.duration == self.config.ttl()
-        {
-            previous.at = now;
-        }
-        self.by_term.retain(|_, promise| promise.at + self.config.granted(promise.duration) > now);
-        self.by_term.insert(term, Promise { at: now, duration: self.config.ttl() });
+    /// Records that a lease of `term` may rest on this replica for `lease` from now. A follower calls this before Raft
+    /// sees the append, so that no acknowledgement is ever unrecorded.
+    pub fn give(&mut self, term: u64, lease: Duration, now: MonotonicTime) {
+        self.enter(term);
+        let end = if term == self.term { &mut self.current_end } else { &mut self.earlier_end };
+        *end = now.plus(self.config.granted(lease)).max(*end);
     }
 
-    /// Records the duration of all leases of `term`.
-    pub fn announce(&mut self, term: u64, duration: Duration) {
-        if let Some(promise) = self.by_term.get_mut(&term) {
-            promise.duration = duration.min(self.config.ttl());
+    /// The same for the leader, which counts itself for its quorum. Returns false if it must not grant the lease, because
+    /// a successor may have been told already when its leases end.
+    #[must_use]
+    pub fn give_own(&mut self, term: u64, lease: Duration, now: MonotonicTime) -> bool {
+        let is_newest = term >= self.term;
+        if is_newest {
+            self.give(term, lease, now);
+        }
+        is_newest
+    }
+
+    /// For how long leases from before `term` can still rest on this replica. This is final only once its Raft has
+    /// accepted `term`, and so rejects earlier leaders.
+    pub fn remaining_before(&mut self, term: u64, now: MonotonicTime) -> Duration {
+        self.enter(term);
+        self.earlier_end.since(now)
+    }
+
+    fn enter(&mut self, term: u64) {
+        if term > self.term {
+            self.earlier_end = self.earlier_end.max(self.current_end);
+            self.current_end = MonotonicTime::ZERO;
+            self.term = term;
         }
     }
 
-    /// The duration of the leases that this replica grants in `term`. The first call decides it, because followers rely
-    /// on the announcement. A lease loses one round trip to the quorum and about one on its way to the holder.
-    pub fn own_duration(&mut self, term: u64, round_trip: Option<Duration>) -> Duration {
-        let ttl = self.config.ttl();
-        match self.own {
-            Some((known, duration)) if known == term => duration,
-            _ => {
-                let nearby = (ttl * NEARBY_TTL_PERCENT / 100).max(self.config.renew_every() * 3);
-                let duration = round_trip.map_or(ttl, |time| ttl.min(nearby + time * 2));
-                self.own = Some((term, duration));
-                duration
+    /// Removes what has no effect after `now`. Then equivalent states are equal, and the model checker visits them once.
+    pub fn forget_past(&mut self, now: MonotonicTime) {
+        for end in [&mut self.current_end, &mut self.earlier_end] {
+            if *end <= now {
+                *end = MonotonicTime::ZERO;
             }
         }
-    }
-
-    /// For how long leases from before `term` can still rest on this replica, with the margin for clock drift. This is
-    /// final only once the replica rejects the messages of those terms.
-    pub fn remaining_before(&self, term: u64, now: Instant) -> Duration {
-        let ends = self.by_term.range(..term).map(|(_, promise)| promise.at + self.config.granted(promise.duration));
-        ends.max().map_or(Duration::ZERO, |end| end.saturating_duration_since(now))
     }
 }
 
@@ -87,32 +75,40 @@ impl Promises {
 mod tests {
     use super::*;
 
-    const MS: Duration = Duration::from_millis(1);
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
+    }
 
-    #[test]
-    fn a_promise_lasts_from_the_last_message_or_the_start_and_only_an_announcement_shortens_it() {
-        let start = Instant::now();
-        let at = |millis: u32| start + MS * millis;
-        let mut promises = Promises::new(LeaseConfig::default(), start);
-        assert_eq!(promises.remaining_before(4, at(100)), MS * 1_000);
-        promises.give(4, at(4_000));
-        promises.give(4, at(5_000));
-        assert_eq!(promises.remaining_before(5, at(5_400)), MS * 700);
-        promises.announce(4, MS * 700);
-        promises.give(5, at(5_400));
-        assert_eq!(promises.remaining_before(5, at(5_400)), MS * 370);
-        assert_eq!(promises.remaining_before(6, at(5_400)), MS * 1_100);
-        promises.give(6, at(6_000));
-        assert_eq!(promises.remaining_before(6, at(6_000)), MS * 1_100, "term 5 announced nothing");
-        assert_eq!(promises.remaining_before(6, at(9_000)), Duration::ZERO);
+    fn remaining_ms(promises: &mut Promises, term: u64, now: u64) -> u128 {
+        promises.remaining_before(term, at(now)).as_millis()
     }
 
     #[test]
-    fn the_duration_follows_the_round_trip_but_never_changes_within_a_term() {
-        let mut promises = Promises::new(LeaseConfig::default(), Instant::now());
-        assert_eq!(promises.own_duration(2, Some(MS * 2)), MS * 704);
-        assert_eq!(promises.own_duration(2, Some(MS * 200)), MS * 704);
-        assert_eq!(promises.own_duration(3, Some(MS * 200)), MS * 1_000);
-        assert_eq!(promises.own_duration(4, None), MS * 1_000);
+    fn a_restarted_replica_assumes_the_longest_promise() {
+        let mut promises = Promises::new(LeaseConfig::default(), at(500));
+        assert_eq!(remaining_ms(&mut promises, 7, 600), 1_000);
+        assert_eq!(remaining_ms(&mut promises, 7, 1_600), 0);
+    }
+
+    #[test]
+    fn a_leader_learns_of_all_promises_but_those_to_itself() {
+        let mut promises = Promises::new(LeaseConfig::default(), at(0));
+        promises.give(1, Duration::from_secs(1), at(2_000));
+        promises.give(1, Duration::from_millis(100), at(2_100));
+        promises.give(2, Duration::from_secs(1), at(2_300));
+        assert_eq!(remaining_ms(&mut promises, 2, 2_300), 800);
+        // Raft may see this append before the one of term 2.
+        promises.give(1, Duration::from_secs(1), at(2_310));
+        assert_eq!(remaining_ms(&mut promises, 2, 2_310), 1_100);
+        promises.give(2, Duration::from_secs(1), at(2_900));
+        assert_eq!(remaining_ms(&mut promises, 3, 3_000), 1_000);
+    }
+
+    #[test]
+    fn a_leader_grants_nothing_once_it_has_answered_a_successor() {
+        let mut promises = Promises::new(LeaseConfig::default(), at(0));
+        assert!(promises.give_own(1, Duration::from_secs(1), at(2_000)));
+        assert_eq!(remaining_ms(&mut promises, 2, 2_100), 1_000);
+        assert!(!promises.give_own(1, Duration::from_secs(1), at(2_200)));
     }
 }

@@ -1,8 +1,7 @@
 //! Finds faults that Raft does not notice, or only when it is too late.
 //!
-//! Each replica asks the other voters for a summary of their state, compares it with its own, and reads its own files
-//! in the background. The questions also test the links between followers, which Raft uses only once the leader is
-//! gone.
+//! Each replica compares the summary in the status of the other voters with its own, and reads its own files in the
+//! background. It also reports broken links between followers, which Raft uses only once the leader is gone.
 
 use std::{
     collections::BTreeSet,
@@ -13,22 +12,20 @@ use std::{
 use bazaar_domain::api::ReplicaProblem;
 use bazaar_service::offload;
 use futures::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::Node;
+use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     membership::is_quorum,
     metrics,
-    raft::{
-        disk_errors,
-        disk_errors::{DAMAGED, DIVERGED},
-        types::{RaftId, StoredMembership},
-    },
-    state_machine::{Summary, apply::StoreFault, audit, audit::STALL_MAX, store::FAMILIES},
+    network::messages::{Lane, ToPeer},
+    raft::types::{RaftId, StoredMembership},
+    state_machine::{Summary, audit, audit::STALL_MAX, store::FAMILIES},
 };
 
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const COMPARE_EVERY: Duration = Duration::from_millis(500);
 /// Two damaged replicas would otherwise pass the leadership back and forth without end.
 const HANDOVERS_MAX: u32 = 5;
 /// Pause between two scrubs. The first one begins at the start, because files are often damaged during an outage.
@@ -44,9 +41,7 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
                 Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
                 // Raft does not need this data now, so the replica keeps its vote. `watch_voters` decides when it can
                 // leave.
-                Err(error) if disk_errors::is_untrusted(&error.to_string()) => {
-                    node.state.note_old_damage(&error.to_string())
-                }
+                Err(fault) if fault.is_untrusted() => node.state.note_old_damage(fault),
                 // Other errors, such as too many open files, say nothing about the data.
                 Err(error) => tracing::error!(%error, "cannot verify the stored data"),
             }
@@ -57,17 +52,18 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
 }
 
 async fn watch_voters(node: &Node) {
-    let mut greeted = BTreeSet::new();
-    let (mut has_reported, mut handovers) = (false, 0);
+    let mut has_reported = false;
+    let mut handovers = 0;
     loop {
-        // A replica with old damage leaves if the others that answer are a quorum. It stops answering before it asks, so
-        // two replicas never both leave counting on each other.
+        compare_with_voters(node).await;
+        // A replica with old damage leaves if the others that stay are a quorum. It stops saying that it stays before it
+        // asks, so two replicas never both leave counting on each other.
         let damage = node.state.old_damage();
         node.audit.is_leaving.store(damage.is_some(), Ordering::SeqCst);
-        let are_others_a_quorum = compare_with_voters(node, &mut greeted).await;
+        let are_others_a_quorum = damage.is_some() && do_others_stay(node).await;
         match damage {
             // The cluster can commit without this replica. Failing the state restarts it into the repair.
-            Some(damage) if are_others_a_quorum => return node.state.fail(&damage),
+            Some(damage) if are_others_a_quorum => return node.state.fail(damage),
             // Leaving now would stop the cluster, and the repair itself needs a quorum of the others.
             Some(damage) if !has_reported => {
                 has_reported = true;
@@ -82,35 +78,32 @@ async fn watch_voters(node: &Node) {
         }
         node.audit.is_leaving.store(false, Ordering::SeqCst);
         // Each replica has its own pace, so that two that want to leave do not block each other again.
-        sleep(ASK_EVERY + Duration::from_millis(node.id() % 10 * 10)).await;
+        sleep(COMPARE_EVERY + Duration::from_millis(node.id() % 10 * 10)).await;
     }
 }
 
-/// Returns whether the voters that answered are a quorum. `greeted` has those that know that this process has started.
-async fn compare_with_voters(node: &Node, greeted: &mut BTreeSet<RaftId>) -> bool {
-    let membership = node.raft_metrics().membership_config;
-    let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
+/// Whether the other voters that promise to stay are a quorum.
+async fn do_others_stay(node: &Node) -> bool {
+    let membership = node.membership();
+    let ask = async |id: RaftId| {
+        let link = node.peers.get(id).link(Lane::Control)?;
+        let reply = timeout(COMPARE_EVERY, link.call(ToPeer::Stays, None)).await;
+        matches!(reply, Ok(Ok(Ok(true)))).then_some(id)
+    };
+    let staying = join_all(membership.voter_ids().map(ask)).await;
+    is_quorum(&membership, &staying.into_iter().flatten().collect())
+}
+
+async fn compare_with_voters(node: &Node) {
+    let voters: BTreeSet<RaftId> = node.membership().voter_ids().collect();
     node.audit.peers().retain(|id, _| voters.contains(id));
-    // Raft gives a request for a vote this time.
-    let limit = Duration::from_millis(node.config.raft.election_min_ms) * 3 / 4;
-    let mut questions = Vec::new();
-    for (&id, member) in membership.nodes() {
-        // An earlier incarnation of this replica has this replica's address.
-        if voters.contains(&id) && id.replica != node.id() {
-            node.audit.peers().entry(id).or_default().unanswered_since.get_or_insert_with(Instant::now);
-            let question = node.network.ask_summary(id, member, !greeted.contains(&id), limit);
-            questions.push(async move { (id, question.await) });
-        }
-    }
-    let mut answered = BTreeSet::new();
-    for (id, reply) in join_all(questions).await {
-        let Ok(summary) = reply else { continue };
-        greeted.insert(id);
-        node.audit.peers().entry(id).or_default().unanswered_since = None;
-        answered.insert(id);
+    // An earlier incarnation of this replica has this replica's address.
+    for &id in voters.iter().filter(|id| id.replica != node.id()) {
+        node.audit.peers().entry(id).or_default().known_since.get_or_insert_with(Instant::now);
+        let Some(summary) = node.peers.get(id).status().map(|status| status.summary) else { continue };
         // No leader sends entries to a replaced incarnation, so Raft would never tell it that it was removed.
         if is_replaced(node.raft_id, &node.state.summary().position.membership, &summary.position.membership) {
-            node.state.fail(&format!("its data directory is an old copy, from before it was replaced; {DAMAGED}"));
+            node.state.fail(Fault::damaged("its data directory is an old copy, from before it was replaced"));
         }
         // The store has recorded a failed read.
         let _ = compare(node, id, summary).await;
@@ -122,19 +115,22 @@ async fn compare_with_voters(node: &Node, greeted: &mut BTreeSet<RaftId>) -> boo
     metrics::DIVERGED.gauge().set(f64::from(!others.is_empty()));
     if others.len() > voters.len() / 2 {
         let orders = node.state.totals().orders;
-        node.state.fail(&format!("{DIVERGED} (replicas {}); it has {orders} orders", others.join(", ")));
+        let others = others.join(", ");
+        let message =
+            format!("its orders differ from those of the majority (replicas {others}); it has {orders} orders");
+        node.state.fail(Fault::new(FaultKind::Diverged, message));
     }
-    is_quorum(&membership, &answered)
 }
 
-async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), StoreFault> {
+async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> {
     // Under load, the leader's newest summary is always ahead of a follower. So keep one until it can be compared.
     let other = node.audit.peers().entry(id).or_default().uncompared.take().unwrap_or(newest);
     let own = node.state.summary();
     let differs = if own == other {
         Some(false)
     } else {
-        let (db, other) = (node.state.flush_db()?, other.clone());
+        let db = node.state.flush_db()?;
+        let other = other.clone();
         offload(move || audit::differs(&own, &db, &other)).await?
     };
     let mut peers = node.audit.peers();
@@ -165,7 +161,7 @@ fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership)
 
 /// Reads the whole log and state, which verifies their checksums. Otherwise a follower would find damage only when it
 /// leads, and then no quorum may be left to repair it.
-async fn scrub(node: &Node) -> anyhow::Result<()> {
+async fn scrub(node: &Node) -> Result<(), Fault> {
     // Stop at the current end, or the scrub would follow a growing log forever.
     let end = node.log.positions().last.map(|id| id.index);
     let mut next = Some(0);
@@ -202,11 +198,16 @@ impl Node {
             // Each election would time out before the vote is stored.
             add(own, format!("the disk of replica {own} is too slow for an election"));
         }
-        for (RaftId { replica, .. }, peer) in self.audit.peers().iter() {
-            if peer.differs {
-                add(*replica, format!("replicas {own} and {replica} have different orders"));
-            } else if peer.unanswered_since.is_some_and(|since| since.elapsed() > STALL_MAX) {
-                add(*replica, format!("replica {own} cannot reach replica {replica}"));
+        for (&id, record) in self.audit.peers().iter() {
+            let replica = id.replica;
+            let peer = self.peers.get(id);
+            let heard_at = peer.state().status.as_ref().map(|(_, arrived)| *arrived).max(record.known_since);
+            if record.differs {
+                add(replica, format!("replicas {own} and {replica} have different orders"));
+            } else if heard_at.is_some_and(|at| at.elapsed() > STALL_MAX) {
+                add(replica, format!("replica {own} cannot reach replica {replica}"));
+            } else if peer.link(Lane::Control).is_some_and(|link| link.is_unstable()) {
+                add(replica, format!("replica {own} keeps losing contact with replica {replica}"));
             }
         }
         let report = self.raft_metrics();
@@ -214,7 +215,8 @@ impl Node {
         let round_trip_max = Duration::from_millis(self.config.raft.election_min_ms) * 4 / 5;
         for voter in report.membership_config.voter_ids() {
             if let Some(time) = self.peers.get(voter).round_trip().filter(|time| *time > round_trip_max) {
-                let (other, millis) = (voter.replica, time.as_millis());
+                let other = voter.replica;
+                let millis = time.as_millis();
                 let enough = (millis * 2).next_multiple_of(100);
                 let problem = format!(
                     "the round trip from replica {own} to replica {other} takes {millis} ms, too long for an election; \

@@ -55,7 +55,7 @@ impl Node {
         let waiting = async {
             loop {
                 // Subscribe before the check, or an acknowledgement in between would be missed.
-                let next = self.peers.acknowledgements.notified();
+                let next = self.peers.acknowledged.notified();
                 if holds() {
                     return;
                 }

@@ -10,7 +10,10 @@ use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
 use super::Node;
-use crate::raft::types::{RaftId, RaftMetrics};
+use crate::{
+    network::messages::{Lane, ToPeer},
+    raft::types::{RaftId, RaftMetrics},
+};
 
 /// A follower that lacks more log entries than this cannot take over.
 const LAG_ENTRIES_MAX: u64 = 1_000;
@@ -18,8 +21,6 @@ const LAG_ENTRIES_MAX: u64 = 1_000;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the successor may take to answer a heartbeat. Without a response the transfer does not start.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);
-/// How long the leader may take to answer an offer.
-const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the successor may take to lead.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -77,22 +78,16 @@ impl Node {
     }
 
     /// Offers the leader to take over, because a frontend reaches this replica but not the leader. The leader accepts
-    /// if no frontend reaches it.
-    ///
-    /// # Errors
-    /// `no_leader`: this replica is not a voter that follows a leader, or it cannot reach the leader either.
-    pub async fn offer_to_lead(&self) -> Result<(), ApiError> {
-        let refuse = |why: String| ApiError::new(ErrorKind::NoLeader, why);
+    /// if no frontend reaches it. Does nothing unless this replica is a voter that hears its leader.
+    pub fn offer_to_lead(&self) {
         let report = self.raft_metrics();
-        if !self.hears_leader() || !report.membership_config.voter_ids().any(|voter| voter == self.raft_id) {
-            return Err(refuse("this replica cannot take over: it is not a voter with a live leader".into()));
-        }
-        let leader = report.current_leader.filter(|leader| *leader != self.raft_id);
-        let leader = leader.and_then(|id| Some((id, report.membership_config.membership().get_node(&id)?)));
-        let (id, member) = leader.ok_or_else(|| refuse("this replica is the leader already".into()))?;
+        let is_voter = report.membership_config.voter_ids().any(|voter| voter == self.raft_id);
+        let Some(leader) = report.current_leader.filter(|_| is_voter && self.hears_leader()) else { return };
         // If this replica takes over, a preference for the highest id must not give the leadership straight back.
-        self.frontends.note_unreachable(id, Instant::now());
-        self.network.offer_to_lead(id, member, OFFER_TIMEOUT).await.map_err(refuse)
+        self.frontends.note_unreachable(leader, Instant::now());
+        if let Some(link) = self.peers.get(leader).link(Lane::Control) {
+            link.offer(&ToPeer::OfferToLead);
+        }
     }
 
     /// Transfers the leadership to a voter: rejects new requests, waits until the voter has the whole log, starts its
@@ -129,7 +124,8 @@ impl Node {
         self.events.note(report.current_term, EventDetails::Transferring { to: to.replica, reason: why.into() });
         // A voter that lacks entries would reject the transfer.
         let caught_up = |report: &RaftMetrics| !report.state.is_leader() || lag_entries(report, to) == Some(0);
-        if !self.wait_until(self.peers.get(to).timeout(CATCH_UP_TIMEOUT), caught_up).await {
+        let has_caught_up = self.wait_until(self.peers.get(to).timeout(CATCH_UP_TIMEOUT), caught_up).await;
+        if !has_caught_up {
             return Err(failed("did not receive the rest of the log in time"));
         }
         // The successor starts an election at once. Its log is as new as any, so the others can vote for it.
@@ -167,7 +163,8 @@ impl Node {
         }
         // This fails only when Raft has stopped, and then no response arrives either.
         let _ = self.raft.trigger().heartbeat().await;
-        let (peer, term) = (self.peers.get(member), self.status().term);
+        let peer = self.peers.get(member);
+        let term = self.status().term;
         // A delayed reply to an earlier message does not count.
         let answered = || peer.state().acknowledged(term).is_some_and(|ack| ack.sent >= asked);
         self.wait_acknowledged(peer.timeout(limit), answered).await

@@ -17,6 +17,7 @@ use crate::{
         followers::{Contact, Followers},
         preference::{Placement, Preference},
     },
+    network::messages::Lane,
     raft::types::{RaftId, RaftMetrics},
 };
 
@@ -100,8 +101,9 @@ async fn hand_over_to_closer(node: &Node, report: &RaftMetrics, placement: &mut 
         return;
     }
     let voters = report.membership_config.voter_ids().filter(|id| can_lead(node, report, *id));
-    let best = voters.filter_map(|id| Some((node.peers.get(id).state().quorum_round_trip?, id))).min();
-    let (Some(own), Some((theirs, to))) = (node.quorum_round_trip(), best) else { return placement.interrupt() };
+    let best = voters.filter_map(|id| Some((node.peers.get(id).status()?.quorum_round_trip?, id))).min();
+    let own = *node.peers.quorum_round_trip.lock();
+    let Some((own, (theirs, to))) = own.zip(best) else { return placement.interrupt() };
     if placement.should_move(own, theirs, Instant::now()) {
         let why = format!("it reaches a quorum in {} ms, the leader in {} ms", theirs.as_millis(), own.as_millis());
         // A failure is recorded as an event, and a later tick tries again.
@@ -158,7 +160,8 @@ async fn limit_log_size(node: &Node, report: &RaftMetrics) {
         Err(error) => return tracing::warn!(%error, "cannot read the size of the log"),
     };
     let positions = node.log.positions();
-    let (Some(first), Some(last)) = (positions.first, positions.last) else { return };
+    let Some(first) = positions.first else { return };
+    let Some(last) = positions.last else { return };
     let snapshot = report.snapshot.map(|last| last.index);
     // A trigger fails only when Raft has stopped, and then the process exits anyway.
     let _ = match log_action(bytes, node.config.raft.log_bytes_max, (first, last.index), snapshot) {
@@ -170,8 +173,12 @@ async fn limit_log_size(node: &Node, report: &RaftMetrics) {
             // Raft postpones the purge while it sends these entries. A follower that is slower than the trades would
             // do that for ever and fill this disk, so it gets a snapshot instead.
             for (id, matched) in report.replication.iter().flatten() {
-                if matched.is_none_or(|last| last.index < index) {
-                    node.network.interrupt_replication(*id);
+                if matched.is_none_or(|last| last.index < index)
+                    && let peer = node.peers.get(*id)
+                    && !peer.state().is_restoring()
+                    && let Some(link) = peer.link(Lane::Bulk)
+                {
+                    link.close();
                 }
             }
             purged

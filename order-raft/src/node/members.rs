@@ -107,7 +107,8 @@ impl Node {
         // The sender gives up its files after this reply. So confirm the leadership with a quorum, to which a damaged
         // replica cannot contribute. Such a leader has every committed entry (Raft paper, section 5.4.3).
         self.read_index().await?;
-        let (id, report) = (request.replica(), self.raft_metrics());
+        let id = request.replica();
+        let report = self.raft_metrics();
         // A repair changes neither who the members are nor their addresses. That remains the operator's decision.
         let voter = report.membership_config.voter_ids().find(|voter| voter.replica == id);
         let Some(member) = voter.and_then(|voter| report.membership_config.membership().get_node(&voter)) else {
@@ -129,10 +130,9 @@ impl Node {
         let obstacles = Problems::default();
         // The applied membership, because a new leader can still undo a later one.
         while !self.state.summary().position.membership.voter_ids().any(|voter| voter == self.raft_id) {
-            if let Err(obstacle) =
-                joining::ask_leader(&self.caller, &self.config, RejoinRequest::Replace(self.id())).await
-                && obstacles.note((), &obstacle.to_string())
-            {
+            let asked = joining::ask_leader(&self.caller, &self.config, RejoinRequest::Replace(self.id())).await;
+            let new_obstacle = asked.err().filter(|obstacle| obstacles.note((), &obstacle.to_string()));
+            if let Some(obstacle) = new_obstacle {
                 tracing::info!("{obstacle}");
             }
             tokio::time::sleep(joining::ASK_EVERY).await;
@@ -212,7 +212,7 @@ impl Node {
     async fn invite(&self, replica: ReplicaId, member: &Member) -> Result<RaftId, ApiError> {
         let url = self.caller.url(&member.admin, "/admin/join");
         let request = JoinRequest { cluster_id: self.cluster_id.clone() };
-        let reply: JoinReply = self.caller.post(&url, &request, JOIN_TIMEOUT, None).await.map_err(|error| {
+        let reply: JoinReply = self.caller.post_json(&url, &request, JOIN_TIMEOUT).await.map_err(|error| {
             let why = match error {
                 CallError::Api(error) => error.message,
                 error => error.to_string(),
@@ -316,10 +316,12 @@ impl Node {
     pub async fn finish_joint_membership(&self) {
         // If the lock is taken, the joint membership belongs to a running step. Otherwise a change that adds nobody
         // makes openraft write the final membership.
-        if is_joint(&self.raft_metrics())
-            && let Ok(_one_at_a_time) = self.changing_members.try_lock()
-            && let Err(error) = self.change(Change::AddVoterIds(BTreeSet::new())).await
-        {
+        if !is_joint(&self.raft_metrics()) {
+            return;
+        }
+        let Ok(_one_at_a_time) = self.changing_members.try_lock() else { return };
+        let changed = self.change(Change::AddVoterIds(BTreeSet::new())).await;
+        if let Err(error) = changed {
             tracing::info!(%error, "cannot complete an earlier leader's membership change yet");
         }
     }

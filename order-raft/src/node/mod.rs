@@ -10,30 +10,30 @@ mod maintenance;
 mod members;
 mod monitor;
 pub(crate) mod start;
-mod upgrade;
 
 use std::{
     cmp::Reverse,
     path::PathBuf,
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, Operation, ReplicaId, Timestamp,
+    ApiError, CommitStatus, ErrorKind, MonotonicTime, Operation, ReplicaId,
     api::{Health, Role},
     config::ClusterConfig,
-    internal::{LeaseGrant, Submitted},
+    internal::{LeaseGrant, StatusReport, Submitted},
     query::{Query, QueryResult, TypedQuery},
     version,
 };
 use bazaar_service::{Caller, RequestContext};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, mpsc::error::TrySendError, oneshot};
+use tokio::sync::{mpsc, mpsc::error::TrySendError, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::handover::Handover;
+use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     catalog_sync::{
         gate::{Gate, LeadershipLost},
@@ -41,7 +41,7 @@ use crate::{
     },
     leadership::{followers::Followers, frontends::Frontends, roster::Roster},
     membership::quorum_value,
-    network::{PeerLiveness, PeerNetwork, Peers, Promises},
+    network::{Liveness, Peers},
     proposer::{
         clock::ClusterClock,
         task::{Submission, overloaded},
@@ -56,7 +56,6 @@ use crate::{
     state_machine::{
         State,
         adapter::OrderRaft,
-        apply::StoreFault,
         audit::{Audit, STALL_MAX},
     },
 };
@@ -82,17 +81,14 @@ pub struct Node {
     audit: Arc<Audit>,
     gate: Arc<Gate>,
     events: Arc<Events>,
-    liveness: Arc<PeerLiveness>,
     peers: Arc<Peers>,
-    promises: Arc<Mutex<Promises>>,
-    /// For messages to peers that are not part of Raft.
-    network: PeerNetwork,
     frontends: Arc<Frontends>,
+    /// What [`Node::report`] said last, without the parts that change all the time.
+    reported: watch::Sender<Option<StatusReport>>,
     /// The queue of the proposer.
     submissions: mpsc::Sender<Submission>,
     catalog: Arc<CatalogHolder>,
     clock: Arc<ClusterClock>,
-    has_asked_time: tokio::sync::OnceCell<()>,
     caller: Caller,
     handover: Handover,
     /// The leader's view of its followers; empty on other replicas.
@@ -133,26 +129,37 @@ impl Node {
         &self.frontends.roster
     }
 
-    /// Waits until this replica accepts trades in another term than `known_term`, or Raft stops.
-    pub(crate) async fn leads_another_term(&self, known_term: u64) {
-        let (mut server, mut all, mut gate) = (self.raft.server_metrics(), self.raft.metrics(), self.gate.watch());
-        loop {
-            let is_elected = {
-                let report = server.borrow_watched();
-                report.state.is_leader() && report.vote.leader_id.term != known_term
-            };
-            if is_elected && self.admit().is_ok() {
-                return;
-            }
-            // Only the first of the three is quiet under load, so the others are watched just after an election.
-            let is_running = tokio::select! {
-                changed = server.changed() => changed.is_ok(),
-                changed = all.changed(), if is_elected => changed.is_ok(),
-                changed = gate.changed(), if is_elected => changed.is_ok(),
-            };
-            if !is_running {
-                return;
-            }
+    /// What frontends and the catalog are told.
+    pub(crate) fn report(&self) -> StatusReport {
+        let status = self.status();
+        StatusReport {
+            role: status.role,
+            leader: status.leader,
+            term: status.term,
+            ready: self.is_ready(status.role),
+            quorum_ack_age_ms: status.quorum_ack_age_ms(Instant::now()),
+            cluster_version: self.state.cluster_version(),
+            voters: status.voters,
+        }
+    }
+
+    /// Notifies when [`Self::report`] has changed.
+    pub(crate) fn watch_report(&self) -> watch::Receiver<Option<StatusReport>> {
+        self.reported.subscribe()
+    }
+
+    fn update_report(&self) {
+        let report = Some(StatusReport { quorum_ack_age_ms: None, ..self.report() });
+        if *self.reported.borrow() != report {
+            self.reported.send_replace(report);
+        }
+    }
+
+    fn is_ready(&self, role: Role) -> bool {
+        match role {
+            Role::Leader => self.admit().is_ok(),
+            Role::Follower | Role::Learner => self.why_not_following().is_none(),
+            Role::Candidate | Role::Joining => false,
         }
     }
 
@@ -208,7 +215,7 @@ impl Node {
                 .with_leader(Some(successor)));
         }
         // Even the newest acknowledgement is for a message that left one round trip ago.
-        let round_trip_ms = self.peers.quorum_round_trip().map_or(0, |time| time.as_millis() as u64);
+        let round_trip_ms = self.peers.quorum_round_trip.lock().map_or(0, |time| time.as_millis() as u64);
         status.admit(self.config.raft.quorum_ack_age_max_ms.saturating_add(round_trip_ms), Instant::now())?;
         Ok(status)
     }
@@ -227,9 +234,6 @@ impl Node {
             return Err(ApiError::upgrading());
         }
         for operation in &operations {
-            if matches!(operation, Operation::Basket(_) | Operation::Settle(_)) {
-                self.learn_time().await;
-            }
             if let Operation::Basket(basket) = operation {
                 // Apply relies on this, and an entry that it cannot handle would stop every replica.
                 basket.validate().map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
@@ -290,7 +294,7 @@ impl Node {
         let is_slow = items > INLINE_READS_MAX || reads.iter().any(|read| matches!(read, Query::Find(_)));
         let state = Arc::clone(&self.state);
         let reads = reads.to_vec();
-        let read = move || -> Result<_, StoreFault> {
+        let read = move || -> Result<_, Fault> {
             let mut shown = 0;
             let mut answers = Vec::with_capacity(reads.len());
             for read in &reads {
@@ -302,12 +306,12 @@ impl Node {
         };
         // A few items are read quickly. More, or a wait for the index, could block the runtime thread and with it Raft.
         let result = if is_slow {
-            tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(StoreFault(error.to_string())))
+            tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| Err(Fault::new(FaultKind::Io, error)))
         } else {
             read()
         };
-        let (answers, shown) = result.map_err(|StoreFault(fault)| {
-            tracing::error!(fault, "cannot read orders");
+        let (answers, shown) = result.map_err(|fault| {
+            tracing::error!(%fault, "cannot read orders");
             ApiError::new(ErrorKind::Internal, "the order store failed; see the log of the replica")
         })?;
         self.gate.pass(shown).await.map_err(|LeadershipLost| leadership_lost())?;
@@ -321,52 +325,37 @@ impl Node {
     }
 
     /// Grants the catalog a lease (R1, R2) if this replica leads and heard from a quorum recently. It ends at most one
-    /// TTL after `acknowledged_until` (R14).
-    ///
-    /// # Errors
-    /// `not_leader`, `no_leader` or `no_quorum`.
-    fn grant(&self, acknowledged_until: Instant) -> Result<LeaseGrant, ApiError> {
-        let status = self.admit().map_err(|error| ApiError { outcome: None, ..error })?;
-        let refuse = || ApiError::new(ErrorKind::NoLeader, "cannot grant a lease right now").with_leader(status.leader);
-        let ack = self.lease_start(&status).ok_or_else(refuse)?;
-        let committed = status.committed.map_or(0, |id| id.index);
-        let granted = self.gate.grant(status.term, ack.min(acknowledged_until), committed).ok_or_else(refuse)?;
-        Ok(LeaseGrant {
-            cluster_id: self.cluster_id.clone(),
-            leader: self.id(),
-            term: status.term,
-            duration_micros: u64::try_from(granted.duration.as_micros()).unwrap_or(u64::MAX),
-            floor: granted.floor,
-            voters: status.voters.clone(),
-        })
-    }
-
-    /// The time from which a new lease may last one TTL (R1). It lies before the quorum's acknowledgement by as much as
-    /// the leases of this term are shorter.
-    fn lease_start(&self, status: &ReplicaStatus) -> Option<Instant> {
-        let duration = self.lease_duration(status.term);
+    /// TTL after `acknowledged_until` (R10).
+    fn grant(&self, acknowledged_until: MonotonicTime) -> Option<LeaseGrant> {
+        let ReplicaStatus { term, committed, .. } = self.admit().ok()?;
+        let clock = self.peers.clock;
+        let now = clock.now();
+        let backs_until = |id| {
+            if id == self.raft_id {
+                return Some(now.plus(self.peers.lease(term)));
+            }
+            Some(clock.at(self.peers.get(id).state().acknowledged(term)?.lease_end))
+        };
+        let Reverse(backed_until) = quorum_value(&self.membership(), |id| backs_until(id).map(Reverse))?;
+        let end = backed_until.min(acknowledged_until.plus(self.config.leases.ttl()));
         // This replica is part of that quorum, and may be the only one of it that the next leader asks (R4).
-        let mut promises = self.promises.lock();
-        promises.give(status.term, Instant::now());
-        promises.announce(status.term, duration);
-        status.quorum_ack?.checked_sub(self.config.leases.ttl() - duration)
+        let is_newest_leader = self.peers.promises.lock().give_own(term, end.since(now), now);
+        if !is_newest_leader {
+            return None;
+        }
+        self.gate.grant(term, end, committed.map_or(0, |id| id.index))
     }
 
-    /// The response of `GET /health`, without the list of frontends.
+    /// The response of `GET /health`.
     pub fn health(&self) -> Health {
         let status = self.status();
         let now = Instant::now();
-        let ready = match status.role {
-            Role::Leader => self.admit().is_ok(),
-            Role::Follower | Role::Learner => self.why_not_following().is_none(),
-            Role::Candidate | Role::Joining => false,
-        };
         Health {
             id: self.id(),
             role: status.role,
             leader: status.leader,
             term: status.term,
-            ready,
+            ready: self.is_ready(status.role),
             quorum_ack_age_ms: status.quorum_ack_age_ms(now),
             last_log_index: status.last_log_index,
             committed: status.committed.map(|id| id.index),
@@ -381,8 +370,7 @@ impl Node {
             }),
             cluster_id: Some(self.cluster_id.clone()),
             uptime_ms: self.roster().uptime().as_millis() as u64,
-            time: Some(Timestamp::of(SystemTime::now())),
-            frontends: Vec::new(),
+            frontends: self.roster().list(now),
             voters: status.voters,
             problems: self.problems(),
             round_trips_ms: self.round_trips_ms(),
@@ -421,16 +409,17 @@ impl Node {
     /// Whether this replica hears from the leader that Raft knows.
     pub(crate) fn hears_leader(&self) -> bool {
         let leader = self.raft.metrics().borrow_watched().current_leader;
-        leader.is_some_and(|leader| self.liveness.hears(leader))
+        leader.is_some_and(|leader| self.peers.liveness(leader) == Liveness::Heard)
     }
 
-    /// Updates the gate and the events when Raft's role, members or snapshot change, until `shutdown`.
+    /// Updates the gate, the events and the report when Raft's role, members or snapshot change, until `shutdown`.
     ///
     /// # Errors
     /// If Raft stopped, for example because its storage failed. The process must exit.
     pub async fn follow_raft(&self, shutdown: CancellationToken) -> anyhow::Result<()> {
         // Raft reports all metrics about ten times per trade, and these parts rarely.
-        let (mut server, mut snapshot) = (self.raft.server_metrics(), self.raft.watch_snapshot_progress());
+        let mut server = self.raft.server_metrics();
+        let mut snapshot = self.raft.watch_snapshot_progress();
         let mut all = self.raft.metrics();
         let mut before = self.status();
         loop {
@@ -444,6 +433,7 @@ impl Node {
                 self.events.note(after.term, event);
             }
             before = after;
+            self.update_report();
             let changed = tokio::select! {
                 () = shutdown.cancelled() => return Ok(()),
                 changed = server.changed() => changed,

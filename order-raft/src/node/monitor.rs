@@ -1,108 +1,116 @@
-//! Keeps the connections to all members open, and measures their round trips with probes (ADR 0018).
+//! Keeps the links to all members open, and draws the conclusions from what arrives over them: the time of the cluster,
+//! the round trip to a quorum, and how long leases last (ADR 0018).
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     sync::Arc,
-    time::{Duration, Instant},
+    time::{Duration, SystemTime},
 };
 
-use bazaar_domain::ReplicaId;
+use bazaar_domain::{ReplicaId, Timestamp};
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use super::Node;
 use crate::{
     membership::quorum_value,
-    network::frame::{Leases, ProbeReply},
-    raft::types::{Member, RaftId},
+    network::PeerNetwork,
+    raft::types::{RaftId, StoredMembership},
 };
 
-const PROBE_PAUSE: Duration = Duration::from_millis(100);
+/// The longest time between two rounds.
+const ROUND_EVERY: Duration = Duration::from_millis(50);
+/// The share of `leases.ttl_ms` for which a leader grants leases when its quorum is close.
+const NEARBY_TTL_PERCENT: u32 = 70;
 
-/// Runs one task for each other member, until `shutdown`.
-pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
-    let mut changes = node.raft.server_metrics();
-    let mut tasks: HashMap<RaftId, (Member, AbortOnDropHandle<()>)> = HashMap::new();
-    loop {
-        let members = Arc::clone(&changes.borrow_watched().membership_config);
-        tasks.retain(|id, (member, _)| members.membership().get_node(id) == Some(member));
-        node.network.retain(|id| members.membership().get_node(&id).is_some());
+pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: CancellationToken) {
+    let mut _connections = Vec::new();
+    let mut was_clock_wrong = false;
+    while !shutdown.is_cancelled() {
+        let changed = node.peers.changed.notified();
+        let members = node.membership();
         // An earlier incarnation of this replica has this replica's address.
-        for (&id, member) in members.nodes().filter(|(id, _)| id.replica != node.id()) {
-            tasks.entry(id).or_insert_with(|| {
-                (member.clone(), AbortOnDropHandle::new(tokio::spawn(watch(Arc::clone(&node), id, member.clone()))))
-            });
+        let others = members.nodes().filter(|(id, _)| id.replica != node.id());
+        _connections = others.map(|(id, member)| network.connect(*id, member)).collect();
+        was_clock_wrong = compare_clocks(&node, &members, was_clock_wrong);
+        let own = |id| if id == node.raft_id { Some(Duration::ZERO) } else { node.peers.get(id).round_trip() };
+        let round_trip = quorum_value(&members, own);
+        *node.peers.quorum_round_trip.lock() = round_trip;
+        if let Some(term) = node.gate.term() {
+            shorten_wait(&node, &members, term);
+            shorten_leases(&node, term, round_trip);
         }
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            Ok(()) = changes.changed() => {}
-        }
+        node.update_report();
+        shutdown.run_until_cancelled(timeout(ROUND_EVERY, changed)).await;
     }
 }
 
-async fn watch(node: Arc<Node>, id: RaftId, member: Member) {
-    let probing = async {
-        loop {
-            probe(&node, id, &member).await;
-            tokio::time::sleep(PROBE_PAUSE).await;
+/// Returns whether the clock of this machine is wrong. Followers do this too, so that they know the time as soon as they
+/// are elected.
+fn compare_clocks(node: &Node, members: &StoredMembership, was_wrong: bool) -> bool {
+    node.clock.retain(|replica| members.voter_ids().any(|voter| voter.replica == replica));
+    for voter in members.voter_ids() {
+        if let Some((status, arrived)) = &node.peers.get(voter).state().status {
+            node.clock.heard(voter.replica, status.time, *arrived);
         }
-    };
-    tokio::join!(probing, node.network.keep_connected(id, &member));
-}
-
-async fn probe(node: &Node, id: RaftId, member: &Member) {
-    let peer = node.peers.get(id);
-    // Only a peer that has acknowledged this term rejects earlier leaders. Another one could still extend their leases
-    // after its reply.
-    let term = node.gate.term().filter(|term| peer.state().acknowledged(*term).is_some());
-    let leases = term.map(|term| Leases { term, duration: node.lease_duration(term) });
-    let reply = node.network.probe(id, member, leases).await;
-    peer.state().quorum_round_trip = reply.and_then(|reply| reply.quorum_round_trip);
-    node.peers.set_quorum_round_trip(node.quorum_round_trip());
-    if let (Some(term), Some(ProbeReply { earlier_leases: Some(remaining), .. })) = (term, reply) {
-        peer.state().earlier_leases_end = Instant::now().checked_add(remaining).map(|end| (term, end));
-        shorten_wait(node, term);
     }
+    let own = Timestamp::of(SystemTime::now());
+    let Some(time) = node.clock.correction(own) else { return false };
+    if !was_wrong {
+        tracing::warn!(
+            "this machine's clock says {own}, but the other replicas say {time}; using their time; check NTP"
+        );
+    }
+    true
 }
 
 /// Tells the gate when the leases of earlier leaders end, once a quorum has reported that (R4).
-fn shorten_wait(node: &Node, term: u64) {
-    let members = Arc::clone(&node.raft.metrics().borrow_watched().membership_config);
+fn shorten_wait(node: &Node, members: &StoredMembership, term: u64) {
     // A quorum of members that this leader has chosen need not overlap the quorums of its predecessors.
     if members.log_id().is_some_and(|id| id.leader_id.term >= term) {
         return;
     }
-    let now = Instant::now();
-    node.promises.lock().give(term, now);
-    let end = quorum_value(&members, |id| {
+    let clock = node.peers.clock;
+    let end = quorum_value(members, |id| {
         if id == node.raft_id {
-            return Some(now + node.promises.lock().remaining_before(term, now));
+            let now = clock.now();
+            return Some(now.plus(node.peers.promises.lock().remaining_before(term, now)));
         }
-        node.peers.get(id).state().earlier_leases_end.filter(|(asked, _)| *asked == term).map(|(_, end)| end)
+        let ack = node.peers.get(id).state().acknowledged(term)?;
+        Some(clock.at(ack.received).plus(ack.earlier_leases))
     });
     if let Some(end) = end {
         node.gate.earlier_leases_end(term, end);
     }
 }
 
+/// A shorter lease lets trades continue sooner after its holder or its leader has failed. It loses one round trip to the
+/// quorum, and about one on its way to the holder.
+fn shorten_leases(node: &Node, term: u64, round_trip: Option<Duration>) {
+    let leases = node.config.leases;
+    let nearby = (leases.ttl() * NEARBY_TTL_PERCENT / 100).max(leases.renew_every() * 3);
+    // Until then, appends ask for a whole TTL, which also covers the leases of earlier leaders. So members that this
+    // leader adds know of them, and can tell its successor.
+    let round_trip = round_trip.filter(|_| node.gate.has_outlasted_predecessors(term));
+    *node.peers.short_lease.lock() = round_trip.map(|time| (term, leases.ttl().min(nearby + time * 2)));
+}
+
 impl Node {
-    /// The time in which this replica reaches a quorum; `None` if it reaches none.
-    pub(crate) fn quorum_round_trip(&self) -> Option<Duration> {
-        let members = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
-        let time = |id| if id == self.raft_id { Some(Duration::ZERO) } else { self.peers.get(id).round_trip() };
-        quorum_value(&members, time)
+    /// The newest members in the log, committed or not.
+    pub(super) fn membership(&self) -> Arc<StoredMembership> {
+        Arc::clone(&self.raft.metrics().borrow_watched().membership_config)
+    }
+
+    /// The other members, including learners.
+    pub(super) fn others(&self) -> impl Iterator<Item = RaftId> {
+        let members: Vec<RaftId> = self.membership().nodes().map(|(id, _)| *id).collect();
+        members.into_iter().filter(|id| *id != self.raft_id)
     }
 
     /// The round trips to the other members that respond, in milliseconds.
     pub(super) fn round_trips_ms(&self) -> BTreeMap<ReplicaId, f64> {
-        let members = Arc::clone(&self.raft.metrics().borrow_watched().membership_config);
-        let millis = |id: &RaftId| Some((id.replica, self.peers.get(*id).round_trip()?.as_micros() as f64 / 1_000.0));
-        members.nodes().filter_map(|(id, _)| millis(id)).collect()
-    }
-
-    /// The duration of the leases that this replica grants as the leader of `term`.
-    pub(super) fn lease_duration(&self, term: u64) -> Duration {
-        let round_trip = self.quorum_round_trip();
-        self.promises.lock().own_duration(term, round_trip)
+        let millis = |id: RaftId| Some((id.replica, self.peers.get(id).round_trip()?.as_micros() as f64 / 1_000.0));
+        self.others().filter_map(millis).collect()
     }
 }

@@ -1,25 +1,25 @@
 //! Starts Raft and the tasks around it.
 
-use std::{
-    path::Path,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use bazaar_domain::{config::ClusterConfig, status::events::EventDetails};
 use bazaar_service::{Clock, Tls};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
-use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
+use tokio::{
+    net::TcpListener,
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
 use tokio_util::sync::CancellationToken;
 
-use super::{Node, auditor, handover::Handover, maintenance, monitor, upgrade};
+use super::{Node, auditor, handover::Handover, maintenance, monitor};
 use crate::{
     catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
     leadership::{detector::Detector, frontends::Frontends},
     membership::{bootstrap, identity::Identity},
-    network::{OnSnapshot, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, Promises, serve_peers},
+    network::{OnSnapshot, PeerNetwork, PeerServerConfig, Peers, serve_peers},
     proposer,
     raft::{events::Events, log_store::LogStore},
     state_machine::{
@@ -58,7 +58,7 @@ pub(crate) async fn start(
     data: &Path,
     stores: Stores,
     work: &CancellationToken,
-    peers: TcpListener,
+    listener: TcpListener,
     tls: &Tls,
 ) -> Result<Started> {
     let Stores { identity, mut log, state } = stores;
@@ -66,13 +66,14 @@ pub(crate) async fn start(
     let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
     let raft_id = identity.raft_id();
     let is_new = bootstrap::begin_log(&mut log, &identity, &config).await.context("cannot bootstrap the cluster")?;
-    let append_timeout = Duration::from_millis(config.raft.election_max_ms);
     let events = Arc::new(Events::open(data));
     let on_snapshot = note_snapshots(Arc::clone(&events));
-    let network = PeerNetwork::new(cluster_id.clone(), raft_id, append_timeout)
-        .with_connector(tls.connector())
-        .with_snapshot_check(StateDb::verify)
-        .with_on_snapshot(Arc::clone(&on_snapshot));
+    let peers = Peers::new(raft_id, cluster_id.clone(), &config, clock);
+    let checked = Arc::clone(&state);
+    let check = Arc::new(move |path: &Path| {
+        StateDb::verify(path).inspect_err(|fault| checked.fail(fault.clone())).map_err(|fault| fault.to_string())
+    });
+    let network = PeerNetwork::new(Arc::clone(&peers), tls.connector(), check, Arc::clone(&on_snapshot));
     // In a new cluster, the election timer stays off until `rejoin_or_elect` has given the highest id its chance.
     let raft_config = Arc::new(Config { enable_elect: !is_new, ..raft_config(&config, &cluster_id) }.validate()?);
     let raft =
@@ -81,7 +82,6 @@ pub(crate) async fn start(
             .context("cannot start Raft")?;
     // Not earlier: after a crash, Raft first applies the newest entries again, and the members may be in one of them.
     check_members_configured(&state, &config, &identity, data)?;
-    let liveness = Arc::new(PeerLiveness::new(Duration::from_millis(config.raft.leader_silence_ms)));
     let check_interval = Duration::from_millis(config.frontend.health_check_interval_ms);
     let frontends = Arc::new(Frontends::new(check_interval));
     let gate = Arc::new(Gate::new(config.leases, Arc::clone(&state), clock));
@@ -99,15 +99,12 @@ pub(crate) async fn start(
         state: Arc::clone(&state),
         gate: Arc::clone(&gate),
         events: Arc::clone(&events),
-        liveness: Arc::clone(&liveness),
-        peers: network.peers(),
-        promises: Arc::new(Mutex::new(Promises::new(config.leases, Instant::now()))),
-        network: network.clone(),
+        peers: Arc::clone(&peers),
+        reported: watch::Sender::new(None),
         frontends: Arc::clone(&frontends),
         submissions,
         catalog: Arc::clone(&catalog),
         clock: Arc::default(),
-        has_asked_time: tokio::sync::OnceCell::new(),
         caller: tls.caller(),
         handover: Handover::default(),
         followers: Mutex::default(),
@@ -119,8 +116,7 @@ pub(crate) async fn start(
         state,
         gate: Arc::clone(&gate),
         holder: Arc::clone(&catalog),
-        grant: Box::new(move |acknowledged_until| granter.grant(acknowledged_until).ok()),
-        cluster_id: cluster_id.clone(),
+        grant: Box::new(move |acknowledged_until| granter.grant(acknowledged_until)),
         clock,
     };
     let mut tasks = JoinSet::new();
@@ -134,25 +130,22 @@ pub(crate) async fn start(
         work.clone(),
     ));
     tasks.spawn(super::background::run(Arc::clone(&node), work.clone()));
-    tasks.spawn(upgrade::run(Arc::clone(&node), work.clone()));
     tasks.spawn(maintenance::run(Arc::clone(&node), work.clone()));
-    tasks.spawn(monitor::run(Arc::clone(&node), work.clone()));
+    tasks.spawn(monitor::run(Arc::clone(&node), network, work.clone()));
     tasks.spawn(auditor::run(Arc::clone(&node), work.clone()));
     // Not among the tasks, because it ends while the replica runs.
     tokio::spawn(work.clone().run_until_cancelled_owned(rejoin_or_elect(Arc::clone(&node), is_new)));
     tasks.spawn(publish.run(links, work.clone()));
     let peer_server = PeerServerConfig {
         peer: raft.clone(),
-        peers: network.peers(),
-        promises: Arc::clone(&node.promises),
+        peers: Arc::clone(&peers),
         audit: Arc::clone(&node.audit),
-        liveness: Arc::clone(&liveness),
         on_offer: Box::new(move |from| frontends.offered(from)),
         incoming: data.join("incoming"),
         on_snapshot,
     };
-    tasks.spawn(Detector::new(raft, liveness, network, events).run(work.clone()));
-    tasks.spawn(serve_peers(tls.internal(peers), PeerIdentity { cluster_id, id: raft_id }, peer_server, work.clone()));
+    tasks.spawn(Detector::new(raft, peers, events).run(work.clone()));
+    tasks.spawn(serve_peers(tls.internal(listener), peer_server, work.clone()));
     Ok(Started { tasks, raft: node.raft.clone(), gate: Arc::clone(&node.gate), events: Arc::clone(&node.events), node })
 }
 

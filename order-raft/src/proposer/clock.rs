@@ -29,13 +29,8 @@ impl ClusterClock {
         Some(median(own, others)).filter(|median| median.millis().abs_diff(own.millis()) > AGREEMENT_MS)
     }
 
-    /// The number of other clocks that are known.
-    pub fn readings(&self) -> usize {
-        self.0.lock().len()
-    }
-
-    pub fn heard(&self, replica: ReplicaId, time: Timestamp) {
-        self.0.lock().insert(replica, (time, Instant::now()));
+    pub fn heard(&self, replica: ReplicaId, time: Timestamp, arrived: Instant) {
+        self.0.lock().insert(replica, (time, arrived));
     }
 
     /// Forgets the clocks of former members.

@@ -298,7 +298,8 @@ mod tests {
 
     #[test]
     fn large_requests_leave_room_for_smaller_ones() {
-        let (mut proposer, mut requests) = (leading(), 0..);
+        let mut proposer = leading();
+        let mut requests = 0..;
         for items in [8_192, 1_024, 16, 1] {
             let is_taken = |&request: &u64| proposer.step(submit(request, items)) != [Effect::Overloaded { request }];
             assert!(requests.by_ref().take_while(is_taken).count() > 0, "{items}");

@@ -101,8 +101,8 @@ impl Driver {
     fn submit(&mut self, submission: Submission) {
         let request = self.next_request;
         self.next_request += 1;
-        let (operations, items) =
-            (submission.operations.len(), submission.operations.iter().map(Operation::weight).sum());
+        let operations = submission.operations.len();
+        let items = submission.operations.iter().map(Operation::weight).sum();
         self.queued.insert(request, (submission.operations, submission.context));
         self.replies.insert(request, submission.reply);
         self.step(Event::Submit { request, operations, items });
@@ -154,7 +154,7 @@ impl Driver {
             operations.extend(submitted);
         }
         // Replicas take the time from the entry, so that they all store the same.
-        let time = Some(self.clock.now());
+        let time = self.clock.now();
         let command = LogCommand::encode(&Command { version: self.state.cluster_version(), time, operations });
         let span = Span::part("propose", contexts.iter().filter_map(|context| context.trace.clone()));
         let shared = contexts.first().map(|first| RequestContext::shared(first, contexts.len() - 1, span.as_ref()));
@@ -170,7 +170,8 @@ impl Driver {
             }
         }
         let command = command.with_context(shared);
-        let (raft, catalog) = (self.raft.clone(), Arc::clone(&self.catalog));
+        let raft = self.raft.clone();
+        let catalog = Arc::clone(&self.catalog);
         self.proposals.push(Box::pin(async move {
             let started = Instant::now();
             let result = raft.client_write(command).await;

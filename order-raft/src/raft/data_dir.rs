@@ -8,7 +8,7 @@
 //! | `state/`, `snapshots/` | the applied state, and checkpoints of it |
 //! | `incoming/`, `lent/` | snapshots that are being received, and the checkpoint of a backup in progress |
 //! | `events.jsonl` | the newest events |
-//! | `DAMAGED`, `damaged-N/` | why the data must not be used, and the files that repairs have set aside |
+//! | `DAMAGED` or `DIVERGED`, `damaged-N/` | why the data must not be used, and the files that repairs have set aside |
 
 use std::{
     fs, io,
@@ -16,18 +16,23 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_service::storage::data_dir::has_marker;
+use bazaar_service::storage::data_dir::{has_marker, write_durably};
 
-use super::log_store::SYNC_MARK_FILE;
+use super::{
+    fault::{Fault, FaultKind},
+    log_store::SYNC_MARK_FILE,
+};
 
 pub const DATA_KIND: &str = "order-replica";
-pub const DATA_FORMAT: u32 = 2;
+pub const DATA_FORMAT: u32 = 3;
 
 pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// The directory of the Raft log. It is created after the identity.
 pub(crate) const LOG_FOLDER: &str = "raft";
 /// While this file exists, the replica does not use its data. It contains the reason.
 pub(crate) const REASON_FILE: &str = "DAMAGED";
+/// The same for a replica whose orders differ from those of the others.
+const DIVERGED_FILE: &str = "DIVERGED";
 /// A replica with this many folders `damaged-N` waits for an operator. Otherwise a failing disk would cause repairs
 /// without end, and fill up with copies.
 pub(crate) const REPAIRS_MAX: usize = 3;
@@ -37,14 +42,24 @@ pub(crate) fn has_lost_marker(data: &Path) -> bool {
     [IDENTITY_FILE, SYNC_MARK_FILE].iter().all(|file| data.join(file).exists()) && !has_marker(data, DATA_KIND)
 }
 
+/// Records why the next start must not trust this directory.
+pub(crate) fn record_fault(data: &Path, fault: &Fault) -> io::Result<()> {
+    assert!(fault.is_untrusted(), "a full disk does not cost a replica its data");
+    let name = if fault.kind == FaultKind::Diverged { DIVERGED_FILE } else { REASON_FILE };
+    write_durably(&data.join(name), fault.message.as_bytes())
+}
+
 /// Why an earlier run stopped trusting this directory, if it did.
-pub(crate) fn recorded_reason(data: &Path) -> Result<Option<String>> {
-    let file = data.join(REASON_FILE);
-    match fs::read(&file) {
-        Ok(reason) => Ok(Some(String::from_utf8_lossy(&reason).into_owned())),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error).with_context(|| format!("cannot read {}", file.display())),
+pub(crate) fn recorded_fault(data: &Path) -> Result<Option<Fault>> {
+    for (name, kind) in [(DIVERGED_FILE, FaultKind::Diverged), (REASON_FILE, FaultKind::Damaged)] {
+        let file = data.join(name);
+        match fs::read(&file) {
+            Ok(message) => return Ok(Some(Fault::new(kind, String::from_utf8_lossy(&message)))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error).with_context(|| format!("cannot read {}", file.display())),
+        }
     }
+    Ok(None)
 }
 
 /// Where repairs put the files of a data directory.

@@ -65,7 +65,8 @@ impl Events {
         let event = Event::new(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX), term, details);
         tracing::info!(term, "{}", event.what);
         push(&mut self.ring.lock(), event.clone());
-        if self.writer.as_ref().is_none_or(|writer| writer.try_send(event).is_err()) {
+        let is_lost = self.writer.as_ref().is_none_or(|writer| writer.try_send(event).is_err());
+        if is_lost {
             tracing::warn!("this event is missing from the event file: too many events are waiting for the disk");
         }
     }

@@ -1,8 +1,8 @@
 //! Raft's types, its log on disk, and what a replica reports about them.
 
 pub mod data_dir;
-pub mod disk_errors;
 pub mod events;
+pub mod fault;
 pub mod log_store;
 pub mod problems;
 pub mod status;

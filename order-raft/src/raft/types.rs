@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use bazaar_domain::{Command, ReplicaId, codec, order::Decision, records};
+use bazaar_domain::{Command, ReplicaId, codec, order::Decision, version};
 use bazaar_service::RequestContext;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ impl Eq for LogCommand {}
 
 impl LogCommand {
     pub fn encode(command: &Command) -> Self {
-        Self { bytes: records::encode_command(command).into(), context: None }
+        Self { bytes: codec::encode(command).into(), context: None }
     }
 
     #[must_use]
@@ -34,8 +34,14 @@ impl LogCommand {
         Self { context: context.map(Arc::new), ..self }
     }
 
+    /// # Errors
+    /// Also if the entry is of a newer cluster version, whose rules this program does not know.
     pub fn decode(&self) -> Result<Command, codec::DecodeError> {
-        records::decode_command(&self.bytes)
+        // The version is the first field. It comes first, because a newer entry may not decode at all.
+        match self.bytes.get(1) {
+            Some(&found) if found > version::NEWEST => Err(codec::DecodeError::Version { found }),
+            _ => codec::decode(&self.bytes),
+        }
     }
 }
 
@@ -72,7 +78,6 @@ pub struct RaftId {
     /// The replica's number in the configuration.
     pub replica: ReplicaId,
     /// A random number, stored in the data directory; 0 if the cluster was started with `--bootstrap` or from a backup.
-    #[serde(rename = "life")]
     pub incarnation: u64,
 }
 
@@ -132,3 +137,18 @@ pub type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 pub type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
+
+#[cfg(test)]
+mod tests {
+    use bazaar_domain::Operation;
+
+    use super::*;
+
+    #[test]
+    fn an_entry_of_a_newer_cluster_version_is_not_applied() {
+        let command = Command::new(Vec::<Operation>::new());
+        assert_eq!(LogCommand::encode(&command).decode().unwrap(), command);
+        let newer = LogCommand::encode(&Command { version: version::NEWEST + 1, ..command });
+        assert!(matches!(newer.decode(), Err(codec::DecodeError::Version { .. })));
+    }
+}

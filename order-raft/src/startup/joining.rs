@@ -1,7 +1,7 @@
 //! Runs a replica with a new data directory until it joins a cluster or takes part in a bootstrap. Until then it does
 //! not answer Raft messages, because a replica with the same number may have voted before.
 
-use std::{net, os::fd::AsFd, path::PathBuf, sync::Arc, time::Duration};
+use std::{net, os::fd::AsFd, path::PathBuf, sync::Arc};
 
 use anyhow::{Context, Result};
 use axum::{
@@ -12,10 +12,10 @@ use axum::{
 use bazaar_domain::{
     ApiError, ErrorKind, ReplicaId,
     api::{BootstrapStep, BootstrapView, Data, Health, Role},
-    internal::{JoinReply, JoinRequest},
+    internal::{CatalogHello, ClientHello, JoinReply, JoinRequest, Protocol},
 };
 use bazaar_service::{
-    ApiFailure, Auth, HttpLimits, Json, JsonResponse, Postcard, Tls,
+    ApiFailure, Auth, HttpLimits, Json, JsonResponse, Tls,
     security::{auth::tokens::Permission, tls::Identity as ProcessIdentity},
     serve,
     server::probes::liveness_and_metrics,
@@ -32,13 +32,12 @@ use crate::{
         identity::Identity,
         joining::{BOOTSTRAP_BODY_BYTES_MAX, join_reply},
     },
+    network::messages::PeerHello,
     startup::run::Listeners,
 };
 
 const NOT_JOINED: &str = "this replica has a new data directory and has not joined a cluster; run 'bazaar init' for a new cluster, or \
      'bazaar members add' or 'bazaar members replace' for an existing one";
-/// Pause after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 struct Waiting {
     identity: Mutex<Identity>,
@@ -73,12 +72,15 @@ pub async fn wait(
         .merge(tls.only(|who| who == ProcessIdentity::Operator, bootstrap))
         .with_state(Arc::clone(&waiting));
     let admin = health.clone().merge(joining);
-    serve_without_raft(listeners, tls, health, admin, &joined).await?;
+    let refuse = get(async || ApiFailure::new(ErrorKind::MembershipConflict, NOT_JOINED));
+    let links = [ClientHello::PATH, CatalogHello::PATH, PeerHello::PATH];
+    let service = links.into_iter().fold(health, |routes, path| routes.route(path, refuse.clone()));
+    serve_without_raft(listeners, tls, service, admin, &joined).await?;
     let identity = waiting.identity.lock().clone();
     if identity.cluster_id.is_some() { Ok(Some(identity)) } else { Ok(None) }
 }
 
-/// Serves these routes on the service and the admin listener until `done`, and turns peers away.
+/// Serves these routes until `done`. Peers get those of the service listener.
 pub(crate) async fn serve_without_raft(
     listeners: &Listeners,
     tls: &Tls,
@@ -86,31 +88,18 @@ pub(crate) async fn serve_without_raft(
     admin: Router,
     done: &CancellationToken,
 ) -> Result<()> {
-    let serving =
-        try_join_all([(&listeners.service, service), (&listeners.admin, admin)].map(async |(listener, routes)| {
-            serve(tls.internal(clone_listener(listener)?), routes, HttpLimits::default(), done.clone())
-                .await
-                .context("a listener failed")
-        }));
-    tokio::select! {
-        served = serving => served.map(drop),
-        () = close_peer_connections(&listeners.peers) => Ok(()),
-    }
+    let all = [(&listeners.peers, service.clone()), (&listeners.service, service), (&listeners.admin, admin)];
+    let serving = all.map(async |(listener, routes)| {
+        let listener = tls.internal(clone_listener(listener)?);
+        serve(listener, routes, HttpLimits::default(), done.clone()).await.context("a listener failed")
+    });
+    try_join_all(serving).await.map(drop)
 }
 
 /// Clones the socket, so that it stays open for the replica after joining.
 fn clone_listener(listener: &TcpListener) -> Result<TcpListener> {
     let socket = listener.as_fd().try_clone_to_owned().context("cannot clone a listener")?;
     TcpListener::from_std(net::TcpListener::from(socket)).context("cannot clone a listener")
-}
-
-/// Closes connections at once, so that peers that expect an earlier incarnation do not wait for a response.
-async fn close_peer_connections(peers: &TcpListener) {
-    loop {
-        if peers.accept().await.is_err() {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
-        }
-    }
 }
 
 async fn health(State(waiting): Shared) -> JsonResponse<Data<Health>> {
@@ -129,8 +118,8 @@ async fn not_joined() -> ApiFailure {
 
 async fn join(
     State(waiting): Shared,
-    Postcard(request): Postcard<JoinRequest>,
-) -> std::result::Result<Postcard<JoinReply>, ApiFailure> {
+    Json(request): Json<JoinRequest, BOOTSTRAP_BODY_BYTES_MAX>,
+) -> std::result::Result<JsonResponse<JoinReply>, ApiFailure> {
     let mut identity = waiting.identity.lock();
     // The first cluster that asks gets this replica. That is stored before the response, because the leader then adds
     // this incarnation and expects it to run Raft, also after a restart.

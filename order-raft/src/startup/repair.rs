@@ -27,12 +27,13 @@ use bazaar_service::{
     ApiFailure, Caller, JsonResponse, Tls,
     process::start::{exit_now, restart_now},
     server::probes::liveness_and_metrics,
-    storage::data_dir::{DataDir, write_durably},
+    storage::data_dir::DataDir,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     membership::{
         identity::Identity,
@@ -42,10 +43,8 @@ use crate::{
     raft::{
         data_dir::{
             DATA_FORMAT, DATA_KIND, IDENTITY_FILE, LOG_FOLDER, REASON_FILE, REPAIRS_MAX, copies, copy_folders,
-            is_complete,
+            is_complete, record_fault,
         },
-        disk_errors,
-        disk_errors::DIVERGED,
         events::Events,
         log_store::SYNC_MARK_FILE,
     },
@@ -61,15 +60,13 @@ const DISK_FAILED: i32 = 70;
 ///
 /// After damage, the program starts again in this process and begins the repair. That is the surest way to close all
 /// files and connections at once. After other failures, such as a full disk, the process exits.
-pub(crate) fn stop_after_fault(data: &Path, fault: &str, shutdown: &CancellationToken) -> ! {
+pub(crate) fn stop_after_fault(data: &Path, fault: &Fault, shutdown: &CancellationToken) -> ! {
     // Several threads can run into the same damage.
     static FIRST_CALLER: Mutex<()> = Mutex::new(());
     let _first = FIRST_CALLER.lock();
     // Without the file, the next start might not find the damage, and the replica would restart in a loop.
-    if disk_errors::is_untrusted(fault)
-        && write_durably(&data.join(REASON_FILE), fault.as_bytes()).is_ok()
-        && !shutdown.is_cancelled()
-    {
+    let is_recorded = fault.is_untrusted() && record_fault(data, fault).is_ok();
+    if is_recorded && !shutdown.is_cancelled() {
         let error = restart_now();
         tracing::error!(%error, "cannot restart; the repair begins at the next start");
     }
@@ -82,15 +79,14 @@ pub(crate) struct Damaged<'a> {
     pub(crate) data: &'a Path,
     pub(crate) config: &'a ClusterConfig,
     pub(crate) tls: &'a Tls,
-    /// The error that showed it.
-    pub(crate) reason: &'a str,
+    pub(crate) fault: &'a Fault,
 }
 
 impl Damaged<'_> {
     /// Runs steps 1 to 3. Returns when the directory has a new identity and no data, or at `shutdown`.
     pub(crate) async fn repair(&self, listeners: &Listeners, shutdown: &CancellationToken) -> Result<()> {
         // Operators handle the two cases differently, so each has its own gauge.
-        let (gauge, summary) = if self.reason.contains(DIVERGED) {
+        let (gauge, summary) = if self.fault.kind == FaultKind::Diverged {
             (metrics::DIVERGED.gauge(), "has different orders than the majority and does not serve")
         } else {
             (metrics::DAMAGED.gauge(), "has damaged data and does not vote")
@@ -98,10 +94,10 @@ impl Damaged<'_> {
         gauge.set(1.0);
         metrics::DAMAGED_COPIES.gauge().set(copies(self.data) as f64);
         let problem = format!("replica {} {summary}", self.id);
-        tracing::error!("{problem}: {}", disk_errors::without_advice(self.reason));
+        tracing::error!("{problem}: {}", self.fault);
         let health =
             Health { problems: vec![ReplicaProblem { id: self.id, problem }], ..joining::empty_health(self.id) };
-        let (explanation, newest) = watch::channel(disk_errors::without_advice(self.reason));
+        let (explanation, newest) = watch::channel(self.fault.to_string());
         let routes = Router::new()
             .route("/health", get(async move || JsonResponse(Data { data: health.clone() })))
             .merge(liveness_and_metrics(|| {}))
@@ -122,8 +118,9 @@ impl Damaged<'_> {
     async fn retry(&self, explanation: &watch::Sender<String>) {
         let caller = self.tls.caller();
         while let Err(obstacle) = self.try_once(&caller).await {
-            let text = format!("{}; {obstacle:#}", disk_errors::without_advice(self.reason));
-            if explanation.send_replace(text.clone()) != text {
+            let text = format!("{}; {obstacle:#}", self.fault);
+            let before = explanation.send_replace(text.clone());
+            if before != text {
                 tracing::warn!("{obstacle:#}");
             }
             tokio::time::sleep(ASK_EVERY).await;
@@ -131,8 +128,9 @@ impl Damaged<'_> {
     }
 
     async fn try_once(&self, caller: &Caller) -> Result<()> {
-        let (id, shown) = (self.id, self.data.display());
-        if self.reason.contains(DIVERGED) {
+        let id = self.id;
+        let shown = self.data.display();
+        if self.fault.kind == FaultKind::Diverged {
             bail!(
                 "keep {shown}, because it may have orders that the others lack, and replace the replica with: bazaar \
                  cluster replace {id} (or start it with an empty data directory and run: bazaar members replace {id})"
@@ -147,12 +145,9 @@ impl Damaged<'_> {
         // Nothing is moved before a leader confirms a quorum without this replica. If there is none, these files may
         // hold the last copy of an acknowledged order.
         let RejoinReply { cluster_id } = ask_leader(caller, self.config, RejoinRequest::Confirm(id)).await?;
-        set_aside(self.data, &folder, self.reason, id, cluster_id)
+        set_aside(self.data, &folder, self.fault, id, cluster_id)
             .with_context(|| format!("cannot move the damaged files to {}", folder.display()))?;
-        let event = EventDetails::SetAside {
-            folder: folder.display().to_string(),
-            reason: disk_errors::without_advice(self.reason),
-        };
+        let event = EventDetails::SetAside { folder: folder.display().to_string(), reason: self.fault.to_string() };
         Events::open(self.data).note(0, event);
         Ok(())
     }
@@ -163,14 +158,15 @@ impl Damaged<'_> {
 ///
 /// The file with the reason is written first and moved last. So after a crash in between, the replica still counts as
 /// damaged, and continues with the same folder.
-fn set_aside(data: &Path, folder: &Path, reason: &str, id: ReplicaId, cluster_id: String) -> Result<()> {
-    assert!(!reason.contains(DIVERGED), "only an operator replaces a replica with different orders");
-    write_durably(&data.join(REASON_FILE), reason.as_bytes())?;
+fn set_aside(data: &Path, folder: &Path, fault: &Fault, id: ReplicaId, cluster_id: String) -> Result<()> {
+    assert_eq!(fault.kind, FaultKind::Damaged, "only an operator replaces a replica with different orders");
+    record_fault(data, fault)?;
     // The folder becomes a data directory, so that `bazaar log --data` and `bazaar recover` can read it.
     drop(DataDir::open(folder, DATA_KIND, DATA_FORMAT)?);
     let sync = || [folder, data].into_iter().try_for_each(|changed| File::open(changed)?.sync_all());
     for name in MOVED {
-        let (from, to) = (data.join(name), folder.join(name));
+        let from = data.join(name);
+        let to = folder.join(name);
         // An interrupted repair may have created the new identity already. It must not replace the old one.
         let is_new = name == IDENTITY_FILE && to.exists();
         if from.symlink_metadata().is_ok() && !is_new {
@@ -187,14 +183,15 @@ fn set_aside(data: &Path, folder: &Path, reason: &str, id: ReplicaId, cluster_id
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::data_dir::recorded_reason;
+    use crate::raft::data_dir::recorded_fault;
 
     #[test]
     fn an_interrupted_repair_continues_in_the_same_folder_and_deletes_nothing() {
         // The last round is interrupted after the new identity was written.
         for steps in 0..=MOVED.len() + 1 {
             let root = tempfile::tempdir().unwrap();
-            let (data, folder) = (root.path(), root.path().join("damaged-1"));
+            let data = root.path();
+            let folder = root.path().join("damaged-1");
             drop(DataDir::open(&folder, DATA_KIND, DATA_FORMAT).unwrap());
             for (step, name) in MOVED.iter().enumerate() {
                 fs::write(if step < steps { &folder } else { data }.join(name), name).unwrap();
@@ -203,11 +200,11 @@ mod tests {
                 Identity::create_rejoining(data, 2, "c".into()).unwrap();
             }
             assert_eq!(copies(data), 0);
-            set_aside(data, &folder, "why", 2, "c".into()).unwrap();
+            set_aside(data, &folder, &Fault::damaged("why"), 2, "c".into()).unwrap();
             for name in MOVED {
                 assert_eq!(fs::read_to_string(folder.join(name)).unwrap(), name);
             }
-            assert_eq!((copies(data), recorded_reason(data).unwrap()), (1, None));
+            assert_eq!((copies(data), recorded_fault(data).unwrap()), (1, None));
             assert!(Identity::establish(data, 2, Some("c")).unwrap().rejoins);
         }
     }

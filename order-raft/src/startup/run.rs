@@ -17,15 +17,14 @@ use bazaar_service::{
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use crate::raft::fault::Fault;
 use crate::{
     http::{admin, admin::Admin, service},
     membership::identity::Identity,
     metrics::METRICS,
     node::start::{Started, Stores, start},
     raft::{
-        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, has_lost_marker, recorded_reason},
-        disk_errors,
-        disk_errors::DAMAGED,
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, has_lost_marker, recorded_fault},
         log_store::{LogOwner, LogStore},
     },
     startup::{joining, repair, repair::Damaged},
@@ -67,36 +66,36 @@ pub async fn run(
     let data = lock_directory(&options.data)?;
     // A repair leaves a new identity and no data, so the round after it opens empty stores.
     let stores = loop {
-        let reason = match recorded_reason(data.path())? {
+        let fault = match recorded_fault(data.path())? {
             // An earlier run found damage. Do not open the stores: the checks at the start might not find it again.
-            Some(reason) => reason,
+            Some(fault) => fault,
             None => match open_stores(&listeners, &tls, &auth, &options, &shutdown).await {
                 Ok(Some(stores)) => break stores,
                 // The replica was stopped while it waited to join a cluster.
                 Ok(None) => return Ok(()),
                 // Files are damaged or missing. The replica may have forgotten votes or entries, so it must not run
                 // Raft under its old id (ADR 0014).
-                Err(error) if disk_errors::is_untrusted(&format!("{error:#}")) => format!("{error:#}"),
-                // A full disk or a wrong option leaves the data intact, and a repair would not help.
-                Err(error) => return Err(error),
+                // Any other error, such as a full disk or a wrong option, leaves the data intact.
+                Err(error) => Fault::within(&error).filter(Fault::is_untrusted).ok_or(error)?,
             },
         };
-        let damaged = Damaged { id: options.id, data: data.path(), config: &config, tls: &tls, reason: &reason };
+        let damaged = Damaged { id: options.id, data: data.path(), config: &config, tls: &tls, fault: &fault };
         damaged.repair(&listeners, &shutdown).await?;
         if shutdown.is_cancelled() {
             return Ok(());
         }
     };
     // From here on Raft runs, so damage needs a restart.
-    let stop_if_damaged = |error: &anyhow::Error| {
-        let fault = format!("{error:#}");
-        if disk_errors::is_untrusted(&fault) {
+    let state = Arc::clone(&stores.state);
+    let stop_if_damaged = |_: &anyhow::Error| {
+        if let Some(fault) = state.fault().filter(Fault::is_untrusted) {
             repair::stop_after_fault(data.path(), &fault, &shutdown);
         }
     };
     // Stop the listeners first and the work behind them last, so that open requests get their responses.
-    let (listen, work) = (CancellationToken::new(), CancellationToken::new());
-    let (state, log) = (Arc::clone(&stores.state), stores.log.clone());
+    let listen = CancellationToken::new();
+    let work = CancellationToken::new();
+    let log = stores.log.clone();
     let Started { node, mut tasks, raft, gate, events } =
         start(config, data.path(), stores, &work, listeners.peers, &tls).await.inspect_err(stop_if_damaged)?;
     tracing::info!(id = node.id(), cluster = node.cluster_id(), "replica started");
@@ -127,7 +126,7 @@ pub async fn run(
     let result = tokio::select! {
         biased;
         // First, because this error is clearer than the one that Raft reports when an apply fails.
-        fault = state.failed() => Err(anyhow::anyhow!(fault)),
+        fault = state.failed() => Err(fault.into()),
         result = node.follow_raft(work.clone()) => result,
         (result, ()) = async { tokio::join!(serving, stopping) } => result,
         // A replica without one of its tasks looks healthy but does nothing. Exit, so that another replica can lead.
@@ -165,7 +164,8 @@ async fn open_stores(
         let Some(joined) = joined else { return Ok(None) };
         identity = joined;
     }
-    let (folder, shutdown) = (data.to_owned(), shutdown.clone());
+    let folder = data.to_owned();
+    let shutdown = shutdown.clone();
     let log =
         LogStore::open(&data.join(LOG_FOLDER), move |fault| repair::stop_after_fault(&folder, &fault, &shutdown))?;
     claim_log(&log, &mut identity, data).await?;
@@ -182,19 +182,19 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
     match log.owner()? {
         Some(owner) if owner == own => {}
         // The files come from different directories. The votes in this log are those of another replica.
-        Some(owner) => bail!(
+        Some(owner) => bail!(Fault::damaged(format!(
             "the log in {} belongs to replica {} of cluster {}, but identity.json names replica {} of cluster \
-             {cluster_id}; {DAMAGED}",
+             {cluster_id}",
             data.display(),
             owner.id,
             owner.cluster_id,
             own.id
-        ),
+        ))),
         // RocksDB has created an empty log in place of a lost one.
-        None if identity.has_log => bail!(
-            "the log in {} is new, but this replica had one before: its votes are lost, and it must not vote; {DAMAGED}",
+        None if identity.has_log => bail!(Fault::damaged(format!(
+            "the log in {} is new, but this replica had one before: its votes are lost, and it must not vote",
             data.display()
-        ),
+        ))),
         // This is the first start, or the first start crashed before this point. Raft has never run.
         None => log.claim(&own).await?,
     }
@@ -212,10 +212,10 @@ fn check_state_reaches_log(state: &State, log: &LogStore, data: &Path) -> Result
     let Some(purged) = log.positions().purged.map(|id| id.index) else { return Ok(()) };
     match state.last_included_index() {
         Some(reached) if reached >= purged => Ok(()),
-        reached => bail!(
-            "the state in {} is incomplete: it ends at log index {}, but the log starts after index {purged}; {DAMAGED}",
+        reached => bail!(Fault::damaged(format!(
+            "the state in {} is incomplete: it ends at log index {}, but the log starts after index {purged}",
             data.display(),
             reached.unwrap_or(0),
-        ),
+        ))),
     }
 }

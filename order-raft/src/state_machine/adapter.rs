@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use anyhow::Context;
 use bazaar_service::telemetry::traces::Span;
 use futures::{Stream, StreamExt};
 use openraft::{
@@ -15,6 +16,7 @@ use openraft::{
 };
 
 use super::State;
+use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     metrics::APPLY_SECONDS,
     raft::types::{Entry, LogCommand, LogId, SnapshotMeta, StoredMembership, TypeConfig},
@@ -99,17 +101,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotDir) -> Result<(), io::Error> {
-        let (state, last) = (Arc::clone(&self.state), meta.last_log_id);
-        blocking(move || {
+        let state = Arc::clone(&self.state);
+        let last = meta.last_log_id;
+        let install = move || {
             state.install(&snapshot.path, last)?;
             // Do not retry: until this returns, no entries are applied, and Raft blocks once too many are waiting.
-            state
-                .generations
-                .make_checkpoint(&*state.flush_db()?)
-                .map(drop)
-                .map_err(|error| state.stop_after_install(&error))
+            let checkpoint = state.generations.make_checkpoint(&*state.flush_db()?);
+            checkpoint.map(drop).context("after a restart, the replica continues from the received snapshot")
+        };
+        blocking(install).await.map_err(|fault| {
+            self.state.fail(fault.clone());
+            fault.into()
         })
-        .await
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<StateSnapshot>, io::Error> {
@@ -131,12 +134,14 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
                     self.state.snapshot_problem.end(&());
                     return Ok(snapshot(position, path));
                 }
-                Err(error) if self.state.snapshot_problem.note((), &error.to_string()) => {
-                    tracing::error!(
-                        "snapshot failed; retrying, and keeping all log entries until it succeeds: {error}"
-                    );
+                Err(Fault { message, .. }) => {
+                    let is_new = self.state.snapshot_problem.note((), &message);
+                    if is_new {
+                        tracing::error!(
+                            "snapshot failed; retrying, and keeping all log entries until it succeeds: {message}"
+                        );
+                    }
                 }
-                Err(_) => {}
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(SNAPSHOT_RETRY_PAUSE_MAX);
@@ -153,7 +158,8 @@ fn record_span(entry: &Entry, elapsed: Duration) {
     }
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> anyhow::Result<T> + Send + 'static) -> io::Result<T> {
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> anyhow::Result<T> + Send + 'static) -> Result<T, Fault> {
     let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?;
-    result.map_err(|error| io::Error::other(format!("{error:#}")))
+    result
+        .map_err(|error| Fault::within(&error).unwrap_or_else(|| Fault::new(FaultKind::Io, format_args!("{error:#}"))))
 }

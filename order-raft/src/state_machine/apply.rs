@@ -4,61 +4,47 @@
 //! map, so all replicas store the same bytes, however the entries were batched.
 
 use std::{
-    collections::{BTreeMap, HashMap},
-    fmt, iter,
+    collections::{BTreeMap, HashMap, HashSet},
+    fmt,
 };
 
 use bazaar_domain::{
     AccountId, Command, IdempotencyKey, Listing, Operation, Order, Outcome, Quantity, Rejection, Side, Stock,
     StockChange, StockName, Timestamp, Trade, codec,
+    digest::Digest,
     inventory::{AccountPosition, Balances, StockRecord, decide_listing},
     order::{Decision, StoredOutcome},
-    records::{Record, digest::Digest, v1},
     values::NameMap,
     version::ClusterVersion,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{holds::Holds, rows};
-use crate::raft::disk_errors::DAMAGED;
+use crate::raft::fault::Fault;
 
 /// The store keeps the digest at each multiple of this order number. The digest at any other number is computed from
 /// the nearest stored one.
 pub const DIGEST_EVERY_ORDERS: u64 = 1_024;
-
-/// The store failed, or holds a record that cannot be read. The process must stop.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct StoreFault(pub String);
-
-impl StoreFault {
-    /// For rows that contradict each other. The replica is then repaired from the others.
-    pub(super) fn damaged(problem: impl fmt::Display) -> Self {
-        Self(format!("{problem}; {DAMAGED}"))
-    }
-}
 
 /// Why an operation was not executed.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(super) enum Failure {
     Rejected(#[from] Rejection),
-    Store(#[from] StoreFault),
+    Store(#[from] Fault),
 }
 
 /// Finds what earlier entries have stored. Everything else that apply needs is in [`AppliedState`].
 pub trait Store {
     /// The stored outcome of each key, in the same order. Called once per command, because a database finds many keys
     /// together faster than one by one.
-    fn outcomes<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k IdempotencyKey>,
-    ) -> Result<Vec<Option<StoredOutcome>>, StoreFault>;
+    fn outcomes<'k>(&self, keys: impl Iterator<Item = &'k IdempotencyKey>)
+    -> Result<Vec<Option<StoredOutcome>>, Fault>;
 
-    fn order(&self, number: u64) -> Result<Option<Order>, StoreFault>;
+    fn order(&self, number: u64) -> Result<Option<Order>, Fault>;
 
     /// The record under one of the keys of [`rows`].
-    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreFault>;
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault>;
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -77,7 +63,7 @@ pub struct AppliedState {
     pub holds: Holds,
     /// The id of the newest basket.
     pub last_basket: u64,
-    /// The highest version of all applied entries; 0 before the first one, and in files of versions 1 and 2.
+    /// The highest version of all applied entries; 0 before the first one.
     pub version: ClusterVersion,
 }
 
@@ -93,8 +79,7 @@ pub struct Changes {
     /// New orders: number and encoded record.
     pub orders: Vec<(u64, Vec<u8>)>,
     pub outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
-    /// The changed stocks, each with the cluster version of its last change, which decides its layout.
-    pub stocks: HashMap<StockName, ClusterVersion>,
+    pub stocks: HashSet<StockName>,
     /// Records by their keys in [`rows`]. `None` deletes a row.
     pub rows: HashMap<Vec<u8>, Option<Vec<u8>>>,
     /// Digests to store, by order number.
@@ -118,33 +103,38 @@ pub struct Applier<'a, S> {
     /// The log index of the current entry.
     index: u64,
     /// The time of the current entry.
-    pub(super) time: Option<Timestamp>,
+    pub(super) time: Timestamp,
     /// The stocks that the current entry has changed so far, with their versions before it.
     changed: HashMap<StockName, Option<u64>>,
 }
 
 impl<'a, S: Store> Applier<'a, S> {
     pub fn new(state: &'a mut AppliedState, stored: &'a S) -> Self {
-        Self { state, stored, changes: Changes::default(), index: 0, time: None, changed: HashMap::new() }
+        let time = Timestamp::from_millis(0);
+        Self { state, stored, changes: Changes::default(), index: 0, time, changed: HashMap::new() }
     }
 
     /// Applies the command of the entry at `index`.
     ///
     /// # Errors
     /// If the store fails. The state in memory is then incomplete and must not be used.
-    pub fn apply(&mut self, index: u64, command: &Command) -> Result<AppliedEntry, StoreFault> {
-        (self.index, self.time) = (index, command.time);
+    pub fn apply(&mut self, index: u64, command: &Command) -> Result<AppliedEntry, Fault> {
+        self.index = index;
+        self.time = command.time;
         // Entries that were proposed while the version was being raised still name the old one. It must not fall again.
         self.state.version = self.state.version.max(command.version);
         // Sweeps have entries of their own, so that no trade has to wait for more than one of them.
-        if let (Some(now), true) = (command.time, command.operations.is_empty()) {
-            self.sweep(now)?;
+        if command.operations.is_empty() {
+            self.sweep(command.time)?;
         }
-        let stored = self.stored.outcomes(command.operations.iter().map(Operation::key))?;
+        // Quotes and spaces around a key are not part of it.
+        let keys: Vec<IdempotencyKey> =
+            command.operations.iter().map(|operation| operation.key().normalized()).collect();
+        let stored = self.stored.outcomes(keys.iter())?;
         assert_eq!(stored.len(), command.operations.len(), "one lookup result for each key");
         let mut decisions = Vec::with_capacity(stored.len());
-        for (operation, stored) in command.operations.iter().zip(stored) {
-            decisions.push(self.decide_once(operation, stored)?);
+        for ((operation, key), stored) in command.operations.iter().zip(keys).zip(stored) {
+            decisions.push(self.decide_once(operation, key, stored)?);
         }
         let changed = sorted(&self.changed)
             .map(|(name, &previous_version)| StockChange { previous_version, stock: self.state.stocks[name].stock })
@@ -157,19 +147,14 @@ impl<'a, S: Store> Applier<'a, S> {
     ///
     /// Raft alone executes a request at least once: if a leader commits it and crashes, the retry is committed again.
     /// Stored outcomes make that exactly once (Ongaro's thesis, section 6.3, with keys in place of sessions).
-    fn decide_once(&mut self, operation: &Operation, stored: Option<StoredOutcome>) -> Result<Decision, StoreFault> {
+    fn decide_once(
+        &mut self,
+        operation: &Operation,
+        key: IdempotencyKey,
+        stored: Option<StoredOutcome>,
+    ) -> Result<Decision, Fault> {
         // The store lacks the newest outcomes, such as those of earlier operations in this entry.
-        let mut key = operation.key().clone();
-        let mut known = self.changes.outcomes.get(&key).cloned().or(stored);
-        // Quotes and spaces around a key are not part of it. The spelling as it was sent comes first, because old data
-        // can have it in that form, and its retry would otherwise trade a second time.
-        if known.is_none()
-            && self.state.version > v1::LAST_VERSION
-            && let Some(normalized) = key.normalized()
-        {
-            key = normalized;
-            known = self.changes.outcomes.get(&key).cloned().or(self.stored.outcomes(iter::once(&key))?.remove(0));
-        }
+        let known = self.changes.outcomes.get(&key).cloned().or(stored);
         let fingerprint = operation.fingerprint();
         match known {
             // A retry. It gets the first outcome, even if it would be decided differently by now.
@@ -205,7 +190,6 @@ impl<'a, S: Store> Applier<'a, S> {
     fn trade(&mut self, key: &IdempotencyKey, trade: &Trade) -> Result<Decision, Failure> {
         let before = self.balances(&trade.name, trade.account.as_ref())?.ok_or(Rejection::StockNotFound)?;
         let after = before.trade(trade)?;
-        v1::check_volume(self.state.version, &before.stock, trade)?;
         self.put_balances(after, trade.account.as_ref());
         let order = self.next_order(key, &after.stock, trade.side, trade.quantity);
         Ok(self.put_order(&Order { reference: trade.reference.clone(), account: trade.account.clone(), ..order }))
@@ -214,18 +198,13 @@ impl<'a, S: Store> Applier<'a, S> {
     fn listing(&mut self, listing: &Listing) -> Result<Decision, Rejection> {
         let before = self.state.stocks.get(&listing.name);
         let stock = decide_listing(before.map(|record| &record.stock), self.state.stocks.len(), listing)?;
-        let stock = v1::interpret(self.state.version, stock);
         let added = stock.quantity.cast_signed() - before.map_or(0, |record| record.stock.quantity).cast_signed();
         self.put_stock(stock, added);
         Ok(Decision::Fresh(Outcome::Listed { stock_version: stock.version }))
     }
 
     /// `None` if the stock has never been listed.
-    pub(super) fn balances(
-        &self,
-        name: &StockName,
-        account: Option<&AccountId>,
-    ) -> Result<Option<Balances>, StoreFault> {
+    pub(super) fn balances(&self, name: &StockName, account: Option<&AccountId>) -> Result<Option<Balances>, Fault> {
         let Some(record) = self.state.stocks.get(name) else { return Ok(None) };
         let position = match account {
             Some(account) => Some(self.row(&rows::position(account, name))?.unwrap_or_default()),
@@ -243,7 +222,7 @@ impl<'a, S: Store> Applier<'a, S> {
     }
 
     /// Like [`Store::row`], and sees the changes that are not written yet.
-    pub(super) fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreFault> {
+    pub(super) fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
         match self.changes.rows.get(key) {
             Some(record) => Ok(record.as_ref().map(|record| codec::decode(record).expect("it was encoded here"))),
             None => self.stored.row(key),
@@ -255,9 +234,9 @@ impl<'a, S: Store> Applier<'a, S> {
     }
 
     /// Like [`Store::order`], and sees the orders that are not written yet.
-    pub(super) fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
+    pub(super) fn order(&self, number: u64) -> Result<Option<Order>, Fault> {
         match self.changes.orders.binary_search_by_key(&number, |(number, _)| *number) {
-            Ok(found) => Ok(Some(Order::from_record(&self.changes.orders[found].1).expect("it was encoded here"))),
+            Ok(found) => Ok(Some(codec::decode(&self.changes.orders[found].1).expect("it was encoded here"))),
             Err(_) => self.stored.order(number),
         }
     }
@@ -297,7 +276,9 @@ impl<'a, S: Store> Applier<'a, S> {
             }
         };
         assert_eq!(stock.version, previous_version.unwrap_or(0) + 1, "each change raises the version by one");
-        self.changes.stocks.insert(stock.name, self.state.version);
+        assert!(stock.check_maximum().is_ok(), "the market and the holds together stay within the maximum");
+        assert!(stock.is_listed() || stock.quantity + stock.held == 0, "a removed stock has no units");
+        self.changes.stocks.insert(stock.name);
         // The catalog needs the version from before the entry, and the stock from after it.
         self.changed.entry(stock.name).or_insert(previous_version);
     }
@@ -305,7 +286,7 @@ impl<'a, S: Store> Applier<'a, S> {
     /// The only way to add an order.
     pub(super) fn put_order(&mut self, order: &Order) -> Decision {
         assert_eq!(order.number, self.state.totals.orders + 1, "order numbers have no gaps");
-        let record = order.to_record(self.state.version);
+        let record = codec::encode(order);
         let digest = self.state.totals.digest.extended_by_record(&record);
         self.state.totals = Totals { orders: order.number, digest };
         if order.number.is_multiple_of(DIGEST_EVERY_ORDERS) {

@@ -1,5 +1,5 @@
-//! What a replica learns about itself and the other voters, beyond what Raft tells it: whether it reaches them, whether
-//! they have the same orders, and whether it keeps up with the leader. `node/auditor.rs` asks the others.
+//! What a replica learns about itself and the other voters, beyond what Raft tells it: whether they have the same
+//! orders, and whether it keeps up with the leader. `node/auditor.rs` does the comparing.
 
 use std::{
     collections::BTreeMap,
@@ -9,9 +9,10 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::raft::fault::Fault;
 use crate::{
     raft::types::RaftId,
-    state_machine::{State, Summary, apply::StoreFault, index_of, store::StateDb},
+    state_machine::{State, Summary, index_of, store::StateDb},
 };
 
 /// A replica that needs longer than this to store or apply an entry, or to answer, does not count as working. A busy
@@ -21,8 +22,8 @@ pub(crate) const STALL_MAX: Duration = Duration::from_millis(2_500);
 /// What this replica knows about another voter.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PeerRecord {
-    /// When the first of the questions was asked that it has not answered.
-    pub(crate) unanswered_since: Option<Instant>,
+    /// Since when it has been a voter, as far as this process has seen.
+    pub(crate) known_since: Option<Instant>,
     /// The result of the last comparison with it.
     pub(crate) differs: bool,
     /// Its summary, until this replica has applied enough to compare it.
@@ -94,8 +95,9 @@ impl Progress {
 
 /// Whether another replica's state contradicts this one's; `None` if this one must apply more entries first. `db` has
 /// at least what `own` describes. Blocks.
-pub(crate) fn differs(own: &Summary, db: &StateDb, other: &Summary) -> Result<Option<bool>, StoreFault> {
-    let (own_id, other_id) = (own.position.last_applied, other.position.last_applied);
+pub(crate) fn differs(own: &Summary, db: &StateDb, other: &Summary) -> Result<Option<bool>, Fault> {
+    let own_id = own.position.last_applied;
+    let other_id = other.position.last_applied;
     // Applied entries are committed, so they are all in one log, in which term and index grow together (the State
     // Machine Safety Property in figure 3 of the Raft paper).
     if own_id.cmp(&other_id) != own_id.map(|id| id.index).cmp(&other_id.map(|id| id.index)) {

@@ -15,23 +15,19 @@ use bazaar_domain::{
 };
 
 use super::{
-    apply::{Applier, Failure, Store, StoreFault},
+    apply::{Applier, Failure, Store},
     holds::Hold,
     rows::{self, BASKET, HOLD, RETURNED},
 };
+use crate::raft::fault::Fault;
 
 /// One entry stops ending holds when it has released this many lines, so that heartbeats and trades are not delayed.
 /// All replicas must use the same number: changing it needs a new cluster version.
 const EXPIRED_LINES_MAX: usize = 512;
 
 impl<S: Store> Applier<'_, S> {
-    /// Leaders give a time to every entry with operations.
-    fn now(&self) -> Timestamp {
-        self.time.unwrap_or(Timestamp::from_millis(0))
-    }
-
     pub(super) fn basket(&mut self, key: &IdempotencyKey, request: &NewBasket) -> Result<Decision, Failure> {
-        let expires = request.hold_seconds.map(|seconds| self.now().plus(Duration::from_secs(seconds.into())));
+        let expires = request.hold_seconds.map(|seconds| self.time.plus(Duration::from_secs(seconds.into())));
         if expires.is_some() && self.state.holds.count() >= HOLDS_MAX {
             return Err(Rejection::TooManyHolds.into());
         }
@@ -54,7 +50,7 @@ impl<S: Store> Applier<'_, S> {
             lines: lines.collect(),
             account: request.account.clone(),
             reference: request.reference.clone(),
-            time: self.now(),
+            time: self.time,
             expires,
             first_order: None,
         };
@@ -71,8 +67,9 @@ impl<S: Store> Applier<'_, S> {
     }
 
     /// Decides the lines on copies of the balances. Returns the balances after each accepted line, and the rejected lines.
-    fn try_lines(&self, request: &NewBasket) -> Result<(Vec<Balances>, RejectedLines), StoreFault> {
-        let (mut steps, mut rejected) = (Vec::with_capacity(request.lines.len()), Vec::new());
+    fn try_lines(&self, request: &NewBasket) -> Result<(Vec<Balances>, RejectedLines), Fault> {
+        let mut steps = Vec::with_capacity(request.lines.len());
+        let mut rejected = Vec::new();
         // The last step of each stock. If each line started from the stored balances, two could take the same units.
         let mut last_steps = BTreeMap::new();
         for (index, line) in request.lines.iter().enumerate() {
@@ -102,7 +99,8 @@ impl<S: Store> Applier<'_, S> {
         self.put_balances(after, basket.account.as_ref());
         if basket.state == BasketState::Confirmed {
             let PricedLine { side, quantity, price, .. } = basket.lines[index];
-            let (account, reference) = (basket.account.clone(), basket.reference.clone());
+            let account = basket.account.clone();
+            let reference = basket.reference.clone();
             let order = self.next_order(&basket.key, &after.stock, side, quantity);
             basket.first_order.get_or_insert(order.number);
             self.put_order(&Order { price, account, reference, basket: Some(basket.id), ..order });
@@ -120,7 +118,7 @@ impl<S: Store> Applier<'_, S> {
             Settle::Confirm => BasketState::Confirmed,
             Settle::Cancel => BasketState::Cancelled,
         };
-        if self.state.holds.is_expired(basket.id, self.now()) {
+        if self.state.holds.is_expired(basket.id, self.time) {
             // The deadline counts, not the sweep. This is the only rejection that changes something: if the hold stayed
             // open, a leader with a slower clock could confirm it after its client was told that it has expired.
             self.end_hold(&mut basket, BasketState::Expired)?;
@@ -138,13 +136,13 @@ impl<S: Store> Applier<'_, S> {
     }
 
     /// Ends some of the holds that have expired at the time of the entry, the earliest first.
-    pub(super) fn sweep(&mut self, now: Timestamp) -> Result<(), StoreFault> {
+    pub(super) fn sweep(&mut self, now: Timestamp) -> Result<(), Fault> {
         let mut lines = 0;
         while lines < EXPIRED_LINES_MAX
             && let Some(id) = self.state.holds.next_expired(now)
         {
             let basket = self.row(&rows::numbered(BASKET, id))?;
-            let mut basket = basket.ok_or_else(|| StoreFault::damaged(format!("the hold {id} has no basket")))?;
+            let mut basket = basket.ok_or_else(|| Fault::damaged(format!("the hold {id} has no basket")))?;
             self.end_hold(&mut basket, BasketState::Expired)?;
             lines += basket.lines.len();
         }
@@ -152,7 +150,7 @@ impl<S: Store> Applier<'_, S> {
     }
 
     /// The only way in which a basket changes. No rule is asked, so only the store can fail.
-    fn end_hold(&mut self, basket: &mut Basket, state: BasketState) -> Result<(), StoreFault> {
+    fn end_hold(&mut self, basket: &mut Basket, state: BasketState) -> Result<(), Fault> {
         basket.state = state;
         let movement = if state == BasketState::Confirmed { Movement::Confirm } else { Movement::Release };
         for index in 0..basket.lines.len() {

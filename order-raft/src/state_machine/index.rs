@@ -14,10 +14,11 @@ use parking_lot::Mutex;
 use rocksdb::{Direction, IteratorMode};
 
 use super::{
-    apply::{Store, StoreFault, sorted},
+    apply::{Store, sorted},
     rows::INDEX,
     store::StateDb,
 };
+use crate::raft::fault::Fault;
 
 /// The row with the number of the last indexed order.
 const PROGRESS_KEY: &[u8] = &[INDEX];
@@ -31,7 +32,7 @@ const LAG_ORDERS_MAX: u64 = 262_144;
 /// How many orders of an account one query searches for those of a stock.
 const SEARCHED_ORDERS_MAX: usize = 10_000;
 
-type Numbers<'a> = Box<dyn Iterator<Item = Result<u64, StoreFault>> + 'a>;
+type Numbers<'a> = Box<dyn Iterator<Item = Result<u64, Fault>> + 'a>;
 
 /// All methods block.
 #[derive(Debug, Default)]
@@ -42,7 +43,7 @@ pub(super) struct Index {
 
 impl Index {
     /// Indexes the next orders. Returns whether there may be more.
-    pub(super) fn step(&self, db: &StateDb) -> Result<bool, StoreFault> {
+    pub(super) fn step(&self, db: &StateDb) -> Result<bool, Fault> {
         let _guard = self.stepping.lock();
         let orders = db.orders_after(progress(db)?, STEP_ORDERS_MAX)?;
         let Some(last) = orders.last() else { return Ok(false) };
@@ -71,7 +72,7 @@ impl Index {
         query: &FindOrders,
         newest: u64,
         log_index: u64,
-    ) -> Result<Option<FoundOrders>, StoreFault> {
+    ) -> Result<Option<FoundOrders>, Fault> {
         let range = query.after.saturating_add(1)..query.before.min(newest + 1);
         // An account usually has fewer orders than a stock.
         let prefix = match (&query.account, &query.name) {
@@ -87,10 +88,11 @@ impl Index {
                 listed(db, &prefix, range, query.newest_first)
             }
         };
-        let (mut orders, mut last) = (Vec::new(), None);
+        let mut orders = Vec::new();
+        let mut last = None;
         for number in numbers.by_ref().take(SEARCHED_ORDERS_MAX) {
             let number = number?;
-            let order = db.order(number)?.ok_or_else(|| StoreFault::damaged(format!("order {number} is missing")))?;
+            let order = db.order(number)?.ok_or_else(|| Fault::damaged(format!("order {number} is missing")))?;
             last = Some(number);
             if query.name.is_none_or(|name| name == order.name) {
                 orders.push(order);
@@ -104,7 +106,7 @@ impl Index {
     }
 }
 
-fn progress(db: &StateDb) -> Result<u64, StoreFault> {
+fn progress(db: &StateDb) -> Result<u64, Fault> {
     Ok(db.row(PROGRESS_KEY)?.unwrap_or(0))
 }
 
@@ -119,13 +121,13 @@ fn key(prefix: &[u8], last_number: u64) -> Vec<u8> {
 /// The numbers in a range that the rows with this prefix list.
 fn listed<'a>(db: &'a StateDb, prefix: &[u8], range: Range<u64>, newest_first: bool) -> Numbers<'a> {
     let rows = |number, direction| db.rows::<Vec<u64>>(prefix, IteratorMode::From(&key(prefix, number), direction));
-    let unpack = |row: Result<(_, Vec<u64>), StoreFault>| match row {
+    let unpack = |row: Result<(_, Vec<u64>), Fault>| match row {
         Ok((_, numbers)) => numbers.into_iter().map(Ok).collect(),
         Err(fault) => vec![Err(fault)],
     };
     let Range { start, end } = range;
-    let is_below = move |number: &Result<u64, StoreFault>| matches!(number, Ok(number) if *number < start);
-    let is_above = move |number: &Result<u64, StoreFault>| matches!(number, Ok(number) if *number >= end);
+    let is_below = move |number: &Result<u64, Fault>| matches!(number, Ok(number) if *number < start);
+    let is_above = move |number: &Result<u64, Fault>| matches!(number, Ok(number) if *number >= end);
     if newest_first {
         // The first row that ends above the range can begin inside it.
         let rows = rows(end, Direction::Forward).take(1).chain(rows(end.saturating_sub(1), Direction::Reverse));

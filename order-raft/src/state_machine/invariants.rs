@@ -15,16 +15,15 @@ use bazaar_domain::{
     basket::{Basket, BasketState, PricedLine},
     codec::{self, DecodeError},
     inventory::{AccountPosition, StockRecord},
-    records::Record,
 };
 use rocksdb::{IteratorMode, PrefixRange, ReadOptions, Snapshot};
 
 use super::{
-    apply::StoreFault,
     holds::Hold,
     rows::{self, BASKET, HOLD, POSITION, RETURNED},
     store::{ORDERS, ROWS, STOCKS, StateDb},
 };
+use crate::raft::fault::Fault;
 
 const BASKETS: &str = "baskets are whole and consecutive";
 const HOLDS: &str = "held = sum of the open holds";
@@ -74,7 +73,7 @@ impl Subject {
 }
 
 /// Returns one finding for each invariant. Reads all orders, baskets and positions, and blocks.
-pub fn verify(db: &StateDb) -> Result<Vec<Finding>, StoreFault> {
+pub fn verify(db: &StateDb) -> Result<Vec<Finding>, Fault> {
     let pass = Pass { db, snapshot: db.db().snapshot(), hasher: RandomState::new() };
     let bucket = |hash: u64| (hash >> (u64::BITS - BUCKET_BITS)) as usize;
     let mut sums = BTreeMap::new();
@@ -113,9 +112,9 @@ struct Pass<'a> {
 impl Pass<'_> {
     /// Calls `add` with what each row contributes to the stored and to the implied value of a subject. Returns the number
     /// of rows for each invariant.
-    fn run(&self, mut add: impl FnMut(Subject, i128, i128)) -> Result<[(&'static str, u64); 4], StoreFault> {
-        self.scan(ORDERS, &[], Order::from_record, |_, order| self.order(&order, &mut add))?;
-        self.scan(STOCKS, &[], StockRecord::from_record, |_, StockRecord { stock, .. }| {
+    fn run(&self, mut add: impl FnMut(Subject, i128, i128)) -> Result<[(&'static str, u64); 4], Fault> {
+        self.scan(ORDERS, &[], bazaar_domain::codec::decode::<Order>, |_, order| self.order(&order, &mut add))?;
+        self.scan(STOCKS, &[], bazaar_domain::codec::decode, |_, StockRecord { stock, .. }| {
             add(Subject::Held(stock.name), stock.held.into(), 0);
             Ok(())
         })?;
@@ -142,7 +141,7 @@ impl Pass<'_> {
         Ok([(BASKETS, baskets), (HOLDS, holds), (RETURNS, returns), (POSITIONS, positions)])
     }
 
-    fn order(&self, order: &Order, add: &mut impl FnMut(Subject, i128, i128)) -> Result<(), StoreFault> {
+    fn order(&self, order: &Order, add: &mut impl FnMut(Subject, i128, i128)) -> Result<(), Fault> {
         let Order { number, key, name, side, quantity, price, account, .. } = order;
         let units = i128::from(quantity.get());
         if let Some(account) = account {
@@ -194,8 +193,8 @@ impl Pass<'_> {
         family: &str,
         prefix: &[u8],
         decode: fn(&[u8]) -> Result<T, DecodeError>,
-        mut visit: impl FnMut(&[u8], T) -> Result<(), StoreFault>,
-    ) -> Result<u64, StoreFault> {
+        mut visit: impl FnMut(&[u8], T) -> Result<(), Fault>,
+    ) -> Result<u64, Fault> {
         let mut options = ReadOptions::default();
         // Trades need the cache more.
         options.fill_cache(false);

@@ -41,13 +41,13 @@ use self::{
     snapshot::{Generations, TemporaryCheckpoint},
     store::{Faults, Position, StateDb},
 };
+use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     raft::{
-        disk_errors::DIVERGED,
         problems::Problems,
         types::{AppliedCommand, Entry, LogId, Member, StoredMembership},
     },
-    state_machine::apply::{AppliedEntry, AppliedState, Applier, Changes, Store, StoreFault, Totals},
+    state_machine::apply::{AppliedEntry, AppliedState, Applier, Changes, Store, Totals},
 };
 
 /// How often to check whether a replaced database is still in use.
@@ -90,11 +90,11 @@ struct Inner {
 }
 
 impl Inner {
-    fn load(db: &StateDb) -> Result<Self, StoreFault> {
+    fn load(db: &StateDb) -> Result<Self, Fault> {
         Ok(Self { state: db.load()?, position: db.position()?, unwritten: None })
     }
 
-    fn write_changes(&mut self, db: &StateDb) -> Result<(), StoreFault> {
+    fn write_changes(&mut self, db: &StateDb) -> Result<(), Fault> {
         if let Some(changes) = &self.unwritten {
             db.commit(changes, &self.state, &self.position)?;
             self.unwritten = None;
@@ -116,7 +116,8 @@ impl State {
         let db = StateDb::open(&generations.current()?, faults.clone())?;
         generations.find_newest_checkpoint()?;
         let inner = Inner::load(&db)?;
-        let (applied, totals) = (inner.position.last_applied, inner.state.totals);
+        let applied = inner.position.last_applied;
+        let totals = inner.state.totals;
         Ok(Arc::new(Self {
             generations,
             db: RwLock::new(Arc::new(db)),
@@ -132,26 +133,31 @@ impl State {
 
     /// Waits until the database fails, and returns the error. The replica must then stop, or it could answer that an
     /// acknowledged order does not exist.
-    pub async fn failed(&self) -> String {
+    pub async fn failed(&self) -> Fault {
         let mut faults = self.faults.subscribe();
         let first = faults.wait_for(Option::is_some).await.ok().and_then(|fault| fault.clone());
-        first.unwrap_or_else(|| "the state database is closed".to_owned())
+        first.expect("`self` holds the sender")
+    }
+
+    /// The first fault, if there was one.
+    pub fn fault(&self) -> Option<Fault> {
+        self.faults.borrow().clone()
     }
 
     /// Stops the replica for a fault that the database cannot see itself.
-    pub fn fail(&self, fault: &str) {
+    pub fn fail(&self, fault: Fault) {
         store::record(&self.faults, fault);
     }
 
     /// The first damage that was found in old data. The replica can still vote and apply entries, so it leaves for its
     /// repair only when the others can do without it.
-    pub fn old_damage(&self) -> Option<String> {
+    pub fn old_damage(&self) -> Option<Fault> {
         self.current_db().old_damage.get().cloned()
     }
 
     /// Records [`Self::old_damage`] in the log or in a checkpoint.
-    pub fn note_old_damage(&self, damage: &str) {
-        self.current_db().old_damage.get_or_init(|| damage.to_owned());
+    pub fn note_old_damage(&self, damage: Fault) {
+        self.current_db().old_damage.get_or_init(|| damage);
     }
 
     pub fn summary(&self) -> Summary {
@@ -185,9 +191,9 @@ impl State {
     ///
     /// # Errors
     /// If the database or an apply has ever failed, because applied entries may then be missing.
-    pub fn flush_db(&self) -> Result<Arc<StateDb>, StoreFault> {
-        if let Some(fault) = &*self.faults.borrow() {
-            return Err(StoreFault(fault.clone()));
+    pub fn flush_db(&self) -> Result<Arc<StateDb>, Fault> {
+        if let Some(fault) = self.fault() {
+            return Err(fault);
         }
         let mut inner = self.inner.write();
         let db = self.current_db();
@@ -201,7 +207,7 @@ impl State {
     }
 
     /// Size of the database's files, without data that is still in memory.
-    pub fn file_bytes(&self) -> Result<u64, StoreFault> {
+    pub fn file_bytes(&self) -> Result<u64, Fault> {
         self.current_db().file_bytes()
     }
 
@@ -222,13 +228,13 @@ impl State {
         *self.totals.read()
     }
 
-    /// The version of new entries. Data of a version before [`version::OLDEST`] continues at that one without waiting for
-    /// anybody, because no older program can connect.
+    /// The version of new entries.
     pub fn cluster_version(&self) -> ClusterVersion {
-        let state = &self.inner().state;
-        // A new cluster has nothing to upgrade. All requests work from its start, even if a member is down.
-        let is_new = state.version == 0 && state.stocks.is_empty();
-        if is_new { version::NEWEST } else { state.version.max(version::OLDEST) }
+        match self.inner().state.version {
+            // A new cluster has nothing to upgrade. All requests work from its start, even if a member is down.
+            0 => version::NEWEST,
+            applied => applied,
+        }
     }
 
     pub fn open_holds(&self) -> usize {
@@ -241,13 +247,8 @@ impl State {
     }
 
     /// Adds the next orders to the index by stock and account. Returns whether there may be more. Blocks.
-    pub fn extend_index(&self) -> Result<bool, StoreFault> {
+    pub fn extend_index(&self) -> Result<bool, Fault> {
         self.index.step(&self.current_db())
-    }
-
-    /// The highest version in the applied entries, if there is one.
-    pub fn applied_version(&self) -> Option<ClusterVersion> {
-        Some(self.inner().state.version).filter(|version| *version > 0)
     }
 
     fn set_totals(&self, totals: Totals) {
@@ -255,16 +256,16 @@ impl State {
     }
 
     /// All stocks, with their log index. Reads the database, so that apply does not wait for the copy. Blocks.
-    pub fn inventory(&self) -> Result<(u64, Vec<StockRecord>), StoreFault> {
+    pub fn inventory(&self) -> Result<(u64, Vec<StockRecord>), Fault> {
         let (position, records) = self.flush_db()?.inventory()?;
         Ok((index_of(position.last_applied), records))
     }
 
     /// The inventory in the form for the catalog. Blocks.
-    pub fn inventory_snapshot(&self, cluster_id: &str) -> Result<InventorySnapshot, StoreFault> {
+    pub fn inventory_snapshot(&self) -> Result<InventorySnapshot, Fault> {
         let (index, records) = self.inventory()?;
         let stocks: Vec<Stock> = records.into_iter().map(|record| record.stock).collect();
-        Ok(InventorySnapshot { cluster_id: cluster_id.to_owned(), index, stocks })
+        Ok(InventorySnapshot { index, stocks })
     }
 
     /// The changes after the log index `previous`, or `None` if they are no longer in memory.
@@ -274,7 +275,7 @@ impl State {
 
     /// Executes a query on the applied state. Also returns the highest log index whose effects the result shows, which
     /// must be released before a client sees it.
-    pub fn read(&self, query: &Query) -> Result<(QueryResult, u64), StoreFault> {
+    pub fn read(&self, query: &Query) -> Result<(QueryResult, u64), Fault> {
         // Before the database is opened, so that it contains every order up to them.
         let (log_index, newest) = self.progress();
         let shown = |order: Option<Order>| order.map_or(0, |order| order.log_index);
@@ -287,7 +288,7 @@ impl State {
             }
             Query::Outcome(query) => {
                 let db = self.flush_db()?;
-                let Some(stored) = db.outcome_of_any_spelling(&query.0)? else {
+                let Some(stored) = db.outcome(&query.0.normalized())? else {
                     return Ok((query.encode_output(&None), 0));
                 };
                 let order = match stored.outcome {
@@ -337,16 +338,18 @@ impl State {
         (index_of(inner.position.last_applied), inner.state.totals.orders)
     }
 
-    fn holds(&self, query: &OpenHolds) -> Result<Page<Basket>, StoreFault> {
+    fn holds(&self, query: &OpenHolds) -> Result<Page<Basket>, Fault> {
         let (ids, log_index) = {
             let inner = self.inner();
             let ids = inner.state.holds.ids(query.account.as_ref(), query.after, query.limit.saturating_add(1));
             (ids, index_of(inner.position.last_applied))
         };
-        let (db, mut items, mut lines) = (self.flush_db()?, Vec::new(), 0);
+        let db = self.flush_db()?;
+        let mut items = Vec::new();
+        let mut lines = 0;
         for id in ids.iter().take(query.limit) {
             let basket: Option<Basket> = db.row(&rows::numbered(rows::BASKET, *id))?;
-            let basket = basket.ok_or_else(|| StoreFault::damaged(format!("the hold {id} has no basket")))?;
+            let basket = basket.ok_or_else(|| Fault::damaged(format!("the hold {id} has no basket")))?;
             lines += basket.lines.len();
             // The hold may have ended since, but the page shows one log index.
             items.push(basket.as_made());
@@ -357,22 +360,23 @@ impl State {
         Ok(Page { more: items.len() < ids.len(), items, log_index })
     }
 
-    fn positions(&self, query: &PositionsOf) -> Result<Page<(StockName, AccountPosition)>, StoreFault> {
-        let (db, prefix) = (self.flush_db()?, rows::positions_of(&query.account));
+    fn positions(&self, query: &PositionsOf) -> Result<Page<(StockName, AccountPosition)>, Fault> {
+        let db = self.flush_db()?;
+        let prefix = rows::positions_of(&query.account);
         // With a zero byte at its end, this is the first key after that of the name.
         let start = [&prefix[..], query.after.as_ref().map_or(&[][..], StockName::as_bytes), &[0]].concat();
         let mut positions = Vec::new();
         for row in db.rows(&prefix, IteratorMode::From(&start, Direction::Forward)).take(query.limit.saturating_add(1))
         {
             let (key, position) = row?;
-            let name = StockName::new(&String::from_utf8_lossy(&key[prefix.len()..])).map_err(StoreFault::damaged)?;
+            let name = StockName::new(&String::from_utf8_lossy(&key[prefix.len()..])).map_err(Fault::damaged)?;
             positions.push((name, position));
         }
         Ok(Page::new(positions, query.limit, self.progress().0))
     }
 
     /// Applies committed entries in order. Returns the response for the proposer of each entry. Errors are fatal.
-    pub fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, StoreFault> {
+    pub fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, Fault> {
         let db = self.current_db();
         let mut answers = Vec::with_capacity(entries.len());
         let mut published = Vec::with_capacity(entries.len());
@@ -386,7 +390,7 @@ impl State {
             for entry in entries {
                 // After an error, the unwritten changes are lost. The fault prevents reads without them.
                 let (decisions, recent) =
-                    apply_entry(&mut applier, position, entry).inspect_err(|StoreFault(text)| self.fail(text))?;
+                    apply_entry(&mut applier, position, entry).inspect_err(|fault| self.fail(fault.clone()))?;
                 published.extend(recent);
                 answers.push(AppliedCommand { decisions });
             }
@@ -419,13 +423,17 @@ impl State {
         // The old state is deleted below. If the others have lost orders, it is the only copy of them.
         let Totals { orders, digest } = self.totals();
         if db.digest_at(orders)? != Some(digest) {
-            let fault = format!("{DIVERGED} (in the leader's snapshot); it has {orders} orders");
-            self.fail(&fault);
+            let message = format!(
+                "its orders differ from those of the majority (in the leader's snapshot); it has {orders} orders"
+            );
+            let fault = Fault::new(FaultKind::Diverged, message);
+            self.fail(fault.clone());
             anyhow::bail!(fault);
         }
         // From here on, a restart continues from the snapshot. Before, it deletes it and uses the old state.
         self.generations.switch_to(&path)?;
-        let (applied, totals) = (inner.position.last_applied, inner.state.totals);
+        let applied = inner.position.last_applied;
+        let totals = inner.state.totals;
         let mut db = Arc::new(db);
         let mut recent = RecentEntries::starting_at(index_of(applied));
         {
@@ -445,13 +453,6 @@ impl State {
         Ok(())
     }
 
-    /// Stops the replica because it cannot create a checkpoint of an installed snapshot.
-    fn stop_after_install(&self, error: &anyhow::Error) -> anyhow::Error {
-        let text = format!("{error:#}; after a restart, the replica continues from the received snapshot");
-        self.fail(&text);
-        anyhow::Error::msg(text)
-    }
-
     fn position(&self) -> Position {
         self.inner().position.clone()
     }
@@ -469,7 +470,7 @@ pub fn apply_entry(
     applier: &mut Applier<'_, impl Store>,
     position: &mut Position,
     entry: &Entry,
-) -> Result<(Vec<Decision>, Option<RecentEntry>), StoreFault> {
+) -> Result<(Vec<Decision>, Option<RecentEntry>), Fault> {
     position.last_applied = Some(entry.log_id);
     match &entry.payload {
         // A new leader appends this to commit the entries of earlier terms (Raft paper, section 8).
@@ -482,8 +483,9 @@ pub fn apply_entry(
         EntryPayload::Normal(command) => {
             let index = entry.log_id.index;
             // The entry is committed, so skipping it would make this replica differ from the others. It must stop.
-            let decoded =
-                command.decode().map_err(|error| StoreFault(format!("cannot apply log entry {index}: {error}")))?;
+            let decoded = command.decode().map_err(|error| {
+                Fault::new(FaultKind::Incompatible, format_args!("cannot apply log entry {index}: {error}"))
+            })?;
             let AppliedEntry { decisions, changed } = applier.apply(index, &decoded)?;
             Ok((decisions, Some(RecentEntry { index, changed, context: command.context.clone() })))
         }

@@ -70,7 +70,8 @@ impl RecentEntries {
         // The range also covers entries that changed no stock. The catalog must learn their indexes, because responses
         // wait for them (R5), and they can be the floor of a lease (R2).
         let mut through = self.applied.max(previous);
-        let (mut changes, mut contexts) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut contexts = Vec::new();
         let first = self.entries.partition_point(|entry| entry.index <= previous);
         for entry in self.entries.range(first..) {
             if changes.len() >= changes_max {
@@ -92,7 +93,8 @@ mod tests {
     use super::*;
 
     fn change(stock: u64, previous_version: u64, version: u64) -> StockChange {
-        let (name, price) = (format!("S{stock}").parse().unwrap(), Cents::new(1).unwrap());
+        let name = format!("S{stock}").parse().unwrap();
+        let price = Cents::new(1).unwrap();
         let stock = Stock {
             name,
             price,

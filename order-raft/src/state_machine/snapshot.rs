@@ -10,14 +10,14 @@ use std::{
     sync::Arc,
 };
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail};
 use bazaar_service::storage::data_dir::write_durably;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::store::{Faults, Position, StateDb};
 use crate::{
-    raft::{disk_errors, disk_errors::DAMAGED, types::LogId},
+    raft::{fault::Fault, types::LogId},
     snapshot_dir::SnapshotDir,
 };
 
@@ -61,7 +61,8 @@ impl Drop for TemporaryCheckpoint {
 impl Generations {
     /// Creates missing directories, and deletes incomplete and old ones.
     pub fn open(root: &Path) -> Result<Self> {
-        let (state, snapshots) = (root.join("state"), root.join("snapshots"));
+        let state = root.join("state");
+        let snapshots = root.join("snapshots");
         fs::create_dir_all(&state).with_context(|| format!("cannot create {}", state.display()))?;
         fs::create_dir_all(&snapshots).with_context(|| format!("cannot create {}", snapshots.display()))?;
         let this = Self {
@@ -81,7 +82,11 @@ impl Generations {
         let current = this.current()?;
         // All other generations are deleted below, so a damaged name must not delete the state itself.
         if !found.is_empty() && !found.contains(&current) {
-            bail!("{} names {}, which does not exist; {DAMAGED}", this.current_file().display(), current.display());
+            bail!(Fault::damaged(format!(
+                "{} names {}, which does not exist",
+                this.current_file().display(),
+                current.display()
+            )));
         }
         // A crash during an installation leaves two generations. Before the switch, the received one is deleted here
         // and the leader sends it again. After the switch, the replaced one is.
@@ -109,11 +114,13 @@ impl Generations {
                 Err(error) => {
                     // The state can give a new checkpoint, so the replica keeps its vote. The second time, the folder
                     // is taken, and the whole replica is repaired.
-                    let (text, aside) = (format!("{error:#}"), self.snapshots.with_file_name("damaged-checkpoint"));
-                    if !disk_errors::is_untrusted(&text) || fs::rename(&folder, &aside).is_err() {
+                    let aside = self.snapshots.with_file_name("damaged-checkpoint");
+                    let is_damage = Fault::within(&error).is_some_and(|fault| fault.is_untrusted());
+                    let is_set_aside = is_damage && fs::rename(&folder, &aside).is_ok();
+                    if !is_set_aside {
                         return Err(error);
                     }
-                    tracing::error!("{}; moved it to {}", disk_errors::without_advice(&text), aside.display());
+                    tracing::error!("{error:#}; moved it to {}", aside.display());
                 }
             }
         }
@@ -225,7 +232,8 @@ pub fn bootstrap_from(root: &Path, checkpoint: &SnapshotDir) -> Result<()> {
     let generation = generations.current()?;
     fs::create_dir(&generation).with_context(|| format!("cannot create {}", generation.display()))?;
     for file in checkpoint.files()? {
-        let (from, to) = (checkpoint.path.join(&file.name), generation.join(&file.name));
+        let from = checkpoint.path.join(&file.name);
+        let to = generation.join(&file.name);
         fs::copy(&from, &to).with_context(|| format!("cannot copy {} to {}", from.display(), to.display()))?;
     }
     let db = StateDb::open(&generation, Faults::new(None))?;
@@ -252,11 +260,11 @@ pub fn stored_position(root: &Path) -> Result<Option<LogId>> {
 /// The directory of the generation in use, in a replica's directory `state`.
 pub fn current_generation(state: &Path) -> Result<PathBuf> {
     let file = state.join(CURRENT);
-    let name = fs::read(&file).map_err(|error| anyhow!("cannot read {}: {error}; {DAMAGED}", file.display()))?;
+    let name = fs::read(&file).map_err(|error| Fault::damaged(format!("cannot read {}: {error}", file.display())))?;
     // Reject paths that only end in a generation's name.
     let is_name = |name: &str| generation_number(Path::new(name)).is_some_and(|number| name == generation_name(number));
     let name = String::from_utf8(name).ok().filter(|name| is_name(name));
-    let name = name.with_context(|| format!("{} is damaged; {DAMAGED}", file.display()))?;
+    let name = name.ok_or_else(|| Fault::damaged(format!("{} is damaged", file.display())))?;
     Ok(state.join(name))
 }
 
@@ -264,7 +272,10 @@ fn checked_position(checkpoint: &Path) -> Result<Position> {
     let position = StateDb::position_in(checkpoint)?;
     // With a truncated manifest, a checkpoint opens as an earlier state.
     if !checkpoint.ends_with(checkpoint_name(position.last_applied)) {
-        bail!("the checkpoint {} ends at another entry than its name says; {DAMAGED}", checkpoint.display());
+        bail!(Fault::damaged(format!(
+            "the checkpoint {} ends at another entry than its name says",
+            checkpoint.display()
+        )));
     }
     Ok(position)
 }

@@ -10,31 +10,24 @@ use std::{
     sync::{Once, OnceLock},
 };
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use bazaar_domain::{
-    IdempotencyKey, Order, codec,
-    codec::DecodeError,
-    inventory::StockRecord,
-    order::StoredOutcome,
-    records::{Record, digest::Digest, v1},
+    IdempotencyKey, Order, codec, codec::DecodeError, digest::Digest, inventory::StockRecord, order::StoredOutcome,
     version::NEWEST,
 };
 use bazaar_service::{process::open_files, telemetry::process::require_room};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, DBRecoveryMode, Direction,
-    IteratorMode, Options, ReadOptions, WriteBatch, checkpoint::Checkpoint, properties::LIVE_SST_FILES_SIZE,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, Direction, IteratorMode,
+    Options, ReadOptions, WriteBatch, checkpoint::Checkpoint, properties::LIVE_SST_FILES_SIZE,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
 
+use crate::raft::fault::{Fault, FaultKind};
 use crate::{
-    raft::{
-        disk_errors,
-        disk_errors::with_advice,
-        types::{LogId, StoredMembership},
-    },
+    raft::types::{LogId, StoredMembership},
     state_machine::{
-        apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, Store, StoreFault, Totals, sorted},
+        apply::{AppliedState, Changes, DIGEST_EVERY_ORDERS, Store, Totals, sorted},
         rows,
     },
 };
@@ -48,8 +41,7 @@ pub const STOCKS: &str = "stocks";
 /// Position, totals, digests by big-endian order number, and the cluster version.
 pub const META: &str = "meta";
 
-/// Baskets, holds, positions, returns and the index: see [`rows`]. Every RocksDB database has this family. A new one would
-/// lock out the programs of cluster version 4, which may still get our snapshots during an upgrade.
+/// Baskets, holds, positions, returns and the index: see [`rows`].
 pub const ROWS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
 pub const POSITION_KEY: &[u8] = b"position";
@@ -95,29 +87,30 @@ pub struct StateDb {
     retired: std::sync::atomic::AtomicBool,
     faults: Faults,
     /// See [`super::State::old_damage`].
-    pub(super) old_damage: OnceLock<String>,
+    pub(super) old_damage: OnceLock<Fault>,
 }
 
 /// The first fault of a state database. The replica must then stop.
-pub type Faults = watch::Sender<Option<String>>;
+pub type Faults = watch::Sender<Option<Fault>>;
 
 /// Records a fault, unless there already is one.
-pub(super) fn record(faults: &Faults, text: &str) {
-    faults.send_if_modified(|first| first.is_none() && first.replace(text.to_owned()).is_none());
+pub(super) fn record(faults: &Faults, fault: Fault) {
+    faults.send_modify(|first| _ = first.get_or_insert(fault));
 }
 
 impl StateDb {
     /// Opens the database at `path`, or creates it.
     pub fn open(path: &Path, faults: Faults) -> Result<Self> {
-        let db = open_writable(path)
-            .map_err(|error| anyhow!("cannot open the state database {}: {}", path.display(), with_advice(&error)))?;
+        let db = open_writable(path).map_err(|error| {
+            Fault::from(&error).during(format_args!("cannot open the state database {}", path.display()))
+        })?;
         Ok(Self { db: Some(db), path: path.to_owned(), retired: false.into(), old_damage: OnceLock::new(), faults })
     }
 
     /// Reads the position of a checkpoint without changing it.
     pub fn position_in(path: &Path) -> Result<Position> {
         let position = || -> Result<Position> {
-            let explained = |error| anyhow!(with_advice(&error));
+            let explained = |error| Fault::from(&error);
             let db = open_to_read(path).map_err(explained)?;
             let meta = db.cf_handle(META).context("it is not a state database")?;
             let bytes = db.get_pinned_cf(meta, POSITION_KEY).map_err(explained)?;
@@ -152,7 +145,7 @@ impl StateDb {
     }
 
     /// Reads all of a checkpoint to verify its checksums. Ignores all errors except damaged and missing files.
-    pub fn verify(path: &Path) -> Result<(), String> {
+    pub fn verify(path: &Path) -> Result<(), Fault> {
         let read_all = || -> Result<(), rocksdb::Error> {
             let db = open_to_read(path)?;
             for family in FAMILIES.into_iter().filter_map(|name| db.cf_handle(name)) {
@@ -167,9 +160,9 @@ impl StateDb {
         // An old checkpoint can be deleted at any time. Its folder is then gone, or empty because opening has created it
         // again.
         let is_deleted = || !path.exists() || std::fs::remove_dir(path).is_ok();
-        match read_all() {
-            Err(error) if disk_errors::is_damage(&error) && !is_deleted() => {
-                Err(format!("the checkpoint {} is damaged: {}", path.display(), with_advice(&error)))
+        match read_all().map_err(|error| Fault::from(&error)) {
+            Err(fault) if fault.is_untrusted() && !is_deleted() => {
+                Err(fault.during(format_args!("the checkpoint {} is damaged", path.display())))
             }
             _ => Ok(()),
         }
@@ -188,40 +181,40 @@ impl StateDb {
         self.retired.store(true, std::sync::atomic::Ordering::Release);
     }
 
-    fn read<T: DeserializeOwned>(&self, family: &str, key: &[u8]) -> Result<Option<T>, StoreFault> {
+    fn read<T: DeserializeOwned>(&self, family: &str, key: &[u8]) -> Result<Option<T>, Fault> {
         let bytes = self.db().get_pinned_cf(self.family(family), key).map_err(|error| self.failed(family, &error))?;
         bytes.map(|bytes| self.decode(family, &bytes)).transpose()
     }
 
-    fn decode<T: DeserializeOwned>(&self, family: &str, bytes: &[u8]) -> Result<T, StoreFault> {
+    fn decode<T: DeserializeOwned>(&self, family: &str, bytes: &[u8]) -> Result<T, Fault> {
         self.decoded(family, codec::decode(bytes))
     }
 
-    pub(super) fn decoded<T>(&self, family: &str, result: Result<T, DecodeError>) -> Result<T, StoreFault> {
-        result.map_err(|error| self.fault(family, &disk_errors::decode_error_with_advice(&error)))
+    pub(super) fn decoded<T>(&self, family: &str, result: Result<T, DecodeError>) -> Result<T, Fault> {
+        result.map_err(|error| self.fault(family, Fault::from(&error)))
     }
 
-    pub(super) fn failed(&self, family: &str, error: &rocksdb::Error) -> StoreFault {
-        self.fault(family, &with_advice(error))
+    pub(super) fn failed(&self, family: &str, error: &rocksdb::Error) -> Fault {
+        self.fault(family, Fault::from(error))
     }
 
-    fn fault(&self, operation: &str, error: &str) -> StoreFault {
-        let text = format!("cannot use the state database {} ({operation}): {error}", self.path.display());
+    fn fault(&self, operation: &str, fault: Fault) -> Fault {
+        let fault = fault.during(format_args!("cannot use the state database {} ({operation})", self.path.display()));
         // Only the reader of a damaged order, outcome or row fails. If that is apply, it stops the replica itself.
-        if [ORDERS, OUTCOMES, ROWS].contains(&operation) && disk_errors::is_untrusted(error) {
-            self.old_damage.get_or_init(|| text.clone());
+        if [ORDERS, OUTCOMES, ROWS].contains(&operation) && fault.is_untrusted() {
+            self.old_damage.get_or_init(|| fault.clone());
         } else {
-            record(&self.faults, &text);
+            record(&self.faults, fault.clone());
         }
-        StoreFault(text)
+        fault
     }
 
-    pub fn position(&self) -> Result<Position, StoreFault> {
+    pub fn position(&self) -> Result<Position, Fault> {
         Ok(self.read(META, POSITION_KEY)?.unwrap_or_default())
     }
 
     /// Durably sets the position and the last basket id, for a state with which a new cluster starts.
-    pub fn bootstrap_at(&self, position: &Position, last_basket: u64) -> Result<(), StoreFault> {
+    pub fn bootstrap_at(&self, position: &Position, last_basket: u64) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
         batch.put_cf(self.family(META), LAST_BASKET_KEY, codec::encode(&last_basket));
         batch.put_cf(self.family(META), POSITION_KEY, codec::encode(position));
@@ -229,16 +222,16 @@ impl StateDb {
         self.db().flush_cf(self.family(META)).map_err(|error| self.failed("flush", &error))
     }
 
-    fn write(&self, batch: WriteBatch) -> Result<(), StoreFault> {
+    fn write(&self, batch: WriteBatch) -> Result<(), Fault> {
         self.db().write_without_wal(batch).map_err(|error| self.failed("write", &error))
     }
 
-    pub fn totals(&self) -> Result<Totals, StoreFault> {
+    pub fn totals(&self) -> Result<Totals, Fault> {
         Ok(self.read(META, TOTALS_KEY)?.unwrap_or_default())
     }
 
     /// Computes the totals from all orders.
-    pub fn compute_totals(&self) -> Result<Totals, StoreFault> {
+    pub fn compute_totals(&self) -> Result<Totals, Fault> {
         let mut totals = Totals::default();
         for record in self.order_records(0) {
             totals.orders += 1;
@@ -248,40 +241,37 @@ impl StateDb {
     }
 
     /// Loads the part of the state that is kept in memory.
-    pub fn load(&self) -> Result<AppliedState, StoreFault> {
+    pub fn load(&self) -> Result<AppliedState, Fault> {
         let (_, stocks) = self.inventory()?;
         let stocks = stocks.into_iter().map(|record| (record.stock.name, record)).collect();
-        let version = match self.read(META, VERSION_KEY)? {
-            Some(version) => version,
-            None if self.read::<()>(META, v1::LAST_VERSION_KEY)?.is_some() => v1::LAST_VERSION,
-            None => 0,
-        };
+        let version = self.read(META, VERSION_KEY)?.unwrap_or(0);
         // A snapshot, a backup or a downgrade can bring a newer state without any record that this program rejects. As
         // the leader, it would then write entries of a version whose rules it does not know.
         if version > NEWEST {
             let advice = format!("it has cluster version {version}, but this program supports {NEWEST}; upgrade it");
-            return Err(self.fault(META, &advice));
+            return Err(self.fault(META, Fault::new(FaultKind::Incompatible, advice)));
         }
-        let holds = self.rows(&[rows::HOLD], IteratorMode::Start).map(|row| Ok(row?.1)).collect::<Result<_, _>>()?;
+        let holds =
+            self.rows(&[rows::HOLD], IteratorMode::Start).map(|row| Ok(row?.1)).collect::<Result<_, Fault>>()?;
         let last_basket = self.read(META, LAST_BASKET_KEY)?.unwrap_or(0);
         Ok(AppliedState { stocks, totals: self.totals()?, holds, last_basket, version })
     }
 
     /// All stocks, sorted by name, with their log position.
-    pub fn inventory(&self) -> Result<(Position, Vec<StockRecord>), StoreFault> {
+    pub fn inventory(&self) -> Result<(Position, Vec<StockRecord>), Fault> {
         let snapshot = self.db().snapshot();
         let position = snapshot.get_pinned_cf(self.family(META), POSITION_KEY);
         let position = position.map_err(|error| self.failed(META, &error))?;
         let position = position.map(|bytes| self.decode(META, &bytes)).transpose()?.unwrap_or_default();
         let stocks = snapshot.iterator_cf(self.family(STOCKS), IteratorMode::Start).map(|row| {
             let (_, record) = row.map_err(|error| self.failed(STOCKS, &error))?;
-            self.decoded(STOCKS, StockRecord::from_record(&record))
+            self.decode(STOCKS, &record)
         });
         Ok((position, stocks.collect::<Result<_, _>>()?))
     }
 
     /// Atomically writes the changes and the position after them.
-    pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &Position) -> Result<(), StoreFault> {
+    pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &Position) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
         put_rows(changes, state, position, |family, key, record| match record {
             Some(record) => batch.put_cf(self.family(family), key, record),
@@ -295,7 +285,7 @@ impl StateDb {
         &self,
         prefix: &[u8],
         start: IteratorMode<'_>,
-    ) -> impl Iterator<Item = Result<(Box<[u8]>, T), StoreFault>> + use<'_, T> {
+    ) -> impl Iterator<Item = Result<(Box<[u8]>, T), Fault>> + use<'_, T> {
         // Without bounds, RocksDB would step over all deleted rows next to the range.
         let mut options = ReadOptions::default();
         options.set_iterate_range(rocksdb::PrefixRange(prefix));
@@ -306,44 +296,35 @@ impl StateDb {
     }
 
     /// Atomically adds rows to [`ROWS`].
-    pub(super) fn write_rows(&self, rows: &[Row]) -> Result<(), StoreFault> {
-        let (mut batch, family) = (WriteBatch::default(), self.family(ROWS));
+    pub(super) fn write_rows(&self, rows: &[Row]) -> Result<(), Fault> {
+        let mut batch = WriteBatch::default();
+        let family = self.family(ROWS);
         rows.iter().for_each(|(key, record)| batch.put_cf(family, key, record));
         self.write(batch)
     }
 
     /// Size of the database's files, without data that is still in memory.
-    pub fn file_bytes(&self) -> Result<u64, StoreFault> {
+    pub fn file_bytes(&self) -> Result<u64, Fault> {
         FAMILIES.into_iter().try_fold(0, |sum, family| {
             let bytes = self.db().property_int_value_cf(self.family(family), LIVE_SST_FILES_SIZE);
             Ok(sum + bytes.map_err(|error| self.failed(family, &error))?.unwrap_or(0))
         })
     }
 
-    pub fn outcome(&self, key: &IdempotencyKey) -> Result<Option<StoredOutcome>, StoreFault> {
+    pub fn outcome(&self, key: &IdempotencyKey) -> Result<Option<StoredOutcome>, Fault> {
         self.read(OUTCOMES, key.as_str().as_bytes())
     }
 
-    /// The outcome that a retry with this key would get. Looks for the same spellings as apply, in the same order.
-    pub fn outcome_of_any_spelling(&self, key: &IdempotencyKey) -> Result<Option<StoredOutcome>, StoreFault> {
-        match (self.outcome(key)?, key.normalized()) {
-            (None, Some(normalized)) => self.outcome(&normalized),
-            (outcome, _) => Ok(outcome),
-        }
-    }
-
-    pub fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
-        let record = self.db().get_pinned_cf(self.family(ORDERS), number.to_be_bytes());
-        let record = record.map_err(|error| self.failed(ORDERS, &error))?;
-        record.map(|record| self.decoded(ORDERS, Order::from_record(&record))).transpose()
+    pub fn order(&self, number: u64) -> Result<Option<Order>, Fault> {
+        self.read(ORDERS, &number.to_be_bytes())
     }
 
     /// At most `limit` orders after a number.
-    pub fn orders_after(&self, after: u64, limit: usize) -> Result<Vec<Order>, StoreFault> {
-        self.order_records(after).take(limit).map(|record| self.decoded(ORDERS, Order::from_record(&record?))).collect()
+    pub fn orders_after(&self, after: u64, limit: usize) -> Result<Vec<Order>, Fault> {
+        self.order_records(after).take(limit).map(|record| self.decode(ORDERS, &record?)).collect()
     }
 
-    fn order_records(&self, after: u64) -> impl Iterator<Item = Result<Box<[u8]>, StoreFault>> {
+    fn order_records(&self, after: u64) -> impl Iterator<Item = Result<Box<[u8]>, Fault>> {
         let first = after.saturating_add(1).to_be_bytes();
         // The index reads every order once. That must not push the filters, which trades need, out of the cache.
         let mut options = ReadOptions::default();
@@ -354,7 +335,7 @@ impl StateDb {
     }
 
     /// The digest over the orders 1 to `number`, or `None` if there are not that many.
-    pub fn digest_at(&self, number: u64) -> Result<Option<Digest>, StoreFault> {
+    pub fn digest_at(&self, number: u64) -> Result<Option<Digest>, Fault> {
         let stored = number - number % DIGEST_EVERY_ORDERS;
         let start: Option<Digest> =
             if stored == 0 { Some(Digest::default()) } else { self.read(META, &digest_key(stored))? };
@@ -372,7 +353,10 @@ impl StateDb {
     pub fn checkpoint(&self, path: &Path) -> Result<()> {
         let linked = Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(path));
         let created = match linked {
-            Err(error) if disk_errors::has_no_links(&error) => {
+            // File systems report missing support for links in several ways, and RocksDB copies only after some of them.
+            Err(error)
+                if error.as_ref().contains("while link file") && Fault::from(&error).kind != FaultKind::Damaged =>
+            {
                 static WARNED: Once = Once::new();
                 WARNED.call_once(|| {
                     let folder = self.path.display();
@@ -385,7 +369,9 @@ impl StateDb {
             }
             other => other,
         };
-        created.map_err(|error| anyhow!("cannot create the checkpoint {}: {}", path.display(), with_advice(&error)))
+        Ok(created.map_err(|error| {
+            Fault::from(&error).during(format_args!("cannot create the checkpoint {}", path.display()))
+        })?)
     }
 
     /// Copies the database row by row, because its files cannot be copied while it is in use.
@@ -410,7 +396,7 @@ impl StateDb {
 
     /// Reads about 1 MiB of a column family, from the key `from` on, which verifies the checksums of those blocks. Returns
     /// the key at which to continue; `None` at the end.
-    pub fn scrub(&self, family: &str, from: &[u8]) -> Result<Option<Vec<u8>>, StoreFault> {
+    pub fn scrub(&self, family: &str, from: &[u8]) -> Result<Option<Vec<u8>>, Fault> {
         let mut options = ReadOptions::default();
         options.fill_cache(false);
         let mut rows = self.db().raw_iterator_cf_opt(self.family(family), options);
@@ -428,7 +414,7 @@ impl StateDb {
     }
 
     /// Every stored key and value, except the index. Replicas with the same state have the same rows.
-    pub fn dump(&self) -> Result<Vec<Row>, StoreFault> {
+    pub fn dump(&self) -> Result<Vec<Row>, Fault> {
         let mut rows = Vec::new();
         for family in FAMILIES {
             for row in self.db().iterator_cf(self.family(family), IteratorMode::Start) {
@@ -446,7 +432,7 @@ impl Store for StateDb {
     fn outcomes<'k>(
         &self,
         keys: impl Iterator<Item = &'k IdempotencyKey>,
-    ) -> Result<Vec<Option<StoredOutcome>>, StoreFault> {
+    ) -> Result<Vec<Option<StoredOutcome>>, Fault> {
         // RocksDB needs sorted keys, and would take longer to sort them.
         let mut sorted: Vec<(&[u8], usize)> = keys.map(|key| key.as_str().as_bytes()).zip(0..).collect();
         sorted.sort_unstable();
@@ -459,11 +445,11 @@ impl Store for StateDb {
         Ok(outcomes)
     }
 
-    fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
+    fn order(&self, number: u64) -> Result<Option<Order>, Fault> {
         Self::order(self, number)
     }
 
-    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreFault> {
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
         self.read(ROWS, key)
     }
 }
@@ -471,9 +457,11 @@ impl Store for StateDb {
 impl Drop for StateDb {
     fn drop(&mut self) {
         self.db = None;
-        if self.retired.load(std::sync::atomic::Ordering::Acquire)
-            && let Err(error) = std::fs::remove_dir_all(&self.path)
-        {
+        if !self.retired.load(std::sync::atomic::Ordering::Acquire) {
+            return;
+        }
+        let removed = std::fs::remove_dir_all(&self.path);
+        if let Err(error) = removed {
             tracing::warn!(path = %self.path.display(), %error, "cannot delete an outdated copy of the state; the next start deletes it");
         }
     }
@@ -499,16 +487,15 @@ pub fn put_rows(
     for (key, outcome) in &changes.outcomes {
         put(OUTCOMES, key.as_str().as_bytes(), &codec::encode(outcome));
     }
-    for (name, version) in sorted(&changes.stocks) {
-        put(STOCKS, name.as_bytes(), &state.stocks[name].to_record(*version));
+    let mut stocks: Vec<_> = changes.stocks.iter().collect();
+    stocks.sort_unstable();
+    for name in stocks {
+        put(STOCKS, name.as_bytes(), &codec::encode(&state.stocks[name]));
     }
     for (number, digest) in &changes.digests {
         put(META, &digest_key(*number), &codec::encode(digest));
     }
     put(META, VERSION_KEY, &codec::encode(&state.version));
-    if state.version > v1::LAST_VERSION {
-        put(META, v1::LOCKOUT_KEY, &[state.version]);
-    }
     if !changes.orders.is_empty() {
         put(META, TOTALS_KEY, &codec::encode(&state.totals));
     }
@@ -524,8 +511,6 @@ fn open_writable(path: &Path) -> Result<DB, rocksdb::Error> {
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_atomic_flush(true);
-    // Earlier versions had a write-ahead log. A crash may have left an incomplete last record.
-    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     options.set_keep_log_file_num(2);
     options.set_max_background_jobs(2);
     DB::open_cf_descriptors(&options, path, families())

@@ -66,7 +66,8 @@ pub async fn load(bazaar: &Bazaar, clients: u64, market: Market, duration_s: u64
 
 /// A row for each minute shows whether the service becomes slower or larger.
 pub async fn soak(minutes: u64, document: &mut Document) -> Result<()> {
-    let (bazaar, customer) = (Bazaar::start(MARKET_STOCKS).await?, Customer::new(SOAK_MARKET)?);
+    let bazaar = Bazaar::start(MARKET_STOCKS).await?;
+    let customer = Customer::new(SOAK_MARKET)?;
     let step = async |client: &mut Client| match random_range(0..100) {
         0 => basket(client, false).await,
         1 => basket(client, true).await,
@@ -74,7 +75,8 @@ pub async fn soak(minutes: u64, document: &mut Document) -> Result<()> {
     };
     let first = bazaar.status().await?;
     for minute in 1..=minutes {
-        let (groups, limit) = (bazaar.groups().await?, Limit::Seconds(document.timing.duration_s));
+        let groups = bazaar.groups().await?;
+        let limit = Limit::Seconds(document.timing.duration_s);
         let run = repeat(&groups, drive(&bazaar, SOAK_CLIENTS, limit, step)).await?;
         document.add(Point::new(format!("minute-{minute}"), SOAK_CLIENTS, vec![run]).with_memory(&groups)?);
         let free = machine::free_bytes()?;

@@ -104,8 +104,10 @@ async fn compare(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, load: 
         postgres.load(row.clients, timing.warm_up_s).await?;
     }
     run(timing.warm_up_s).await?;
-    let (groups, stages) = (bazaar.groups().await?, bazaar.stages().await?);
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let groups = bazaar.groups().await?;
+    let stages = bazaar.stages().await?;
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..timing.repeats {
         ours.push(repeat(&groups, run(timing.duration_s)).await?);
         if let Some(postgres) = postgres {

@@ -78,7 +78,8 @@ pub async fn expiry(bazaar: &Bazaar, clients: u64, holds: u64, lines: usize, pre
         anyhow::Ok(deadline.elapsed())
     };
     let trades = async {
-        let (mut client, mut slowest) = (Client::connect(bazaar).await?, Duration::ZERO);
+        let mut client = Client::connect(bazaar).await?;
+        let mut slowest = Duration::ZERO;
         while !is_released.get() {
             let sent = Instant::now();
             client.post("/orders", r#"{"name":"S0","type":"buy","quantity":1}"#).await?;
@@ -96,7 +97,8 @@ pub async fn expiry(bazaar: &Bazaar, clients: u64, holds: u64, lines: usize, pre
 }
 
 async fn wait_released(bazaar: &Bazaar) -> Result<()> {
-    let (mut client, start) = (Client::connect(bazaar).await?, Instant::now());
+    let mut client = Client::connect(bazaar).await?;
+    let start = Instant::now();
     while start.elapsed() < RELEASE_MAX {
         // The list of all stocks is the proof, but reading it often would slow the cluster down.
         if client.list("/baskets?limit=1").await?.is_empty()
@@ -127,7 +129,8 @@ pub async fn pages(bazaar: &Bazaar, clients: u64, orders: u64) -> Result<Vec<Fig
         Ok(write!(body, r#"{{"name":"S{SHOP_STOCKS}","type":"buy","quantity":1,"account":"rare"}}"#)?)
     };
     post_all(bazaar, 1, Limit::Requests(PAGE_ORDERS as u64), "/orders", rare).await?;
-    let (mut figures, mut added) = (Vec::new(), 0);
+    let mut figures = Vec::new();
+    let mut added = 0;
     for total in [BATCH_TRADES, orders] {
         add_orders(bazaar, clients, total - added).await?;
         added = total;
@@ -154,7 +157,9 @@ async fn add_orders(bazaar: &Bazaar, clients: u64, orders: u64) -> Result<()> {
     let write_body = |body: &mut String| {
         body.push_str(r#"{"orders":["#);
         for _ in 0..BATCH_TRADES {
-            let (key, account, stock) = (Uuid::new_v4(), Uuid::new_v4(), random_range(0..SHOP_STOCKS));
+            let key = Uuid::new_v4();
+            let account = Uuid::new_v4();
+            let stock = random_range(0..SHOP_STOCKS);
             write!(body, r#"{{"key":"{key}","account":"{account}","name":"S{stock}","type":"buy","quantity":1}},"#)?;
         }
         finish_list(body);

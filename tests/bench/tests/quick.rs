@@ -57,7 +57,8 @@ fn quick_run(option: &str) -> (String, Value) {
     let out = folder.path().join("figures/x.json");
     let arguments = ["--quick", "--alone", option, "--out", out.to_str().unwrap()];
     let ended = Command::new(env!("CARGO_BIN_EXE_measure")).args(arguments).output().unwrap();
-    let (printed, stderr) = (String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    let printed = String::from_utf8_lossy(&ended.stdout);
+    let stderr = String::from_utf8_lossy(&ended.stderr);
     assert!(ended.status.success(), "{printed}\n{stderr}");
     (printed.into_owned(), serde_json::from_slice(&fs::read(&out).unwrap()).unwrap())
 }

@@ -45,7 +45,8 @@ impl Browser {
         let driver = driver.to_str().context("the driver's path is not UTF-8")?;
         let driver = Process::start(driver, ["--port=0"], &folder.join("chromedriver.log"))?;
         let port = wait_until("chromedriver prints its port", || async { port(&driver.output()) }).await?;
-        let (url, profile) = (format!("http://127.0.0.1:{port}"), folder.join("chromium"));
+        let url = format!("http://127.0.0.1:{port}");
+        let profile = folder.join("chromium");
         let mut builder = ClientBuilder::new(HttpConnector::new());
         let page = builder.capabilities(capabilities(&browser, &profile)).connect(&url).await?;
         let id = page.session_id().await?.context("the session has no id")?;
@@ -134,7 +135,8 @@ impl Browser {
 
     async fn command(&self, path: &str, body: Value) -> Result<Value> {
         let answer = self.http.post(format!("{}/{path}", self.session)).json(&body).send().await?;
-        let (status, mut body) = (answer.status(), answer.json::<Value>().await?);
+        let status = answer.status();
+        let mut body = answer.json::<Value>().await?;
         ensure!(status.is_success(), "{path}: {status} {body}");
         Ok(body["value"].take())
     }
@@ -183,7 +185,9 @@ fn capabilities(browser: &Path, profile: &Path) -> Map<String, Value> {
 
 fn decode_base64(text: &str) -> Result<Vec<u8>> {
     const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let (mut bytes, mut held, mut bits) = (Vec::with_capacity(text.len() / 4 * 3), 0_u32, 0);
+    let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
+    let mut held = 0_u32;
+    let mut bits = 0;
     for digit in text.trim_end_matches('=').bytes() {
         let value = DIGITS.iter().position(|known| *known == digit).context("invalid base64")?;
         held = (held << 6) | u32::try_from(value)?;

@@ -32,7 +32,8 @@ pub fn program(name: &str) -> Option<PathBuf> {
 
 /// Waits for SIGINT, SIGTERM or SIGHUP, then returns an error.
 pub async fn interrupted() -> Result<()> {
-    let (mut terminate, mut hang_up) = (signal(SignalKind::terminate())?, signal(SignalKind::hangup())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hang_up = signal(SignalKind::hangup())?;
     tokio::select! {
         interrupted = ctrl_c() => interrupted?,
         _ = terminate.recv() => {}

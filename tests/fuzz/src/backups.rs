@@ -95,7 +95,8 @@ fn write(manifest: &Manifest, contents: &Contents) -> Vec<u8> {
 /// Builds an archive with valid checksums from a manifest, a zero byte, and the content of the files.
 fn with_checksums(bytes: &[u8]) -> Vec<u8> {
     let end = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
-    let (text, content) = (&bytes[..end], bytes.get(end + 1..).unwrap_or_default());
+    let text = &bytes[..end];
+    let content = bytes.get(end + 1..).unwrap_or_default();
     let text = with_file_checksums(text, content).unwrap_or_else(|| text.to_vec());
     let length = u32::try_from(text.len()).expect("an input is small");
     let mut archive = [&MAGIC[..], &1_u32.to_be_bytes(), &length.to_be_bytes(), &text].concat();

@@ -31,7 +31,7 @@ pub(crate) fn catalog_messages(bytes: &[u8]) -> bool {
 
 /// Each message follows one byte for its kind and two bytes for its length.
 fn messages(mut bytes: &[u8]) -> bool {
-    let mut ledger = Ledger::new(1, LeaseConfig::default(), InventoryCopy::default(), MonotonicTime::ZERO);
+    let mut ledger = Ledger::new(LeaseConfig::default(), InventoryCopy::default(), MonotonicTime::ZERO);
     let mut accepted = false;
     while let Some((&[kind, high, low], rest)) = bytes.split_first_chunk::<3>()
         && let Some((record, rest)) = rest.split_at_checked(usize::from(u16::from_be_bytes([high, low])))
@@ -77,7 +77,7 @@ fn inventory(ledger: &mut Ledger, record: &[u8]) -> bool {
 /// No frontend has a lease, so the change is exposed at once.
 fn expose(ledger: &mut Ledger, change: Change) {
     let through = change.through;
-    assert!(ledger.begin(change, NOW).is_empty());
+    assert!(ledger.begin(change).is_empty());
     assert!(matches!(ledger.advance(NOW), Advance::Exposed(_)));
     assert_eq!((ledger.applied(), ledger.exposed()), (through, through));
 }
@@ -94,11 +94,10 @@ pub(crate) fn catalog_message_seeds() -> Vec<Vec<u8>> {
     // No version follows the highest one, which must not crash the catalog.
     for (index, version) in [(7, 2), (10, u64::MAX)] {
         let stocks = vec![Stock { version, ..stock() }];
-        let inventory = codec::encode(&InventorySnapshot { cluster_id: cluster_id(), index, stocks });
+        let inventory = codec::encode(&InventorySnapshot { index, stocks });
         let changes =
             vec![StockChange { previous_version: Some(version), stock: Stock { quantity: 90, version: 5, ..stock() } }];
-        let batch =
-            codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: index, through: index + 2, changes });
+        let batch = codec::encode(&PublishBatch { previous: index, through: index + 2, changes });
         sent.extend([message(1, &inventory), message(0, &batch), message(0, &batch)].concat());
     }
     vec![

@@ -1,16 +1,15 @@
 //! Fuzzes the decoders of the messages between frontend, replicas and catalog.
 
-use std::ops::Bound;
+use std::{marker::PhantomData, ops::Bound, time::Duration};
 
 use bazaar_domain::{
     Operation, Order, Rejection, Stock, StockChange, StockName,
-    api::ServiceAddress,
+    api::{Role, ServiceAddress},
     basket::Basket,
     codec,
     internal::{
-        CatalogToFrontend, CatalogToReplica, FrontendLease, FrontendToCatalog, InvalidatedStocks, InvalidationAck,
-        InvalidationBatch, InventorySnapshot, JoinReply, JoinRequest, LeaseGrant, PublishBatch, PublishReply,
-        ReplicaToCatalog, Submitted, SubscribeReply, SubscribeRequest, UnsubscribeRequest,
+        CatalogToFrontend, CatalogToReplica, FrontendToCatalog, InvalidatedStocks, InventorySnapshot, PublishBatch,
+        PublishReply, Refusal, ReplicaToCatalog, ReplyTo, StatusReport, Submitted, ToReplica,
     },
     inventory::AccountPosition,
     order::{Decision, Outcome, StoredOutcome},
@@ -23,36 +22,22 @@ use bazaar_domain::{
 use super::{listing, order, outcome, round_trip, samples, selected, stock, trade, with_selector};
 
 /// Message types.
-const KINDS: usize = 16;
+const KINDS: usize = 11;
 
 /// The first byte selects the message type, the others are the message.
 pub(crate) fn inner_messages(bytes: &[u8]) -> bool {
     let Some((kind, body)) = selected(bytes, KINDS) else { return false };
     match kind {
-        0 => round_trip::<Vec<Operation>>(body).is_some(),
+        0 | 3 => round_trip::<ToReplica>(body).is_some(),
         1 => query_output(body),
-        2 => round_trip::<Submitted>(body).is_some(),
-        3 => round_trip::<Vec<Query>>(body).is_some(),
-        4 => round_trip::<Vec<QueryResult>>(body).is_some(),
-        5 => round_trip::<PublishBatch>(body).is_some(),
-        6 => round_trip::<InventorySnapshot>(body).is_some(),
-        7 => round_trip::<PublishReply>(body).is_some(),
-        8 => link_message(body),
-        9 => round_trip::<LeaseGrant>(body).is_some(),
-        10 => round_trip::<JoinRequest>(body).is_some() | round_trip::<JoinReply>(body).is_some(),
-        11 => round_trip::<SubscribeRequest>(body).is_some(),
-        12 => round_trip::<SubscribeReply>(body).is_some(),
-        13 => round_trip::<UnsubscribeRequest>(body).is_some(),
-        14 => round_trip::<InvalidationBatch>(body).is_some(),
-        _ => round_trip::<InvalidationAck>(body).is_some(),
+        2 => round_trip::<Result<Submitted, Refusal>>(body).is_some(),
+        4 => round_trip::<Result<Vec<QueryResult>, Refusal>>(body).is_some(),
+        5 | 6 => round_trip::<ReplicaToCatalog>(body).is_some(),
+        7 => round_trip::<CatalogToReplica>(body).is_some(),
+        8 => round_trip::<StatusReport>(body).is_some(),
+        9 => round_trip::<CatalogToFrontend>(body).is_some(),
+        _ => round_trip::<FrontendToCatalog>(body).is_some(),
     }
-}
-
-fn link_message(body: &[u8]) -> bool {
-    round_trip::<CatalogToReplica>(body).is_some()
-        | round_trip::<ReplicaToCatalog>(body).is_some()
-        | round_trip::<FrontendToCatalog>(body).is_some()
-        | round_trip::<CatalogToFrontend>(body).is_some()
 }
 
 /// A [`QueryResult`] only carries bytes. The frontend decodes them as one of these types.
@@ -69,7 +54,6 @@ fn query_output(body: &[u8]) -> bool {
 
 /// One message of each type.
 pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
-    let cluster_id = || "bazaar-0123456789abcdef".to_owned();
     let address = || "127.0.0.1:8082".to_owned();
     let decisions = vec![
         Decision::Fresh(Outcome::Accepted { number: 1, stock_version: 2 }),
@@ -77,7 +61,7 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
         Decision::KeyReused,
         Decision::Basket(Box::new(samples::basket())),
         Decision::Fresh(samples::rejected_basket()),
-        Decision::Ordered { number: 1, stock_version: 2, price: stock().price, time: None },
+        Decision::Ordered { number: 1, stock_version: 2, price: stock().price, time: order().time },
     ];
     let reads = vec![
         Query::Order(OrderByNumber(1)),
@@ -105,35 +89,30 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
     let changes = vec![StockChange { previous_version: Some(1), stock: stock() }];
     let stocks: Vec<Stock> = vec![stock(), samples::stock_with_rules()];
     let voters = vec![ServiceAddress { id: 1, service: address() }];
-    let frontend = 0x0123_4567_89ab_cdef_u128;
     let names = InvalidatedStocks::Named(vec![stock().name]);
-    let lease = FrontendLease::Granted(std::time::Duration::from_secs(1));
+    let operations = (1..4).map(trade).map(Operation::from).chain(listed).chain(samples::shop_operations()).collect();
+    let batch = PublishBatch { previous: 7, through: 9, changes };
+    let reply = PublishReply { applied: 9, exposed: 8, needs_inventory: false };
     let messages = [
-        codec::encode(
-            &(1..4).map(trade).map(Operation::from).chain(listed).chain(samples::shop_operations()).collect::<Vec<_>>(),
-        ),
+        codec::encode(&ToReplica::Submit(operations, ReplyTo(1, PhantomData))),
         codec::encode(&Page { items: vec![order(), samples::order_with_account()], more: true, log_index: 7 }),
-        codec::encode(&Submitted { log_index: 7, decisions }),
-        codec::encode(&reads),
-        codec::encode(&results),
-        codec::encode(&PublishBatch { cluster_id: cluster_id(), previous: 7, through: 9, changes }),
-        codec::encode(&InventorySnapshot { cluster_id: cluster_id(), index: 9, stocks }),
-        codec::encode(&PublishReply { incarnation: 5, applied: 9, exposed: 8, needs_inventory: false }),
-        codec::encode(&CatalogToReplica::Renew { asked_at: std::time::Duration::from_secs(5) }),
-        codec::encode(&LeaseGrant {
-            cluster_id: cluster_id(),
-            leader: 1,
+        codec::encode(&Ok::<_, Refusal>(Submitted { log_index: 7, decisions })),
+        codec::encode(&ToReplica::Read(reads, ReplyTo(2, PhantomData))),
+        codec::encode(&Ok::<_, Refusal>(results)),
+        codec::encode(&ReplicaToCatalog::Batch { batch, commit_time: Duration::from_millis(2) }),
+        codec::encode(&ReplicaToCatalog::Inventory(InventorySnapshot { index: 9, stocks })),
+        codec::encode(&CatalogToReplica::Published { reply, waited_for_frontends: Duration::ZERO }),
+        codec::encode(&StatusReport {
+            role: Role::Leader,
+            leader: Some(1),
             term: 3,
-            duration_micros: 1_000_000,
-            floor: 7,
+            ready: true,
+            quorum_ack_age_ms: Some(7),
+            cluster_version: 1,
             voters,
         }),
-        codec::encode(&JoinRequest { cluster_id: cluster_id() }),
-        codec::encode(&SubscribeRequest { frontend, session: 2 }),
-        codec::encode(&SubscribeReply { incarnation: 5, session: 2, lease }),
-        codec::encode(&UnsubscribeRequest { frontend, session: 2 }),
-        codec::encode(&InvalidationBatch { incarnation: 5, session: 2, batch: 1, index: 9, stocks: names }),
-        codec::encode(&InvalidationAck { frontend, incarnation: 5, session: 2, batch: 1 }),
+        codec::encode(&CatalogToFrontend::Invalidate(names)),
+        codec::encode(&FrontendToCatalog::Acknowledge { prefetch: vec![stock().name] }),
     ];
     messages.iter().zip(0..).map(|(body, kind)| with_selector(kind, body)).collect()
 }

@@ -36,12 +36,24 @@ pub(crate) fn listing(change: ListingChange) -> Listing {
 
 pub(crate) fn changes() -> [ListingChange; 7] {
     [
-        ListingChange::List { price: price(), quantity: 100, max_quantity: None },
-        ListingChange::List { price: price(), quantity: 100, max_quantity: Some(200) },
+        ListingChange::list(price(), 100),
+        ListingChange::List {
+            price: price(),
+            quantity: 100,
+            max_quantity: Some(200),
+            sellers: Default::default(),
+            max_per_account: None,
+        },
         ListingChange::Reprice { price: price() },
         ListingChange::Restock { quantity: 50 },
         ListingChange::Remove,
-        ListingChange::list(price(), 100, None, Sellers::Owners, Some(2)),
+        ListingChange::List {
+            price: price(),
+            quantity: 100,
+            max_quantity: None,
+            sellers: Sellers::Owners,
+            max_per_account: Some(2),
+        },
         ListingChange::Update(Update {
             quantity: Some(QuantityChange::Lower(5)),
             max_per_account: Some(None),
@@ -56,7 +68,8 @@ pub(crate) fn account() -> AccountId {
 }
 
 pub(crate) fn shop_operations() -> Vec<Operation> {
-    let (lines, actor) = (vec![trade(2).line(); 2], Actor::Bound(account()));
+    let lines = vec![trade(2).line(); 2];
+    let actor = Actor::Bound(account());
     vec![
         Operation::Trade(Trade { account: Some(account()), ..trade(1) }),
         Operation::Basket(NewBasket {
@@ -73,16 +86,17 @@ pub(crate) fn shop_operations() -> Vec<Operation> {
 
 pub(crate) fn basket() -> Basket {
     let Order { key, name, side, quantity, price, time: expires, reference, .. } = order();
-    let (lines, time) = (vec![PricedLine { name, side, quantity, price }], Timestamp::from_millis(1));
-    let (state, account) = (BasketState::Confirmed, Some(account()));
-    Basket { id: 1, key, state, lines, account, reference, time, expires, first_order: Some(1) }
+    let lines = vec![PricedLine { name, side, quantity, price }];
+    let time = Timestamp::from_millis(1);
+    let state = BasketState::Confirmed;
+    let account = Some(account());
+    Basket { id: 1, key, state, lines, account, reference, time, expires: Some(expires), first_order: Some(1) }
 }
 
 pub(crate) fn rejected_basket() -> Outcome {
     Outcome::BasketRejected(RejectedLines(vec![(1, Rejection::AccountLimit { available: 2 })]))
 }
 
-/// It needs the layout of cluster version 5, like [`order_with_account`].
 pub(crate) fn stock_with_rules() -> Stock {
     Stock { held: 2, sellers: Sellers::Owners, max_per_account: Some(2), ..stock() }
 }
@@ -108,7 +122,8 @@ pub(crate) fn stock() -> Stock {
 
 pub(crate) fn order() -> Order {
     let Trade { key, name, side, quantity, .. } = trade(1);
-    let (time, reference) = (Some(Timestamp::from_millis(1_700_000_000_123)), Reference::new("cart 17").ok());
+    let time = Timestamp::from_millis(1_700_000_000_123);
+    let reference = Reference::new("cart 17").ok();
     Order {
         number: 1,
         key,
@@ -151,7 +166,7 @@ pub(crate) fn members() -> Membership<RaftId, Member> {
 pub(crate) fn entries() -> Vec<Entry> {
     let of_raft = [EntryPayload::Membership(members()), EntryPayload::Blank];
     let of_clients = commands().into_iter().map(|command| {
-        EntryPayload::Normal(LogCommand::encode(&Command { time: Some(Timestamp::from_millis(1)), ..command }))
+        EntryPayload::Normal(LogCommand::encode(&Command { time: Timestamp::from_millis(1), ..command }))
     });
     let payloads = of_raft.into_iter().chain(of_clients);
     payloads.zip(0..).map(|(payload, index)| Entry { log_id: log_id(2, index), payload }).collect()

@@ -6,10 +6,9 @@ use bazaar_domain::{
     Order, Stock,
     basket::Basket,
     codec,
+    digest::Digest,
     inventory::{AccountPosition, StockRecord},
     order::StoredOutcome,
-    records::{Record, digest::Digest, v1},
-    version,
 };
 use bazaar_order_raft::{
     raft::{
@@ -40,13 +39,13 @@ pub(crate) fn stored_records(bytes: &[u8]) -> bool {
         3 => meta::<LogId>(record),
         4 => meta::<LogOwner>(record),
         5 => index_of(record).is_some_and(|index| log_key(index) == record),
-        6 => versioned::<Order>(record),
+        6 => round_trip::<Order>(record).is_some(),
         7 => round_trip::<StoredOutcome>(record).is_some() | row(record),
-        8 => versioned::<StockRecord>(record),
+        8 => round_trip::<StockRecord>(record).is_some(),
         9 => round_trip::<Position>(record).is_some(),
         10 => round_trip::<Totals>(record).is_some(),
         11 => round_trip::<Digest>(record).is_some(),
-        _ => versioned::<Stock>(record),
+        _ => round_trip::<Stock>(record).is_some(),
     }
 }
 
@@ -57,15 +56,6 @@ fn row(record: &[u8]) -> bool {
         | round_trip::<Hold>(record).is_some()
         | round_trip::<AccountPosition>(record).is_some()
         | round_trip::<Vec<u64>>(record).is_some()
-}
-
-/// A record of any layout keeps its value in that layout and in the newest one.
-fn versioned<T: Record + PartialEq + std::fmt::Debug>(record: &[u8]) -> bool {
-    let Ok(value) = T::from_record(record) else { return false };
-    for version in [record[0], version::NEWEST] {
-        assert_eq!(T::from_record(&value.to_record(version)).expect("what was encoded can be decoded"), value);
-    }
-    true
 }
 
 fn path() -> &'static Path {
@@ -114,32 +104,22 @@ pub(crate) fn stored_record_seeds() -> Vec<Vec<u8>> {
         codec::encode(&log_id(2, 3)),
         codec::encode(&owner),
         log_key(256).to_vec(),
-        order().to_record(version::NEWEST),
+        codec::encode(&order()),
         codec::encode(&outcome()),
-        StockRecord { stock: stock(), listed: 100 }.to_record(version::NEWEST),
+        codec::encode(&StockRecord { stock: stock(), listed: 100 }),
         codec::encode(&position),
         codec::encode(&totals),
         codec::encode(&totals.digest),
-        stock().to_record(version::NEWEST),
-    ];
-    let old = v1::LAST_VERSION;
-    let old_layouts = [
-        with_selector(6, &order().to_record(old)),
-        with_selector(8, &StockRecord { stock: stock(), listed: 100 }.to_record(old)),
-        with_selector(12, &stock().to_record(old)),
+        codec::encode(&stock()),
     ];
     let Basket { id, time, account, .. } = samples::basket();
     let of_shop = [
-        with_selector(6, &samples::order_with_account().to_record(version::NEWEST)),
+        with_selector(6, &codec::encode(&samples::order_with_account())),
         with_selector(7, &codec::encode(&StoredOutcome { outcome: samples::rejected_basket(), ..outcome() })),
         with_selector(7, &codec::encode(&samples::basket())),
         with_selector(7, &codec::encode(&Hold { id, made: time, expires: time, account })),
         with_selector(7, &codec::encode(&AccountPosition { quantity: -3, held: 2 })),
-        with_selector(12, &samples::stock_with_rules().to_record(version::NEWEST)),
+        with_selector(12, &codec::encode(&samples::stock_with_rules())),
     ];
-    entries
-        .chain(old_layouts)
-        .chain(of_shop)
-        .chain(others.iter().zip(1..).map(|(record, kind)| with_selector(kind, record)))
-        .collect()
+    entries.chain(of_shop).chain(others.iter().zip(1..).map(|(record, kind)| with_selector(kind, record))).collect()
 }

@@ -32,13 +32,15 @@ impl Chain {
     }
 
     pub(crate) fn remove(&mut self, number: usize) {
-        let (previous, next) = (self.previous[number], self.next[number]);
+        let previous = self.previous[number];
+        let next = self.next[number];
         (self.next[previous], self.previous[next]) = (next, previous);
     }
 
     /// Restores the number that was removed last.
     pub(crate) fn restore(&mut self, number: usize) {
-        let (previous, next) = (self.previous[number], self.next[number]);
+        let previous = self.previous[number];
+        let next = self.next[number];
         (self.next[previous], self.previous[next]) = (number, number);
     }
 }

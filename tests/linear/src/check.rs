@@ -94,7 +94,9 @@ impl<S: Specification> History<'_, S> {
     /// Finds the shortest violation by bisection: a prefix may be explainable, but no extension of a violation is. If a
     /// prefix reaches the entry limit, the search continues with longer ones.
     fn shortest_violation(&self, bounds: &Bounds) -> Violation<S::State> {
-        let (mut below, mut violating, mut explained) = (0, self.timeline.returns(), 0);
+        let mut below = 0;
+        let mut violating = self.timeline.returns();
+        let mut explained = 0;
         let mut explanation = Explanation { order: Vec::new(), state: self.start.clone() };
         while below + 1 < violating {
             let middle = below.midpoint(violating);

@@ -51,7 +51,8 @@ pub struct Recorded {
 
 impl Recorded {
     fn new(op: Op, stock: &str, client: &str, call_us: u64) -> Self {
-        let (stock, client) = (stock.into(), client.into());
+        let stock = stock.into();
+        let client = client.into();
         Self { op, stock, client, call_us, return_us: None, quantity: None, key: None, answer: None }
     }
 

@@ -188,7 +188,8 @@ impl<'a, S: Specification> Search<'a, S> {
     }
 
     fn window(&self) -> Window {
-        let (mut answered, mut ceiling) = (0, u64::MAX);
+        let mut answered = 0;
+        let mut ceiling = u64::MAX;
         let mut number = self.chain.next(Chain::END);
         while let Some(operation) = self.prefix.called(number) {
             answered += 1;

@@ -195,7 +195,8 @@ impl Shop {
     fn execute(&mut self, input: &Input) -> Option<Response> {
         Some(match &input.request {
             Request::List { stock, quantity, rules } => {
-                let (units, positions) = (Units { quantity: *quantity, held: 0 }, BTreeMap::new());
+                let units = Units { quantity: *quantity, held: 0 };
+                let positions = BTreeMap::new();
                 self.stocks.insert(stock.clone(), Stock { units, version: 1, rules: *rules, positions });
                 Response::Done
             }
@@ -210,7 +211,9 @@ impl Shop {
                 // are placed already, and baskets that only they name can be forgotten.
                 self.baskets.retain(|_, basket| basket.needed_until_us >= input.call_us);
                 let status = if *hold { Status::Held } else { Status::Confirmed };
-                let (account, lines, needed_until_us) = (account.clone(), lines.clone(), input.needed_until_us);
+                let account = account.clone();
+                let lines = lines.clone();
+                let needed_until_us = input.needed_until_us;
                 self.baskets.insert(key.clone(), Basket { account, lines, status, needed_until_us });
                 if failing.is_empty() { Response::Basket(status) } else { Response::Rejected(failing) }
             }

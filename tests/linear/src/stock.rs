@@ -109,7 +109,8 @@ impl State {
             return Some((*first, after));
         }
         if let Some(quantity) = quantity {
-            (after.quantity, after.version) = (quantity, self.version.checked_add(1)?);
+            after.quantity = quantity;
+            after.version = self.version.checked_add(1)?;
         }
         let outcome = Outcome { accepted: quantity.is_some(), quantity: after.quantity, version: after.version };
         if let Some(key) = key {

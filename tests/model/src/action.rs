@@ -3,7 +3,6 @@
 use crate::{
     bounds::Bounds,
     log::FIRST_INDEX,
-    network::Message,
     state::{Owner, State},
 };
 
@@ -19,7 +18,14 @@ pub enum Action {
     /// A replica learns what is committed, and applies it.
     Apply(usize),
     /// A replica wins an election. The previous leader does not notice.
-    Elect(usize),
+    Elect { replica: usize, voter: usize },
+    /// A heartbeat reaches a follower, and its reply the leader. A delay of either could only shorten the leader's leases,
+    /// or lengthen its wait.
+    Heartbeat { leader: usize, follower: usize, lease_ticks: u64 },
+    /// A replica crashes, and comes back as a follower.
+    RestartReplica(usize),
+    /// A grant that was late reaches the catalog.
+    ReceiveGrant(usize),
     /// The catalog requests a lease from a replica, which grants it.
     Grant(usize),
     /// The catalog receives the changes of the log indexes `(previous, through]`.
@@ -33,23 +39,20 @@ pub enum Action {
         /// Log index of an older copy on its disk; `None` for the newest copy.
         copy: Option<u64>,
     },
-    /// A frontend requests a lease.
-    RequestLease(usize),
-    /// A message arrives.
-    Deliver {
-        /// Index in the network's list.
-        position: usize,
-        /// Whether the message will be delivered again.
-        duplicate: bool,
-    },
-    /// A client looks up a stock at a frontend that must ask the catalog.
-    Lookup { frontend: usize, stock: usize },
-    /// The catalog answers a fetch.
-    AnswerFetch { frontend: usize, flight: usize },
-    /// The response to a fetch reaches the frontend.
-    ReceiveFetch { frontend: usize, flight: usize },
-    /// A lookup that waited for another lookup's fetch continues.
-    ResumeLookup { frontend: usize, waiter: usize },
+    /// The catalog sends the values that frontends want to prefetch.
+    Prefetch,
+    /// The catalog grants a frontend a lease.
+    Renew(usize),
+    /// The catalog answers a frontend's fetch.
+    Fetch { frontend: usize, stock: usize },
+    /// The next message reaches a frontend.
+    Receive(usize),
+    /// The next acknowledgement of a frontend reaches the catalog.
+    Acknowledge(usize),
+    /// The catalog closes a frontend's link.
+    Close(usize),
+    /// A frontend notices that its link has closed, and opens another one.
+    Reconnect(usize),
 }
 
 impl Action {
@@ -60,7 +63,6 @@ impl Action {
         add_raft(state, bounds, &mut actions);
         add_changes(state, bounds, &mut actions);
         add_messages(state, bounds, &mut actions);
-        add_lookups(state, bounds, &mut actions);
         actions
     }
 }
@@ -84,11 +86,23 @@ fn add_raft(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
         actions.push(Action::Commit);
     }
     for (replica, known) in state.replicas.iter().enumerate() {
+        let others = || (0..state.replicas.len()).filter(move |other| *other != replica);
         if known.believes_it_leads() {
             actions.extend([Action::Apply(replica), Action::Grant(replica)]);
         }
         if replica != state.elected_replica && state.spent.elections < bounds.elections {
-            actions.push(Action::Elect(replica));
+            // The followers of the first leader are alike, so only the first of them stands in the first election.
+            let is_alike = state.spent.elections == 0 && replica > 1;
+            let voters = others().filter(|_| !is_alike).take(if bounds.has_promises { usize::MAX } else { 1 });
+            actions.extend(voters.map(|voter| Action::Elect { replica, voter }));
+        }
+        if bounds.has_promises && known.release.term() == Some(known.raft_term) {
+            // Less than the TTL, so that a promise can end before the full wait of a new leader does.
+            let lease_ticks = bounds.ttl_ticks - 1;
+            actions.extend(others().map(|follower| Action::Heartbeat { leader: replica, follower, lease_ticks }));
+        }
+        if state.spent.replica_crashes < bounds.replica_crashes {
+            actions.push(Action::RestartReplica(replica));
         }
     }
 }
@@ -100,9 +114,12 @@ fn add_changes(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
             actions.extend((FIRST_INDEX..state.catalog.disk.applied).map(|copy| Action::Restart { copy: Some(copy) }));
         }
     }
-    if state.catalog.ledger.pending().is_some() {
+    if state.catalog.ledger.has_pending_change() {
         actions.push(Action::Expose);
         return;
+    }
+    if bounds.has_prefetches {
+        actions.push(Action::Prefetch);
     }
     let applied = state.catalog.ledger.applied();
     let newest = state.replicas.iter().map(|replica| replica.applied).max().unwrap_or(0);
@@ -116,30 +133,21 @@ fn add_changes(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
 }
 
 fn add_messages(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
-    let may_repeat = state.spent.repeats < bounds.repeats;
-    for (position, message) in state.network.messages().iter().enumerate() {
-        actions.push(Action::Deliver { position, duplicate: false });
-        // The other kinds are responses, which arrive only once.
-        let can_repeat = matches!(message, Message::Request { .. } | Message::Invalidation { .. } | Message::Ack(_));
-        if may_repeat && can_repeat {
-            actions.push(Action::Deliver { position, duplicate: true });
-        }
-    }
-}
-
-fn add_lookups(state: &State, bounds: &Bounds, actions: &mut Vec<Action>) {
+    actions.extend((0..state.catalog.late_grants.len()).map(Action::ReceiveGrant));
     for (frontend, known) in state.frontends.iter().enumerate() {
-        if state.network.requests(frontend) < bounds.requests {
-            actions.push(Action::RequestLease(frontend));
+        actions.extend([Action::Receive(frontend), Action::Acknowledge(frontend)]);
+        if known.link.id.is_none() {
+            actions.push(Action::Reconnect(frontend));
+            continue;
         }
-        actions.extend((0..bounds.stocks).map(|stock| Action::Lookup { frontend, stock }));
-        for (flight, fetch) in known.flights.iter().enumerate() {
-            actions.push(match fetch.answer {
-                None => Action::AnswerFetch { frontend, flight },
-                Some(_) => Action::ReceiveFetch { frontend, flight },
-            });
+        if state.spent.closed_links < bounds.closed_links {
+            actions.push(Action::Close(frontend));
         }
-        let idle = known.waiters.iter().enumerate().filter(|(_, waiter)| !waiter.is_waiting);
-        actions.extend(idle.map(|(waiter, _)| Action::ResumeLookup { frontend, waiter }));
+        if known.link.renewals() < bounds.in_flight {
+            actions.push(Action::Renew(frontend));
+        }
+        if known.link.fetches() < bounds.in_flight {
+            actions.extend((0..bounds.stocks).map(|stock| Action::Fetch { frontend, stock }));
+        }
     }
 }

@@ -24,12 +24,10 @@ pub struct Bounds {
     pub frontends: usize,
     /// Capacity of each cache.
     pub cache_size: usize,
-    /// Maximum number of lease requests and responses in flight per frontend.
-    pub requests: usize,
-    /// Number of messages that are delivered twice.
-    pub repeats: u32,
-    /// Whether invalidations and acks stay in flight when no process waits for them any more.
-    pub has_stale_messages: bool,
+    /// Most leases, and most fetched values, in flight to one frontend.
+    pub in_flight: usize,
+    /// Number of links that close while both ends run.
+    pub closed_links: u32,
     /// Whether the catalog also receives inventory snapshots.
     pub has_snapshots: bool,
     /// Whether batches also start before or after the catalog's log position.
@@ -38,18 +36,19 @@ pub struct Bounds {
     pub has_wrong_copy: bool,
     /// Whether grants reach the catalog late.
     pub has_late_grants: bool,
-    /// Whether fetches reach the catalog late.
-    pub has_slow_fetches: bool,
-    /// Whether lookups share the fetches of others.
-    pub has_joins: bool,
-    /// Whether frontends prefetch invalidated stocks. The catalog may respond at any time, also before the exposure.
+    /// Whether frontends prefetch invalidated stocks.
     pub has_prefetches: bool,
+    /// Whether three replicas exchange heartbeats and promises. Otherwise a leader always has a fresh quorum until its
+    /// successor is elected, and that successor waits for a whole lease.
+    pub has_promises: bool,
+    /// Number of replicas that crash and forget their promises.
+    pub replica_crashes: u32,
     /// Number of ticks that one process's clock misses.
     pub missed_ticks: u32,
 }
 
 impl Bounds {
-    /// One leader, one trade and one frontend; messages may only be late or lost.
+    /// One leader, one trade and one frontend; messages may only be late.
     pub fn smallest() -> Self {
         Self {
             ttl_ticks: 2,
@@ -63,15 +62,14 @@ impl Bounds {
             has_older_copies: false,
             frontends: 1,
             cache_size: 1,
-            requests: 1,
-            repeats: 0,
-            has_stale_messages: false,
+            in_flight: 1,
+            closed_links: 0,
             has_snapshots: false,
             has_misplaced_batches: false,
             has_wrong_copy: false,
             has_late_grants: false,
-            has_slow_fetches: false,
-            has_joins: false,
+            has_promises: false,
+            replica_crashes: 0,
             has_prefetches: false,
             missed_ticks: 0,
         }

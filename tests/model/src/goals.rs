@@ -38,7 +38,7 @@ goals! {
     Hit,
     /// a lookup hit the cache, with a value that a trade had changed
     HitNewValue,
-    /// a cache rejected a fill
+    /// the catalog forbade caching a stock that was about to change
     FillRefused,
     /// a cache stored a prefetched value
     Prefetched,
@@ -46,14 +46,16 @@ goals! {
     Evicted,
     /// an ack was accepted
     AckCounted,
-    /// an ack was ignored
+    /// an ack came when the catalog already waited for the next one
     AckIgnored,
     /// a batch stopped waiting for an ack, because the lease had ended
     FreedByLeaseEnd,
-    /// a lease lapsed and its frontend got a new one
+    /// a lease lapsed, and the cache kept its values for the next one
     LeasedAgain,
-    /// a lookup shared the fetch of another one
-    Shared,
+    /// a frontend opened a new link
+    Reconnected,
+    /// the promises of a quorum shortened the wait of a new leader
+    WaitShortened,
     /// an inventory snapshot was exposed
     InventoryExposed,
     /// the catalog found that its copy was wrong, and asked for the inventory

@@ -1,32 +1,33 @@
 //! An exhaustive search for stale lookups: it tries every order of events within the bounds of a scenario.
 //! `docs/leases.md` describes the rules, `docs/reliability.md` the results.
 //!
-//! The model uses the real [`Release`](bazaar_order_raft::catalog_sync::lease::Release) of the leader,
+//! The model uses the real [`Release`](bazaar_order_raft::catalog_sync::lease::Release) and
+//! [`Promises`](bazaar_order_raft::network::Promises) of the replicas,
 //! [`Ledger`](bazaar_catalog::ledger::Ledger) of the catalog, and [`Cache`](bazaar_frontend::lookup::cache::Cache) of the
 //! frontend. It reimplements the code around them that does I/O. If you change one side, change the other:
 //!
 //! | service | model |
 //! |---|---|
-//! | `Gate::released`, `Gate::grant` | `replica.rs` |
+//! | `Gate::released`, `Node::grant`, `network/{append, server}.rs`, `node/monitor.rs` | `replica.rs` |
 //! | `Node::read`, answers of the proposer | `properties.rs` |
 //! | `catalog/src/{catalog/, lease.rs}`, `frontend/src/lookup/{mod, link}.rs` | `step.rs` |
 //!
-//! The publisher (R14) and the delay budgets (R15) only withhold leases. The model leaves them out, because it tries
+//! The publisher and the delay budgets only withhold leases (R10). The model leaves them out, because it tries
 //! every run both with and without each grant.
 //!
 //! After each event, the model gives every response that is possible at that moment and compares it with all earlier
 //! ones. A model in which nothing happens would pass, so each scenario lists goals that the search must reach
 //! (`goals.rs`).
 //!
-//! In a trace, numbered lines are events and the lines below them are their effects. L1 and L2 are replicas, A and B
+//! In a trace, numbered lines are events and the lines below them are their effects. L1 to L3 are replicas, A and B
 //! frontends, S and U stocks; a tick is a millisecond. The violation appears after the last event, but an earlier event
 //! may have caused it.
 
 pub mod action;
 pub mod bounds;
 pub mod goals;
+pub mod link;
 pub mod log;
-pub mod network;
 pub mod part;
 pub mod properties;
 pub mod replica;

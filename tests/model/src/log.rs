@@ -6,7 +6,6 @@ use bazaar_domain::{
     internal::{InventorySnapshot, PublishBatch},
 };
 
-pub const CLUSTER: &str = "model";
 /// At the start, everything up to this index is applied and exposed.
 pub const FIRST_INDEX: u64 = 1;
 
@@ -69,24 +68,25 @@ impl Log {
                 stock: self.stock(stock, index),
             }),
         });
-        PublishBatch { cluster_id: CLUSTER.into(), previous, through, changes: StockChange::merge(changes) }
+        PublishBatch { previous, through, changes: StockChange::merge(changes) }
     }
 
     /// The leader's inventory at an index.
     pub fn snapshot(&self, stocks: usize, index: u64) -> InventorySnapshot {
         let stocks = (0..stocks).map(|stock| self.stock(stock, index)).collect();
-        InventorySnapshot { cluster_id: CLUSTER.into(), index, stocks }
+        InventorySnapshot { index, stocks }
     }
 
     /// The copy of a catalog that applied everything up to an index.
     pub fn copy(&self, stocks: usize, index: u64) -> InventoryCopy {
         let stocks = (0..stocks).map(|stock| (name(stock), self.stock(stock, index))).collect();
-        InventoryCopy { cluster_id: Some(CLUSTER.into()), applied: index, stocks }
+        InventoryCopy { applied: index, stocks }
     }
 
     /// A stock after an index. Only its version matters to the model.
     fn stock(&self, stock: usize, index: u64) -> Stock {
-        let (price, version) = (Cents::new(100).expect("a small price"), self.version(stock, index));
+        let price = Cents::new(100).expect("a small price");
+        let version = self.version(stock, index);
         Stock {
             name: name(stock),
             price,

@@ -54,12 +54,12 @@ struct Args {
     /// Number of ticks that one clock misses.
     #[arg(long, value_name = "COUNT")]
     missed_ticks: Option<u32>,
-    /// Number of messages that are delivered twice.
+    /// Number of links that close while both ends run.
     #[arg(long, value_name = "COUNT")]
-    repeats: Option<u32>,
-    /// Maximum number of lease requests in flight per frontend.
+    closed_links: Option<u32>,
+    /// Most leases, and most fetched values, in flight to one frontend.
     #[arg(long, value_name = "COUNT")]
-    requests: Option<usize>,
+    in_flight: Option<usize>,
     /// Which state to expand next.
     #[arg(long, value_enum, default_value_t = Expand::Nearest)]
     expand: Expand,
@@ -105,7 +105,7 @@ fn bounds(args: &Args, scenario: &Scenario) -> Bounds {
     let set = |value: &mut u32, given: Option<u32>| *value = given.unwrap_or(*value);
     set(&mut bounds.elections, args.elections);
     set(&mut bounds.crashes, args.crashes);
-    set(&mut bounds.repeats, args.repeats);
+    set(&mut bounds.closed_links, args.closed_links);
     set(&mut bounds.missed_ticks, args.missed_ticks);
     set(&mut bounds.margin_percent, args.margin);
     bounds.ticks = args.ticks.unwrap_or(bounds.ticks);
@@ -113,7 +113,7 @@ fn bounds(args: &Args, scenario: &Scenario) -> Bounds {
     bounds.stocks = args.stocks.unwrap_or(bounds.stocks).clamp(1, 2);
     bounds.replicas = args.leaders.unwrap_or(bounds.replicas).max(1);
     bounds.frontends = args.frontends.unwrap_or(bounds.frontends).min(3);
-    bounds.requests = args.requests.unwrap_or(bounds.requests);
+    bounds.in_flight = args.in_flight.unwrap_or(bounds.in_flight);
     bounds.trades = args.trades.map_or(bounds.trades, |trades| vec![0; trades]);
     bounds
 }

@@ -3,7 +3,7 @@
 //! The model gives every possible answer at once, and remembers it. This makes the requirements on all later answers as
 //! strict as any client could make them. It loses no case, because a response does not change a process.
 
-use std::fmt;
+use std::{any::Any, fmt};
 
 use bazaar_catalog::ledger::Serving;
 use bazaar_domain::MonotonicTime;
@@ -33,8 +33,18 @@ pub enum Violation {
     ExposureWentBack { from: u64, to: u64 },
     /// The catalog took its correct copy for a wrong one.
     FalseAlarm,
-    /// A change has waited for a frontend for longer than one lease (R14).
+    /// A change has waited for a frontend for longer than one lease (R8).
     LongPause,
+    /// An assertion of the services has failed, with this message.
+    Assertion(String),
+}
+
+impl Violation {
+    pub(crate) fn of_panic(payload: &dyn Any) -> Self {
+        let formatted = payload.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or_default();
+        Self::Assertion(message.lines().next().unwrap_or_default().to_owned())
+    }
 }
 
 impl fmt::Display for Violation {
@@ -52,6 +62,7 @@ impl fmt::Display for Violation {
                 write!(f, "the catalog's exposed index decreases from {from} to {to}")
             }
             Self::LongPause => f.write_str("a change waits for a frontend for longer than one lease"),
+            Self::Assertion(message) => f.write_str(message),
             Self::FalseAlarm => f.write_str("the catalog asks for the inventory although its copy is correct"),
         }
     }
@@ -113,8 +124,9 @@ pub fn observe(state: &mut State, before: &State, record: &mut Record) {
 }
 
 fn check_exposure(state: &mut State, before: &State, record: &mut Record) {
-    let (from, to) = (state.catalog.exposed, state.catalog.ledger.exposed());
-    if state.catalog.ledger.incarnation() == before.catalog.ledger.incarnation() && to < from {
+    let from = state.catalog.exposed;
+    let to = state.catalog.ledger.exposed();
+    if state.spent.crashes == before.spent.crashes && to < from {
         record.fail(Violation::ExposureWentBack { from, to });
     }
     if to != from {
@@ -191,7 +203,7 @@ fn answer_at_catalog(state: &mut State, record: &mut Record) {
         return;
     }
     record.goals.add(Goal::Served);
-    if catalog.ledger.incarnation() > 1 {
+    if state.spent.crashes > 0 {
         record.goals.add(Goal::ServedAfterCrash);
     }
     for stock in 0..state.stocks() {
@@ -223,12 +235,4 @@ fn show_stock(state: &mut State, by: &str, stock: usize, version: u64, record: &
         *shown = version;
         record.note(|| format!("{by} answers a lookup of {} with version {version}", stock_name(stock)));
     }
-}
-
-/// Checks the response to a lookup that waited or fetched. The version must be at least `must_see`.
-pub fn end_lookup(state: &mut State, by: &str, stock: usize, must_see: u64, version: u64, record: &mut Record) {
-    if version < must_see {
-        record.fail(Violation::StaleLookup { by: by.to_owned(), stock, version, shown: must_see });
-    }
-    state.shown.versions[stock] = state.shown.versions[stock].max(version);
 }

@@ -1,17 +1,18 @@
-//! An order replica that may lead: the real [`Release`] and [`ReplicaStatus`] over an abstract Raft.
+//! An order replica that may lead: the real [`Release`], [`Promises`] and [`ReplicaStatus`] over an abstract Raft.
 
 use std::{
     sync::LazyLock,
     time::{Duration, Instant},
 };
 
-use bazaar_domain::{MonotonicTime, api::Role, config::LeaseConfig};
+use bazaar_domain::{MonotonicTime, api::Role, config::LeaseConfig, internal::LeaseGrant};
 use bazaar_order_raft::{
-    catalog_sync::lease::{Granted, Release, read_may_be_answered},
+    catalog_sync::lease::{Release, read_may_be_answered},
+    network::Promises,
     raft::status::ReplicaStatus,
 };
 
-use crate::log::FIRST_INDEX;
+use crate::{bounds::Bounds, log::FIRST_INDEX, state::START_MILLIS};
 
 /// Converts [`MonotonicTime`] to the `Instant`s of [`ReplicaStatus`].
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -37,6 +38,11 @@ pub struct Replica {
     pub deposed: Option<Deposed>,
     /// A quorum confirmed its leadership to a read, which may still be waiting for its release.
     pub has_confirmed_reads: bool,
+    /// Its Raft rejects earlier terms. The rest of the replica may still believe that it leads in one of them.
+    pub raft_term: u64,
+    pub promises: Promises,
+    /// Until when a follower, and so a quorum of three, backs the leases of its term.
+    pub backed_until: MonotonicTime,
 }
 
 impl Replica {
@@ -49,13 +55,53 @@ impl Replica {
 
     /// A replica that never led, and has applied nothing recently.
     pub fn following(leases: LeaseConfig) -> Self {
-        let release = Release::new(leases);
-        Self { release, applied: FIRST_INDEX, own_first: FIRST_INDEX, deposed: None, has_confirmed_reads: false }
+        let mut replica = Self {
+            release: Release::new(leases),
+            applied: FIRST_INDEX,
+            own_first: FIRST_INDEX,
+            deposed: None,
+            has_confirmed_reads: false,
+            raft_term: 1,
+            promises: Promises::new(leases, MonotonicTime::ZERO),
+            backed_until: MonotonicTime::ZERO,
+        };
+        replica.promises.forget_past(MonotonicTime::from_millis(START_MILLIS));
+        replica
+    }
+
+    /// It keeps its term, which is on disk.
+    pub fn restart(&mut self, leases: LeaseConfig, now: MonotonicTime) {
+        *self = Self { raft_term: self.raft_term, promises: Promises::new(leases, now), ..Self::following(leases) };
+    }
+
+    /// Like the peer server. Returns the remaining time of earlier leases, or `None` if Raft rejects the heartbeat.
+    pub fn heartbeat(&mut self, term: u64, lease: Duration, now: MonotonicTime) -> Option<Duration> {
+        self.promises.give(term, lease, now);
+        self.raft_term = self.raft_term.max(term);
+        (self.raft_term == term).then(|| self.promises.remaining_before(term, now))
+    }
+
+    /// Like `Follower::append` and `shorten_wait`. Returns whether the wait is shorter now.
+    pub fn acknowledged(&mut self, lease: Duration, earlier_leases: Duration, now: MonotonicTime) -> bool {
+        self.backed_until = self.backed_until.max(now.plus(lease));
+        let remaining = earlier_leases.max(self.promises.remaining_before(self.raft_term, now));
+        self.release.earlier_leases_end(self.raft_term, now.plus(remaining))
+    }
+
+    /// Removes what has no effect after `now`.
+    pub fn forget_past(&mut self, now: MonotonicTime) {
+        self.release.forget_past(now);
+        self.promises.forget_past(now);
+        if self.backed_until <= now {
+            self.backed_until = MonotonicTime::ZERO;
+        }
     }
 
     /// It wins the election of a term; its first entry is `own_first`.
     pub fn elected(&mut self, term: u64, own_first: u64, now: MonotonicTime) {
         self.release.lead(term, now);
+        self.raft_term = term;
+        self.backed_until = MonotonicTime::ZERO;
         self.own_first = own_first;
         self.deposed = None;
         self.has_confirmed_reads = false;
@@ -91,9 +137,16 @@ impl Replica {
         self.deposed.map_or(now, |deposed| deposed.at)
     }
 
-    /// Like `Gate::grant`.
-    pub fn grant(&mut self, now: MonotonicTime) -> Option<Granted> {
-        self.release.grant(self.quorum_ack(now), self.applied, now)
+    /// Like `Node::grant`.
+    pub fn grant(&mut self, bounds: &Bounds, now: MonotonicTime) -> Option<LeaseGrant> {
+        if !bounds.has_promises {
+            return self.release.grant(self.quorum_ack(now).plus(bounds.leases().ttl()), self.applied, now);
+        }
+        let is_newest_leader = self.promises.give_own(self.release.term()?, self.backed_until.since(now), now);
+        if !is_newest_leader {
+            return None;
+        }
+        self.release.grant(self.backed_until, self.applied, now)
     }
 
     /// Like `Gate::released`.

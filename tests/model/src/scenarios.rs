@@ -31,7 +31,7 @@ pub fn all() -> Vec<Scenario> {
     vec![
         Scenario {
             name: "one-leader",
-            about: "one leader, one trade, one frontend; messages are late or lost",
+            about: "one leader, one trade, one frontend; messages are late",
             bounds: Bounds { ticks: 4, ..base() },
             goals: CACHED,
         },
@@ -51,8 +51,8 @@ pub fn all() -> Vec<Scenario> {
         },
         Scenario {
             name: "late-messages",
-            about: "two trades; invalidations and acks arrive late, and one arrives twice",
-            bounds: Bounds { ticks: 2, trades: vec![0, 0], repeats: 1, has_stale_messages: true, ..base() },
+            about: "two trades; invalidations and acks arrive late",
+            bounds: Bounds { ticks: 2, trades: vec![0, 0], in_flight: 2, ..base() },
             goals: &[Goal::AckCounted, Goal::AckIgnored, Goal::HitNewValue],
         },
         Scenario {
@@ -94,10 +94,10 @@ pub fn all() -> Vec<Scenario> {
             goals: &[Goal::Hit, Goal::HitNewValue, Goal::AckCounted],
         },
         Scenario {
-            name: "sessions",
-            about: "a frontend has two lease requests in flight, and one arrives twice",
-            bounds: Bounds { requests: 2, repeats: 1, ticks: 3, ..base() },
-            goals: CACHED,
+            name: "closed-links",
+            about: "the link of a frontend closes, and the frontend notices late",
+            bounds: Bounds { closed_links: 1, ticks: 3, ..base() },
+            goals: &[Goal::Reconnected, Goal::FreedByLeaseEnd, Goal::HitNewValue],
         },
         Scenario {
             name: "eviction",
@@ -118,10 +118,24 @@ pub fn all() -> Vec<Scenario> {
             goals: &[Goal::InventoryExposed, Goal::InventoryRequested, Goal::HitNewValue],
         },
         Scenario {
-            name: "shared-fetches",
-            about: "fetches reach the catalog late, and lookups share them",
-            bounds: Bounds { has_slow_fetches: true, has_joins: true, ticks: 3, ..base() },
-            goals: &[Goal::Shared, Goal::HitNewValue],
+            name: "promises",
+            about: "three replicas; a new leader waits only as long as a quorum has promised, and one replica crashes",
+            bounds: Bounds {
+                has_promises: true,
+                replicas: 3,
+                elections: 1,
+                replica_crashes: 1,
+                frontends: 0,
+                ticks: 2,
+                ..base()
+            },
+            goals: &[Goal::WaitShortened, Goal::AnsweredBySecondLeader, Goal::DeposedGranted],
+        },
+        Scenario {
+            name: "promises-of-two-terms",
+            about: "three replicas and two elections, each with a shortened wait",
+            bounds: Bounds { has_promises: true, replicas: 3, elections: 2, frontends: 0, ticks: 1, ..base() },
+            goals: &[Goal::WaitShortened, Goal::AnsweredBySecondLeader, Goal::DeposedGranted],
         },
         Scenario {
             name: "prefetches",

@@ -3,23 +3,22 @@
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
     rc::Rc,
-    sync::Arc,
 };
 
 use bazaar_catalog::ledger::{InventoryCopy, Ledger};
-use bazaar_domain::MonotonicTime;
-use bazaar_frontend::lookup::cache::{Cache, Sharing, StockResponse, Ticket};
+use bazaar_domain::{MonotonicTime, internal::LeaseGrant};
+use bazaar_frontend::lookup::cache::Cache;
 
 use crate::{
     bounds::Bounds,
+    link::Link,
     log::{FIRST_INDEX, Log},
-    network::Network,
     part::Part,
     replica::Replica,
 };
 
 /// Late enough that the start of the processes no longer matters.
-const START_MILLIS: u64 = 100;
+pub const START_MILLIS: u64 = 100;
 /// Maximum number of stocks in a search.
 pub const STOCKS_MAX: usize = 2;
 
@@ -37,56 +36,31 @@ pub struct CatalogProcess {
     pub disk: Rc<InventoryCopy>,
     /// The highest index exposed in this incarnation.
     pub exposed: u64,
+    /// When the pending change began.
+    pub pending_since: Option<MonotonicTime>,
+    /// The grants on their way here, each with the time of its request. They may come from different leaders, and so in
+    /// any order.
+    pub late_grants: Vec<(MonotonicTime, LeaseGrant)>,
+}
+
+impl CatalogProcess {
+    pub fn new(ledger: Ledger, disk: Rc<InventoryCopy>) -> Self {
+        Self { exposed: ledger.exposed(), ledger, disk, pending_since: None, late_grants: Vec::new() }
+    }
 }
 
 impl Hash for CatalogProcess {
     fn hash<H: Hasher>(&self, state: &mut H) {
         // `applied` determines the content of the disk.
-        (self.disk.applied, self.exposed).hash(state);
+        (self.disk.applied, self.exposed, self.pending_since, &self.late_grants).hash(state);
         self.ledger.hash(state);
     }
-}
-
-/// A frontend's fetch in flight.
-#[derive(Debug, Clone)]
-pub struct InFlightFetch {
-    pub stock: usize,
-    /// The cache's state when the fetch was sent.
-    pub ticket: Ticket,
-    /// No lookup waits for a prefetch.
-    pub is_prefetch: bool,
-    /// The lowest version that the lookup may return.
-    pub must_see: u64,
-    /// The catalog's response, and whether it may be cached.
-    pub answer: Option<(Arc<StockResponse>, bool)>,
-}
-
-impl Hash for InFlightFetch {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        (self.stock, self.ticket, self.is_prefetch, self.must_see).hash(state);
-        let seen = |answer: &StockResponse| (answer.log_index, answer.stock.version);
-        self.answer.as_ref().map(|(answer, cacheable)| (seen(answer), cacheable)).hash(state);
-    }
-}
-
-/// A lookup that found another lookup's fetch in flight.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Waiter {
-    pub stock: usize,
-    /// The lowest version that it may return.
-    pub must_see: u64,
-    /// Whether it may share another lookup's response.
-    pub sharing: Sharing,
-    /// Whether it still waits for the fetch in flight.
-    pub is_waiting: bool,
 }
 
 #[derive(Debug, Clone, Hash)]
 pub struct Frontend {
     pub cache: Cache,
-    /// At most one per stock, and any number of prefetches.
-    pub flights: Vec<InFlightFetch>,
-    pub waiters: Vec<Waiter>,
+    pub link: Link,
 }
 
 /// What clients have seen. No later answer may be older.
@@ -104,8 +78,8 @@ pub struct Spent {
     pub ticks: u64,
     pub elections: u32,
     pub crashes: u32,
-    /// Messages delivered twice.
-    pub repeats: u32,
+    pub replica_crashes: u32,
+    pub closed_links: u32,
     pub missed_ticks: u32,
 }
 
@@ -119,7 +93,6 @@ pub struct State {
     pub replicas: Vec<Part<Replica>>,
     pub catalog: Part<CatalogProcess>,
     pub frontends: Vec<Part<Frontend>>,
-    pub network: Part<Network>,
     pub shown: Shown,
     pub spent: Spent,
     /// The slow clock, and the number of ticks it has missed.
@@ -137,9 +110,11 @@ impl State {
         // Nobody can notice a wrong copy before the first trade, so clients may see it until then.
         let first_version = if bounds.has_wrong_copy { 0 } else { 1 };
         disk.stocks.values_mut().for_each(|stock| stock.version = first_version);
-        let mut ledger = Ledger::new(1, leases, disk.clone(), MonotonicTime::ZERO);
+        let mut ledger = Ledger::new(leases, disk.clone(), MonotonicTime::ZERO);
         ledger.forget_past(MonotonicTime::from_millis(START_MILLIS));
-        let frontend = Frontend { cache: Cache::new(bounds.cache_size), flights: Vec::new(), waiters: Vec::new() };
+        let frontend =
+            |_| Part::new(Frontend { cache: Cache::new(bounds.cache_size), link: Link::new(ledger.connect()) });
+        let frontends = (0..bounds.frontends).map(frontend).collect();
         let mut replicas = vec![follower; bounds.replicas];
         replicas[0] = leader;
         Self {
@@ -147,9 +122,8 @@ impl State {
             term: 1,
             elected_replica: 0,
             replicas,
-            catalog: Part::new(CatalogProcess { ledger, disk: Rc::new(disk), exposed: FIRST_INDEX }),
-            frontends: vec![Part::new(frontend); bounds.frontends],
-            network: Part::new(Network::default()),
+            catalog: Part::new(CatalogProcess::new(ledger, Rc::new(disk))),
+            frontends,
             shown: Shown { versions: [first_version; STOCKS_MAX], order_index: 0 },
             spent: Spent::default(),
             slow: None,
@@ -178,15 +152,11 @@ impl State {
         self.frontends[frontend].change()
     }
 
-    pub fn network(&mut self) -> &mut Network {
-        self.network.change()
-    }
-
     /// Identifies the state. States with the same behavior have the same fingerprint.
     pub fn fingerprint(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         (&self.log, self.term, self.elected_replica, &self.replicas, &self.catalog).hash(&mut hasher);
-        (&self.frontends, &self.network, self.shown, self.spent, self.slow).hash(&mut hasher);
+        (&self.frontends, self.shown, self.spent, self.slow).hash(&mut hasher);
         hasher.finish()
     }
 }

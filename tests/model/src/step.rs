@@ -1,34 +1,42 @@
 //! Applies an event, by calling the real decision code as the services do.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
-
-use bazaar_catalog::ledger::{Advance, BatchVerdict, Change, InventoryCopy, Ledger, Serving, StockUpdate};
-use bazaar_domain::{
-    api::StockView,
-    internal::{FrontendLease, InvalidationAck, SubscribeReply, SubscribeRequest},
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    rc::Rc,
+    sync::Arc,
+    time::Duration,
 };
-use bazaar_frontend::lookup::cache::{Lookup, Sharing, StockResponse};
+
+use bazaar_catalog::ledger::{Advance, BatchVerdict, CacheId, Change, InventoryCopy, Ledger, Serving, StockUpdate};
+use bazaar_domain::{
+    MonotonicTime,
+    internal::{CatalogToFrontend, Fetch, LeaseGrant, Reading},
+};
+use bazaar_frontend::lookup::cache::StockResponse;
 
 use crate::{
     action::Action,
     bounds::Bounds,
     goals::Goal,
-    log::{CLUSTER, Content, name},
-    network::Message,
+    link::Link,
+    log::{Content, name},
     part::Part,
-    properties::{Record, Violation, end_lookup, observe},
+    properties::{Record, Violation, observe},
     replica::Deposed,
-    state::{CatalogProcess, InFlightFetch, Owner, State, Waiter},
-    trace::frontend_name,
+    state::{CatalogProcess, Owner, State},
 };
 
 impl State {
     /// Returns the state after an event, with all answers given, or `None` if the event changes nothing.
     pub fn after(&self, action: Action, bounds: &Bounds, record: &mut Record) -> Option<Self> {
         let mut next = self.clone();
-        next.act(action, bounds, record)?;
-        if !bounds.has_stale_messages {
-            next.drop_stale();
+        // The services assert their invariants. A failed assertion needs a trace as much as a stale lookup does.
+        match catch_unwind(AssertUnwindSafe(|| next.act(action, bounds, record))) {
+            Ok(changed) => changed?,
+            Err(panic) => {
+                record.fail(Violation::of_panic(&*panic));
+                return Some(next);
+            }
         }
         observe(&mut next, self, record);
         Some(next)
@@ -39,43 +47,44 @@ impl State {
             Action::Tick { missed_by } => self.tick(missed_by, bounds, record),
             Action::Commit => self.commit(bounds),
             Action::Apply(replica) => self.apply(replica),
-            Action::Elect(replica) => self.elect(replica),
+            Action::Elect { replica, voter } => self.elect(replica, voter, bounds),
+            Action::Heartbeat { leader, follower, lease_ticks } => {
+                self.heartbeat(leader, follower, Duration::from_millis(lease_ticks), record)
+            }
+            Action::RestartReplica(replica) => self.restart_replica(replica, bounds),
+            Action::ReceiveGrant(position) => {
+                let (asked_at, grant) = self.catalog().late_grants.remove(position);
+                self.receive_grant(asked_at, grant)
+            }
             Action::Grant(replica) => self.grant(replica, bounds, record),
             Action::Publish { previous, through } => self.publish(previous, through, bounds, record),
             Action::Inventory { index } => self.take_inventory(index, bounds),
             Action::Expose => self.expose(record),
             Action::Restart { copy } => self.restart(copy, bounds),
-            Action::RequestLease(frontend) => self.request_lease(frontend, bounds),
-            Action::Deliver { position, duplicate } => self.deliver(position, duplicate, bounds, record),
-            Action::Lookup { frontend, stock } => self.start_lookup(frontend, stock, bounds),
-            Action::AnswerFetch { frontend, flight } => self.answer_fetch(frontend, flight),
-            Action::ReceiveFetch { frontend, flight } => self.receive_fetch(frontend, flight, bounds, record),
-            Action::ResumeLookup { frontend, waiter } => self.resume_lookup(frontend, waiter, record),
+            Action::Prefetch => self.prefetch(),
+            Action::Renew(frontend) => self.renew(frontend, record),
+            Action::Fetch { frontend, stock } => self.fetch(frontend, stock, record),
+            Action::Receive(frontend) => self.receive(frontend, bounds, record),
+            Action::Acknowledge(frontend) => self.acknowledge(frontend, record),
+            Action::Close(frontend) => self.close(frontend),
+            Action::Reconnect(frontend) => self.reconnect(frontend, record),
         }
-    }
-
-    fn drop_stale(&mut self) {
-        if self.network.messages().is_empty() {
-            return;
-        }
-        let (incarnation, pending) = (self.catalog.ledger.incarnation(), self.catalog.ledger.pending());
-        self.network().drop_stale(incarnation, pending.as_ref());
     }
 
     fn tick(&mut self, missed_by: Option<Owner>, bounds: &Bounds, record: &mut Record) -> Option<()> {
+        let waited_for_ack = self.waits_for_ack();
         self.spent.ticks += 1;
         if let Some(owner) = missed_by {
             self.spent.missed_ticks += 1;
             let missed = self.slow.map_or(0, |(_, missed)| missed);
             self.slow = Some((owner, missed + 1));
         }
-        let waited_for_ack = self.waits_for_ack();
-        self.forget_past(bounds);
+        self.forget_past();
         if waited_for_ack && !self.waits_for_ack() {
             record.goals.add(Goal::FreedByLeaseEnd);
         }
         let leases = bounds.leases();
-        let waited = self.catalog.ledger.pending_since().map(|since| self.now(Owner::Catalog).since(since));
+        let waited = self.catalog.pending_since.map(|since| self.now(Owner::Catalog).since(since));
         if self.waits_for_ack() && waited >= Some(leases.granted(leases.ttl())) {
             record.fail(Violation::LongPause);
         }
@@ -84,20 +93,24 @@ impl State {
 
     /// Whether a batch waits for an ack.
     fn waits_for_ack(&self) -> bool {
-        self.catalog.ledger.pending().is_some_and(|(_, waiting)| !waiting.is_empty())
+        !self.catalog.ledger.awaited(self.now(Owner::Catalog)).is_empty()
     }
 
     /// Forgets what has expired, so that states that differ only in that become equal.
-    fn forget_past(&mut self, bounds: &Bounds) {
+    fn forget_past(&mut self) {
         for replica in 0..self.replicas.len() {
             let now = self.now(Owner::Replica(replica));
-            self.replica(replica).release.forget_past(now);
+            self.replica(replica).forget_past(now);
         }
         let now = self.now(Owner::Catalog);
         self.catalog().ledger.forget_past(now);
-        let mut network = (*self.network).clone();
-        network.forget_past(bounds.ttl_ticks, |asker| self.now(asker.map_or(Owner::Catalog, Owner::Frontend)));
-        self.network = Part::new(network);
+        self.catalog().late_grants.retain(|(asked_at, grant)| asked_at.plus(grant.duration) > now);
+        for frontend in 0..self.frontends.len() {
+            let now = self.now(Owner::Frontend(frontend));
+            let known = self.frontend(frontend);
+            known.link.forget_past(now);
+            known.cache.leased_until(now);
+        }
     }
 
     fn commit(&mut self, bounds: &Bounds) -> Option<()> {
@@ -118,7 +131,7 @@ impl State {
         Some(())
     }
 
-    fn elect(&mut self, replica: usize) -> Option<()> {
+    fn elect(&mut self, replica: usize, voter: usize, bounds: &Bounds) -> Option<()> {
         self.spent.elections += 1;
         let deposed = Deposed { last_index: self.log.last_index(), at: self.now(Owner::Replica(self.elected_replica)) };
         let before = self.elected_replica;
@@ -126,8 +139,33 @@ impl State {
         self.term += 1;
         self.elected_replica = replica;
         let own_first = self.log.change().append(self.term, Content::Blank);
-        let (term, now) = (self.term, self.now(Owner::Replica(replica)));
+        let term = self.term;
+        let now = self.now(Owner::Replica(replica));
         self.replica(replica).elected(term, own_first, now);
+        if bounds.has_promises {
+            self.replica(voter).raft_term = term;
+        }
+        Some(())
+    }
+
+    fn heartbeat(&mut self, leader: usize, follower: usize, lease: Duration, record: &mut Record) -> Option<()> {
+        let term = self.replicas[leader].raft_term;
+        let now = self.now(Owner::Replica(follower));
+        let earlier_leases = self.replica(follower).heartbeat(term, lease, now)?;
+        let now = self.now(Owner::Replica(leader));
+        let is_shortened = self.replica(leader).acknowledged(lease, earlier_leases, now);
+        if is_shortened {
+            record.goals.add(Goal::WaitShortened);
+            record.note(|| format!("the follower reports that earlier leases end in {earlier_leases:?}"));
+        }
+        self.replica(leader).forget_past(now);
+        Some(())
+    }
+
+    fn restart_replica(&mut self, replica: usize, bounds: &Bounds) -> Option<()> {
+        self.spent.replica_crashes += 1;
+        let now = self.now(Owner::Replica(replica));
+        self.replica(replica).restart(bounds.leases(), now);
         Some(())
     }
 
@@ -136,25 +174,35 @@ impl State {
         if !self.replicas[replica].admits(now) {
             return None;
         }
-        let granted = self.replica(replica).grant(now)?;
-        self.replica(replica).release.forget_past(now);
+        let granted = self.replica(replica).grant(bounds, now)?;
+        self.replica(replica).forget_past(now);
         if self.replicas[replica].deposed.is_some() {
             record.goals.add(Goal::DeposedGranted);
         }
         let asked_at = self.now(Owner::Catalog);
         record.note(|| format!("it lasts {:?} and has floor {}", granted.duration, granted.floor));
-        let message = Message::Grant { asked_at, duration: granted.duration, floor: granted.floor };
-        if bounds.has_late_grants {
-            self.network().send(message);
-            return Some(());
+        if !bounds.has_late_grants {
+            return self.receive_grant(asked_at, granted);
         }
-        self.take_message(message, bounds, record)
+        if self.catalog.late_grants.contains(&(asked_at, granted)) {
+            return None;
+        }
+        self.catalog().late_grants.push((asked_at, granted));
+        Some(())
+    }
+
+    fn receive_grant(&mut self, asked_at: MonotonicTime, grant: LeaseGrant) -> Option<()> {
+        let now = self.now(Owner::Catalog);
+        let ledger = &mut self.catalog().ledger;
+        ledger.lease_granted(asked_at, grant, now);
+        ledger.forget_past(now);
+        Some(())
     }
 
     fn publish(&mut self, previous: u64, through: u64, bounds: &Bounds, record: &mut Record) -> Option<()> {
         let ledger = &self.catalog.ledger;
         match ledger.check_batch(&self.log.batch(previous, through)).expect("the batch is well-formed") {
-            BatchVerdict::Apply(change) if change == ledger.empty_change(CLUSTER) => None,
+            BatchVerdict::Apply(change) if change == ledger.empty_change() => None,
             BatchVerdict::Apply(change) => self.begin(change),
             BatchVerdict::NeedsInventory(_) => {
                 if !bounds.has_wrong_copy {
@@ -180,17 +228,24 @@ impl State {
         let now = self.now(Owner::Catalog);
         let catalog = self.catalog();
         store(Rc::make_mut(&mut catalog.disk), &change);
-        let sends = catalog.ledger.begin(change, now);
-        for send in sends {
-            let frontend = usize::try_from(send.frontend).ok()?;
-            self.network().send(Message::Invalidation { frontend, batch: send.batch });
+        catalog.pending_since = Some(now);
+        for (cache, stocks) in catalog.ledger.begin(change) {
+            self.send(cache, CatalogToFrontend::Invalidate(stocks));
         }
         Some(())
+    }
+
+    /// The message is lost if the link has closed.
+    fn send(&mut self, cache: CacheId, message: CatalogToFrontend) {
+        if let Some(frontend) = self.frontends.iter().position(|known| known.link.id == Some(cache)) {
+            self.frontend(frontend).link.to_frontend.push_back(message);
+        }
     }
 
     fn expose(&mut self, record: &mut Record) -> Option<()> {
         let now = self.now(Owner::Catalog);
         let Advance::Exposed(replaced) = self.catalog().ledger.advance(now) else { return None };
+        self.catalog().pending_since = None;
         if replaced.is_some() {
             record.goals.add(Goal::InventoryExposed);
         }
@@ -201,200 +256,111 @@ impl State {
         self.spent.crashes += 1;
         let disk = copy.map(|index| Rc::new(self.log.copy(bounds.stocks, index)));
         let disk = disk.unwrap_or_else(|| Rc::clone(&self.catalog.disk));
-        let incarnation = self.catalog.ledger.incarnation() + 1;
-        let ledger = Ledger::new(incarnation, bounds.leases(), (*disk).clone(), self.now(Owner::Catalog));
-        let exposed = ledger.exposed();
-        self.catalog = Part::new(CatalogProcess { ledger, disk, exposed });
-        self.network().drop_grants();
-        Some(())
-    }
-
-    fn request_lease(&mut self, frontend: usize, bounds: &Bounds) -> Option<()> {
-        let asked_at = self.now(Owner::Frontend(frontend));
-        let cache = &mut self.frontend(frontend).cache;
-        let best = asked_at.plus(Duration::from_millis(bounds.ttl_ticks));
-        // Another request at the same time would not extend the lease.
-        if cache.leased_until(asked_at).is_some_and(|end| end >= best) {
-            return None;
+        let ledger = Ledger::new(bounds.leases(), (*disk).clone(), self.now(Owner::Catalog));
+        self.catalog = Part::new(CatalogProcess::new(ledger, disk));
+        for frontend in 0..self.frontends.len() {
+            self.frontend(frontend).link.close_at_catalog();
         }
-        let session = cache.session(asked_at);
-        self.network().send(Message::Request { frontend, session, asked_at });
         Some(())
     }
 
-    fn deliver(&mut self, position: usize, duplicate: bool, bounds: &Bounds, record: &mut Record) -> Option<()> {
-        self.spent.repeats += u32::from(duplicate);
-        let message = self.network().take(position, duplicate);
-        self.take_message(message, bounds, record)
+    fn prefetch(&mut self) -> Option<()> {
+        for (cache, stocks) in self.catalog().ledger.take_prefetches() {
+            self.send(cache, CatalogToFrontend::Prefetched(stocks));
+        }
+        Some(())
     }
 
-    fn take_message(&mut self, message: Message, bounds: &Bounds, record: &mut Record) -> Option<()> {
-        match message {
-            Message::Grant { asked_at, duration, floor } => {
-                let now = self.now(Owner::Catalog);
-                let ledger = &mut self.catalog().ledger;
-                ledger.lease_granted(CLUSTER, asked_at, duration, floor, now);
-                ledger.forget_past(now);
+    fn renew(&mut self, frontend: usize, record: &mut Record) -> Option<()> {
+        let cache = self.frontends[frontend].link.id?;
+        let asked_at = self.now(Owner::Frontend(frontend)).since_origin();
+        let now = self.now(Owner::Catalog);
+        let duration = self.catalog().ledger.renew(cache, now)?;
+        record.note(|| format!("it lasts {duration:?}"));
+        self.send(cache, CatalogToFrontend::Renewed { asked_at, lease: Some(duration), serving: Serving::Yes });
+        Some(())
+    }
+
+    /// What the fetch returns to its client is checked anyway, like every answer of the catalog.
+    fn fetch(&mut self, frontend: usize, stock: usize, record: &mut Record) -> Option<()> {
+        let cache = self.frontends[frontend].link.id?;
+        let now = self.now(Owner::Catalog);
+        let reading = self.catalog().ledger.fetch(cache, Fetch { name: name(stock), for_cache: true }, now);
+        if !reading.cacheable {
+            record.goals.add(Goal::FillRefused);
+            return Some(());
+        }
+        // The cache looks only at the value, so states that differ in the rest are the same.
+        self.send(cache, CatalogToFrontend::Fetched(vec![Reading { index: 0, serving: Serving::Yes, ..reading }]));
+        Some(())
+    }
+
+    fn receive(&mut self, frontend: usize, bounds: &Bounds, record: &mut Record) -> Option<()> {
+        let now = self.now(Owner::Frontend(frontend));
+        let known = self.frontend(frontend);
+        match known.link.to_frontend.pop_front()? {
+            CatalogToFrontend::Renewed { asked_at, lease, .. } => {
+                if known.cache.counts().lapses > 0 && known.cache.names().next().is_some() {
+                    record.goals.add(Goal::LeasedAgain);
+                }
+                known.cache.renewed(MonotonicTime::from_origin(asked_at), lease?, now);
             }
-            Message::Request { frontend, session, asked_at } => self.subscribe(frontend, session, asked_at, record),
-            Message::Reply { frontend, asked_at, reply } => self.take_lease(frontend, asked_at, &reply, record),
-            Message::Invalidation { frontend, batch } => {
-                let now = self.now(Owner::Frontend(frontend));
-                let ack = self.frontend(frontend).cache.invalidate(frontend as u128, &batch, now);
-                self.network().send(Message::Ack(ack));
-                let known = self.frontend(frontend);
-                if bounds.has_prefetches
-                    && let Some((ticket, names)) = known.cache.to_prefetch(&batch)
-                {
-                    let stocks = (0..bounds.stocks).filter(|stock| names.contains(&name(*stock)));
-                    known.flights.extend(stocks.map(|stock| InFlightFetch {
-                        stock,
-                        ticket,
-                        is_prefetch: true,
-                        must_see: 0,
-                        answer: None,
-                    }));
+            CatalogToFrontend::Invalidate(stocks) => {
+                let mut prefetch = known.cache.invalidate(&stocks);
+                prefetch.retain(|_| bounds.has_prefetches);
+                if known.link.id.is_some() {
+                    known.link.acknowledgements.push_back(prefetch);
                 }
             }
-            Message::Ack(ack) => self.take_ack(ack, record),
+            CatalogToFrontend::Fetched(readings) => {
+                let stock = readings[0].value?;
+                let others = known.cache.names().filter(|name| *name != stock.name).count();
+                if others == bounds.cache_size {
+                    record.goals.add(Goal::Evicted);
+                }
+                known.cache.fill(Arc::new(StockResponse::new(&stock, None)));
+            }
+            CatalogToFrontend::Prefetched(stocks) => {
+                let before = known.cache.names().count();
+                stocks.iter().for_each(|stock| known.cache.refill(stock, None));
+                if known.cache.names().count() > before {
+                    record.goals.add(Goal::Prefetched);
+                }
+            }
         }
         Some(())
     }
 
-    fn subscribe(
-        &mut self,
-        frontend: usize,
-        session: u64,
-        asked_at: bazaar_domain::MonotonicTime,
-        record: &mut Record,
-    ) {
+    fn acknowledge(&mut self, frontend: usize, record: &mut Record) -> Option<()> {
+        let link = &mut self.frontend(frontend).link;
+        let prefetch = link.acknowledgements.pop_front()?;
+        let cache = link.id?;
         let now = self.now(Owner::Catalog);
-        let request = SubscribeRequest { frontend: frontend as u128, session };
-        let reply = self.catalog().ledger.subscribe(&request, now);
-        record.note(|| format!("the catalog replies {:?}", reply.lease));
-        if reply.lease != FrontendLease::Refused {
-            self.network().send(Message::Reply { frontend, asked_at, reply });
+        let was_awaited = self.catalog.ledger.awaited(now).contains(&cache);
+        self.catalog().ledger.acknowledge(cache, prefetch);
+        if was_awaited {
+            let is_awaited = self.catalog.ledger.awaited(now).contains(&cache);
+            record.goals.add(if is_awaited { Goal::AckIgnored } else { Goal::AckCounted });
         }
+        Some(())
     }
 
-    fn take_lease(
-        &mut self,
-        frontend: usize,
-        asked_at: bazaar_domain::MonotonicTime,
-        reply: &SubscribeReply,
-        record: &mut Record,
-    ) {
-        let now = self.now(Owner::Frontend(frontend));
-        let cache = &mut self.frontend(frontend).cache;
-        cache.lease_reply(reply, asked_at, now);
-        if cache.session(now) > 1 && cache.leased_until(now).is_some() {
-            record.goals.add(Goal::LeasedAgain);
-        }
-    }
-
-    fn take_ack(&mut self, ack: InvalidationAck, record: &mut Record) {
-        let is_accepted = self.catalog().ledger.acknowledge(ack);
-        record.goals.add(if is_accepted { Goal::AckCounted } else { Goal::AckIgnored });
-        record.note(|| if is_accepted { "the ack is accepted".into() } else { "the ack is ignored".into() });
-    }
-
-    /// A cache miss. Lookups without a lease go to the catalog, whose answers are checked anyway.
-    fn start_lookup(&mut self, frontend: usize, stock: usize, bounds: &Bounds) -> Option<()> {
-        let now = self.now(Owner::Frontend(frontend));
-        let must_see = self.shown.versions[stock];
-        let known = self.frontend(frontend);
-        let Lookup::Miss(ticket) = known.cache.lookup(&name(stock), now) else { return None };
-        if known.flights.iter().any(|flight| flight.stock == stock && !flight.is_prefetch) {
-            if !bounds.has_joins || !known.waiters.is_empty() {
-                return None;
-            }
-            known.waiters.push(Waiter { stock, must_see, sharing: Sharing::default(), is_waiting: true });
-            return Some(());
-        }
-        known.flights.push(InFlightFetch { stock, ticket, is_prefetch: false, must_see, answer: None });
-        if bounds.has_slow_fetches {
-            return Some(());
-        }
-        let flight = known.flights.len() - 1;
-        self.answer_fetch(frontend, flight)
-    }
-
-    fn answer_fetch(&mut self, frontend: usize, flight: usize) -> Option<()> {
+    fn close(&mut self, frontend: usize) -> Option<()> {
+        self.spent.closed_links += 1;
+        let cache = self.frontends[frontend].link.id?;
         let now = self.now(Owner::Catalog);
-        let stock = self.frontends[frontend].flights[flight].stock;
-        let reading = self.catalog().ledger.lookup(frontend as u128, name(stock), now);
-        let read = reading.value.filter(|_| reading.serving == Serving::Yes)?;
-        let answer = StockResponse::new(StockView::from(&read), reading.index, None);
-        let flight = &mut self.frontend(frontend).flights[flight];
-        if read.version >= flight.must_see {
-            // The response satisfies the lookup that sent the fetch.
-            flight.must_see = 0;
-        }
-        flight.answer = Some((Arc::new(answer), reading.cacheable));
+        self.catalog().ledger.disconnect(cache);
+        self.catalog().ledger.forget_past(now);
+        self.frontend(frontend).link.close_at_catalog();
         Some(())
     }
 
-    fn receive_fetch(&mut self, frontend: usize, flight: usize, bounds: &Bounds, record: &mut Record) -> Option<()> {
-        let now = self.now(Owner::Frontend(frontend));
+    fn reconnect(&mut self, frontend: usize, record: &mut Record) -> Option<()> {
+        record.goals.add(Goal::Reconnected);
+        let link = Link::new(self.catalog().ledger.connect());
         let known = self.frontend(frontend);
-        let landed = known.flights.remove(flight);
-        let (answer, cacheable) = landed.answer?;
-        if landed.is_prefetch {
-            let kept = known.cache.refill(landed.ticket, &answer, cacheable, now);
-            record.goals.add(if kept { Goal::Prefetched } else { Goal::FillRefused });
-            return Some(());
-        }
-        let is_full = known.cache.names().count() == bounds.cache_size;
-        let is_new = !known.cache.names().any(|name| name == answer.stock.name);
-        let kept = known.cache.fill(landed.ticket, &answer, cacheable, now);
-        record.note(|| format!("version {} is {}", answer.stock.version, if kept { "cached" } else { "not cached" }));
-        match kept {
-            true if is_full && is_new => record.goals.add(Goal::Evicted),
-            true => {}
-            false => record.goals.add(Goal::FillRefused),
-        }
-        let version = answer.stock.version;
-        end_lookup(self, &frontend_name(frontend), landed.stock, landed.must_see, version, record);
-        self.wake_waiters(frontend, landed.stock, version, record);
-        Some(())
-    }
-
-    fn wake_waiters(&mut self, frontend: usize, stock: usize, version: u64, record: &mut Record) {
-        if self.frontends[frontend].waiters.is_empty() {
-            return;
-        }
-        let (ended, waiting): (Vec<Waiter>, Vec<Waiter>) = self.frontends[frontend]
-            .waiters
-            .iter()
-            .partition(|waiter| waiter.stock == stock && waiter.is_waiting && waiter.sharing.is_allowed());
-        let known = self.frontend(frontend);
-        known.waiters = waiting;
-        for waiter in known.waiters.iter_mut().filter(|waiter| waiter.stock == stock && waiter.is_waiting) {
-            waiter.sharing.waited();
-            waiter.is_waiting = false;
-        }
-        for waiter in ended {
-            record.goals.add(Goal::Shared);
-            record.note(|| "a waiting lookup shares the answer".into());
-            end_lookup(self, &frontend_name(frontend), stock, waiter.must_see, version, record);
-        }
-    }
-
-    fn resume_lookup(&mut self, frontend: usize, waiter: usize, record: &mut Record) -> Option<()> {
-        let now = self.now(Owner::Frontend(frontend));
-        let known = self.frontend(frontend);
-        let Waiter { stock, must_see, .. } = known.waiters[waiter];
-        match known.cache.lookup(&name(stock), now) {
-            Lookup::Miss(_) if known.flights.iter().any(|flight| flight.stock == stock && !flight.is_prefetch) => {
-                known.waiters[waiter].is_waiting = true;
-            }
-            // It fetches like any new lookup.
-            Lookup::Miss(_) | Lookup::Bypass(_) => drop(known.waiters.remove(waiter)),
-            Lookup::Hit(answer) => {
-                known.waiters.remove(waiter);
-                end_lookup(self, &frontend_name(frontend), stock, must_see, answer.stock.version, record);
-            }
-        }
+        known.cache.disconnect();
+        known.link = link;
         Some(())
     }
 }

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
+use bazaar_domain::internal::CatalogToFrontend;
+
 use crate::{
     action::Action,
     bounds::Bounds,
-    network::Message,
     properties::Record,
     state::{Owner, State},
 };
@@ -76,10 +77,18 @@ fn describe(state: &State, action: Action) -> String {
             replica_name(state.elected_replica)
         ),
         Action::Apply(replica) => format!("{} learns what is committed, and applies it", replica_name(replica)),
-        Action::Elect(replica) => format!(
-            "{} wins the election of term {}; {} does not notice",
+        Action::Heartbeat { leader, follower, lease_ticks } => format!(
+            "{} acknowledges a heartbeat of {} that asks for {lease_ticks} ticks",
+            replica_name(follower),
+            replica_name(leader)
+        ),
+        Action::RestartReplica(replica) => format!("{} crashes and restarts", replica_name(replica)),
+        Action::ReceiveGrant(_) => "a grant reaches the catalog".into(),
+        Action::Elect { replica, voter } => format!(
+            "{} wins the election of term {} with the vote of {}; {} still believes that it leads",
             replica_name(replica),
             state.term + 1,
+            replica_name(voter),
             replica_name(state.elected_replica)
         ),
         Action::Grant(replica) => format!("{} grants the catalog a lease", replica_name(replica)),
@@ -92,67 +101,36 @@ fn describe(state: &State, action: Action) -> String {
         Action::Restart { copy: Some(index) } => {
             format!("the catalog crashes and restarts with its copy of index {index}")
         }
-        Action::RequestLease(frontend) => format!("{} requests a lease", frontend_name(frontend)),
-        Action::Deliver { position, duplicate } => {
-            let copy = if duplicate { " (and will arrive again)" } else { "" };
-            format!("{}{copy}", describe_message(&state.network.messages()[position]))
+        Action::Prefetch => "the catalog sends the values that frontends want to prefetch".into(),
+        Action::Renew(frontend) => format!("the catalog grants {} a lease", frontend_name(frontend)),
+        Action::Fetch { frontend, stock } => {
+            format!("the catalog answers a fetch of {} by {}", stock_name(stock), frontend_name(frontend))
         }
-        Action::Lookup { frontend, stock } => describe_lookup(state, frontend, stock),
-        Action::AnswerFetch { frontend, flight } => {
-            let stock = state.frontends[frontend].flights[flight].stock;
-            format!("the catalog answers the fetch of {} by {}", stock_name(stock), frontend_name(frontend))
+        Action::Receive(frontend) => {
+            let message = match state.frontends[frontend].link.to_frontend[0] {
+                CatalogToFrontend::Renewed { .. } => "a lease",
+                CatalogToFrontend::Invalidate(_) => "an invalidation",
+                CatalogToFrontend::Fetched(_) => "a fetched value",
+                CatalogToFrontend::Prefetched(_) => "a prefetched value",
+            };
+            format!("{message} reaches {}", frontend_name(frontend))
         }
-        Action::ReceiveFetch { frontend, flight } => {
-            let stock = state.frontends[frontend].flights[flight].stock;
-            format!("the answer to the fetch of {} arrives at {}", stock_name(stock), frontend_name(frontend))
-        }
-        Action::ResumeLookup { frontend, .. } => {
-            format!("the lookup that waited at {} continues", frontend_name(frontend))
-        }
-    }
-}
-
-fn describe_lookup(state: &State, frontend: usize, stock: usize) -> String {
-    let (who, what) = (frontend_name(frontend), stock_name(stock));
-    if state.frontends[frontend].flights.iter().any(|flight| flight.stock == stock) {
-        format!("a client looks up {what} at {who}, which is already fetching it")
-    } else {
-        format!("a client looks up {what} at {who}, which fetches it from the catalog")
-    }
-}
-
-fn describe_message(message: &Message) -> String {
-    match message {
-        Message::Grant { .. } => "the grant reaches the catalog".into(),
-        Message::Request { frontend, session, .. } => {
-            format!("the lease request of {}, session {session}, reaches the catalog", frontend_name(*frontend))
-        }
-        Message::Reply { frontend, reply, .. } => {
-            format!("the lease for session {} reaches {}", reply.session, frontend_name(*frontend))
-        }
-        Message::Invalidation { frontend, batch } => format!(
-            "the invalidation of batch {} for session {} reaches {}",
-            batch.batch,
-            batch.session,
-            frontend_name(*frontend)
-        ),
-        Message::Ack(ack) => {
-            let from = usize::try_from(ack.frontend).map(frontend_name).unwrap_or_default();
-            format!("an ack of {from} for batch {} and session {} reaches the catalog", ack.batch, ack.session)
-        }
+        Action::Acknowledge(frontend) => format!("an ack of {} reaches the catalog", frontend_name(frontend)),
+        Action::Close(frontend) => format!("the catalog closes the link of {}", frontend_name(frontend)),
+        Action::Reconnect(frontend) => format!("{} opens a new link", frontend_name(frontend)),
     }
 }
 
 pub fn describe_bounds(bounds: &Bounds) -> String {
     format!(
-        "{} replicas, {} frontends, {} stocks; {} trades, {} elections, {} crashes, {} repeats, {} ticks (a lease lasts {}, margin {} %)",
+        "{} replicas, {} frontends, {} stocks; {} trades, {} elections, {} crashes, {} closed links, {} ticks (a lease lasts {}, margin {} %)",
         bounds.replicas,
         bounds.frontends,
         bounds.stocks,
         bounds.trades.len(),
         bounds.elections,
         bounds.crashes,
-        bounds.repeats,
+        bounds.closed_links,
         bounds.ticks,
         bounds.ttl_ticks,
         bounds.margin_percent

@@ -11,10 +11,10 @@ use bazaar_domain::{
     AccountId, Command, IdempotencyKey, Operation, Order, Outcome, Quantity, Rejection, Sellers, Side, StockChange,
     StockName, Timestamp, Trade,
     basket::{Basket, BasketState, PricedLine, RejectedLines},
+    digest::Digest,
     inventory::{AccountPosition, StockRecord},
     operation::{Actor, Line, NewBasket, Return, Settle, Settlement},
     order::{Decision, StoredOutcome},
-    records::digest::Digest,
 };
 
 use self::stock::{ModelStock, Number, to_u64};
@@ -43,7 +43,7 @@ pub struct Model {
     digests: Vec<Digest>,
     /// The log index and the time of the current entry.
     index: u64,
-    time: Option<Timestamp>,
+    time: Timestamp,
 }
 
 /// The units that a buy adds to a position; negative for a sell.
@@ -69,12 +69,11 @@ fn check_token(actor: &Actor, key: &IdempotencyKey, made_with: &IdempotencyKey) 
 }
 
 impl Model {
-    /// # Panics
-    /// If the command has a basket but no time.
     pub fn apply(&mut self, index: u64, command: &Command) -> Expected {
-        (self.index, self.time) = (index, command.time);
+        self.index = index;
+        self.time = command.time;
         let before = self.stocks.clone();
-        if command.operations.is_empty() && command.time.is_some() {
+        if command.operations.is_empty() {
             self.sweep();
         }
         let decisions = command.operations.iter().map(|operation| self.decide(operation)).collect();
@@ -109,7 +108,7 @@ impl Model {
     }
 
     fn now(&self) -> u64 {
-        self.time.expect("an entry with baskets has a time").millis()
+        self.time.millis()
     }
 
     fn listed(&self, name: StockName) -> Result<&ModelStock, Rejection> {
@@ -124,7 +123,8 @@ impl Model {
     fn check(&self, line: &Line, account: Option<&AccountId>, earlier: Number) -> Result<PricedLine, Rejection> {
         let Line { name, side, quantity, limit_price } = *line;
         let stock = self.listed(name)?;
-        let (price, limit) = (stock.price, limit_price.unwrap_or(stock.price));
+        let price = stock.price;
+        let limit = limit_price.unwrap_or(stock.price);
         if account.is_none() && (stock.sellers == Sellers::Owners || stock.max_per_account.is_some()) {
             return Err(Rejection::AccountRequired);
         }
@@ -145,8 +145,11 @@ impl Model {
         stock.bought += signed(side, quantity);
         stock.volume += Number::from(quantity.get());
         stock.version += 1;
-        let (stock_version, number) = (stock.version, self.orders.len() as u64 + 1);
-        let (key, log_index, time) = (key.clone(), self.index, self.time);
+        let stock_version = stock.version;
+        let number = self.orders.len() as u64 + 1;
+        let key = key.clone();
+        let log_index = self.index;
+        let time = self.time;
         Order {
             number,
             key,
@@ -181,7 +184,8 @@ impl Model {
 
     fn basket(&mut self, request: &NewBasket) -> Decision {
         let NewBasket { key, account, reference, hold_seconds, .. } = request.clone();
-        let (mut lines, mut failing) = (Vec::<PricedLine>::new(), Vec::new());
+        let mut lines = Vec::<PricedLine>::new();
+        let mut failing = Vec::new();
         for (index, line) in request.lines.iter().enumerate() {
             let earlier = lines.iter().filter(|earlier| earlier.name == line.name);
             match self.check(line, account.as_ref(), earlier.map(|line| signed(line.side, line.quantity)).sum()) {
@@ -192,7 +196,8 @@ impl Model {
         if !failing.is_empty() {
             return Decision::Fresh(Outcome::BasketRejected(RejectedLines(failing)));
         }
-        let (id, time) = (self.baskets.len() as u64 + 1, Timestamp::from_millis(self.now()));
+        let id = self.baskets.len() as u64 + 1;
+        let time = Timestamp::from_millis(self.now());
         let expires = hold_seconds.map(|seconds| Timestamp::from_millis(self.now() + 1_000 * u64::from(seconds)));
         let state = if expires.is_some() { BasketState::Held } else { BasketState::Confirmed };
         self.baskets.push(Basket { id, key, state, lines, account, reference, time, expires, first_order: None });
@@ -210,7 +215,8 @@ impl Model {
                 self.stock_mut(line.name).held += if state == BasketState::Held { units } else { -units };
             }
             if state == BasketState::Confirmed {
-                let (account, reference) = (basket.account.clone(), basket.reference.clone());
+                let account = basket.account.clone();
+                let reference = basket.reference.clone();
                 let order = self.fill(&basket.key, *line);
                 self.record(Order { account, reference, basket: Some(id), ..order });
             } else {
@@ -221,7 +227,7 @@ impl Model {
     }
 
     fn has_expired(&self, hold: &Basket) -> bool {
-        hold.expires <= self.time || hold.time.millis() > self.now() + SKEW_MS_MAX
+        hold.expires <= Some(self.time) || hold.time.millis() > self.now() + SKEW_MS_MAX
     }
 
     fn sweep(&mut self) {

@@ -124,14 +124,11 @@ pub(crate) fn changed(before: Option<&ModelStock>, change: &ListingChange) -> Re
         }
     };
     let (stock, added): (_, Number) = match (before.copied().filter(|stock| !stock.is_removed), change.clone()) {
-        (None, ListingChange::List { price, quantity, max_quantity }) => {
-            (new(price, max_quantity, Sellers::Anyone, None), quantity.into())
-        }
-        (None, ListingChange::ListWithRules { price, quantity, max_quantity, sellers, max_per_account }) => {
+        (None, ListingChange::List { price, quantity, max_quantity, sellers, max_per_account }) => {
             (new(price, max_quantity, sellers, max_per_account), quantity.into())
         }
         (None, _) => return Err(Rejection::StockNotFound),
-        (Some(_), ListingChange::List { .. } | ListingChange::ListWithRules { .. }) => {
+        (Some(_), ListingChange::List { .. }) => {
             return Err(Rejection::AlreadyListed);
         }
         (Some(stock), ListingChange::Restock { quantity }) => (stock, quantity.into()),

@@ -14,7 +14,7 @@
 //! | openraft and the log store | `raft.rs`, an abstract Raft |
 //!
 //! Messages of the lease connections are lost, repeated and reordered one by one, which includes all that reconnecting can
-//! do. The delay budgets (R15) are left out: they only withhold leases, and runs without leases would test little.
+//! do. The delay budgets (R10) are left out: they only withhold leases, and runs without leases would test little.
 //!
 //! `script.rs` draws a run from its seed: clients, network conditions and faults. `faults.rs` carries the faults out,
 //! and `scenarios.rs` combines those that chance alone would rarely combine. `oracle.rs` checks every response. `counters.rs`

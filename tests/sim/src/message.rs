@@ -1,13 +1,12 @@
 //! Messages between processes, and the effects that a process requests.
 
-use std::{fmt, rc::Rc};
+use std::{collections::BTreeMap, fmt, rc::Rc};
 
 use bazaar_domain::{
-    ApiError, MonotonicTime, Operation, Stock, StockName,
-    api::Health,
+    ApiError, MonotonicTime, Operation,
     internal::{
-        InvalidationAck, InvalidationBatch, InventorySnapshot, LeaseGrant, PublishBatch, PublishReply, Submitted,
-        SubscribeReply, SubscribeRequest,
+        CatalogToFrontend, FrontendToCatalog, InventorySnapshot, LeaseGrant, PublishBatch, PublishReply, StatusReport,
+        Submitted,
     },
     query::{Query, QueryResult},
 };
@@ -66,18 +65,12 @@ pub enum Request {
     Publish(Rc<PublishBatch>),
     /// Leader to catalog.
     Inventory(Rc<InventorySnapshot>),
-    /// Frontend to catalog, with the frontend's incarnation.
-    Stock(u128, StockName),
-    /// Frontend to catalog.
-    Subscribe(SubscribeRequest),
-    /// Catalog to frontend.
-    Invalidate(Rc<InvalidationBatch>),
 }
 
 #[derive(Debug, Clone)]
 pub enum Response {
     /// To [`Request::Health`].
-    Health(Box<Health>),
+    Health(Box<StatusReport>),
     /// To [`Request::Trades`].
     Submitted(Submitted),
     /// To [`Request::Reads`].
@@ -86,23 +79,54 @@ pub enum Response {
     Lease(LeaseGrant),
     /// To [`Request::Publish`] and [`Request::Inventory`].
     Published(PublishReply),
-    /// To [`Request::Stock`].
-    Stock(StockReply),
-    /// To [`Request::Subscribe`].
-    Subscribed(SubscribeReply),
-    /// To [`Request::Invalidate`].
-    Acknowledged(InvalidationAck),
 }
 
-/// The catalog's response to a lookup.
-#[derive(Debug, Clone)]
-pub struct StockReply {
-    /// The stock, if it is listed.
-    pub stock: Option<Stock>,
-    /// The log index at which it was current.
-    pub index: u64,
-    /// Whether it may be cached.
-    pub cacheable: bool,
+/// The place of a message in a link between a frontend and the catalog.
+#[derive(Debug, Clone, Copy)]
+pub struct Segment {
+    /// Grows with each link of a frontend.
+    pub link: CallId,
+    /// The incarnation of the sender.
+    pub incarnation: u64,
+    pub number: u64,
+}
+
+/// One end of such a link. Like TCP, it delivers each message once and in order, and nothing after a lost one.
+#[derive(Debug)]
+pub struct LinkEnd<T> {
+    next_sent: Segment,
+    peer: Option<u64>,
+    received: u64,
+    early: BTreeMap<u64, T>,
+}
+
+impl<T> LinkEnd<T> {
+    pub fn new(link: CallId, incarnation: u64) -> Self {
+        Self { next_sent: Segment { link, incarnation, number: 0 }, peer: None, received: 0, early: BTreeMap::new() }
+    }
+
+    pub fn id(&self) -> CallId {
+        self.next_sent.link
+    }
+
+    pub fn next_segment(&mut self) -> Segment {
+        self.next_sent.number += 1;
+        self.next_sent
+    }
+
+    /// Returns the messages that can now be delivered.
+    pub fn receive(&mut self, segment: Segment, message: T) -> Vec<T> {
+        if segment.link != self.id() || *self.peer.get_or_insert(segment.incarnation) != segment.incarnation {
+            return Vec::new();
+        }
+        self.early.insert(segment.number, message);
+        let mut delivered = Vec::new();
+        while let Some(message) = self.early.remove(&(self.received + 1)) {
+            self.received += 1;
+            delivered.push(message);
+        }
+        delivered
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -110,6 +134,8 @@ pub enum Message {
     Call(CallId, Request),
     /// The response to a call.
     Answer(CallId, Result<Response, CallError>),
+    ToCatalog(Segment, FrontendToCatalog),
+    ToFrontend(Segment, CatalogToFrontend),
     /// Between replicas.
     Raft(RaftMessage),
     /// Between replicas: the state, sent instead of purged log entries.
@@ -145,10 +171,8 @@ pub enum Timer {
     Apply,
     /// Time to renew a lease.
     Renew,
-    /// Time to send the invalidation of this frontend again.
-    RetryPush(u128),
-    /// Time to ask the catalog for a stock again.
-    RetryFetch(OpId),
+    /// Time to check the health of the replicas.
+    CheckHealth,
 }
 
 /// An effect that a process requests. Large values are boxed, because effects and messages are moved often.

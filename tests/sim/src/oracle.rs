@@ -54,7 +54,8 @@ fn violated(text: String) -> Verdict {
 impl Oracle {
     /// Starts with the entry that lists the stocks.
     pub fn new(stocks: AppliedEntry) -> Self {
-        let (mut oracle, index) = (Self::default(), stocks.position.index);
+        let mut oracle = Self::default();
+        let index = stocks.position.index;
         oracle.applied(stocks).expect("listings match the model");
         oracle.show_entry(index);
         oracle

@@ -163,17 +163,20 @@ impl Length {
 
 /// The initial stocks.
 pub(crate) fn listings() -> Vec<Listing> {
-    let change = |stock| ListingChange::List {
-        price: Cents::new(100 + stock as u64).expect("a small price"),
-        quantity: LISTED,
-        max_quantity: None,
-    };
+    let change = |stock| ListingChange::list(Cents::new(100 + stock as u64).expect("a small price"), LISTED);
     let listing = |(stock, text): (usize, &&str)| Listing {
         key: key(&format!("list-{text}")),
         name: name(text),
         change: change(stock),
     };
-    let rules = ListingChange::list(Cents::new(100).expect("a small price"), LISTED, None, Sellers::Owners, Some(4));
+    let price = Cents::new(100).expect("a small price");
+    let rules = ListingChange::List {
+        price,
+        quantity: LISTED,
+        max_quantity: None,
+        sellers: Sellers::Owners,
+        max_per_account: Some(4),
+    };
     let ticket = Listing { key: key("list-ticket"), name: name(TICKET), change: rules };
     STOCKS.iter().enumerate().map(listing).chain([ticket]).collect()
 }
@@ -212,7 +215,8 @@ impl fmt::Display for Plan {
             writeln!(f, "  the catalog restarts last")?;
         }
         for fault in &self.faults {
-            let (at, lasts) = (fault.at as f64 / MILLI as f64, fault.lasts as f64 / MILLI as f64);
+            let at = fault.at as f64 / MILLI as f64;
+            let lasts = fault.lasts as f64 / MILLI as f64;
             writeln!(f, "{at:>10.3} ms  for {lasts:.3} ms: {}", fault.kind)?;
         }
         Ok(())

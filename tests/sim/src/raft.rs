@@ -345,7 +345,8 @@ impl Raft {
     }
 
     fn answer_owed(&mut self, out: &mut Vec<Outgoing>) {
-        let (term, durable) = (self.term, self.answerable());
+        let term = self.term;
+        let durable = self.answerable();
         self.owed.retain(|owed| {
             if owed.index > durable {
                 return true;

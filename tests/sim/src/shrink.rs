@@ -78,7 +78,8 @@ mod tests {
     #[test]
     fn only_the_operation_and_the_fault_that_cause_the_failure_remain() {
         let plan = (0..).map(|seed| Plan::generate(seed, Length::SHORT)).find(|plan| plan.faults.len() > 2).unwrap();
-        let (op, fault) = (&plan.ops[plan.ops.len() / 2], plan.faults[plan.faults.len() / 2]);
+        let op = &plan.ops[plan.ops.len() / 2];
+        let fault = plan.faults[plan.faults.len() / 2];
         let fails = |plan: &Plan| {
             (plan.ops.contains(op) && plan.faults.contains(&fault)).then(|| Violation("both are there".into()))
         };

@@ -4,13 +4,14 @@ use std::{collections::BTreeMap, ops::Bound, rc::Rc};
 
 use bazaar_domain::{
     Command, IdempotencyKey, Listing, Order, Outcome, Stock,
+    digest::Digest,
     internal::InventorySnapshot,
     order::{Decision, StoredOutcome},
     query::{Page, Query, QueryResult, TypedQuery},
-    records::{Record, digest::Digest},
 };
+use bazaar_order_raft::raft::fault::Fault;
 use bazaar_order_raft::state_machine::{
-    apply::{AppliedState, Applier, Store, StoreFault, Totals, sorted},
+    apply::{AppliedState, Applier, Store, Totals},
     holds::Holds,
     recent::{RecentEntries, RecentEntry},
 };
@@ -39,16 +40,16 @@ impl Store for MemoryStore {
     fn outcomes<'k>(
         &self,
         keys: impl Iterator<Item = &'k IdempotencyKey>,
-    ) -> Result<Vec<Option<StoredOutcome>>, StoreFault> {
+    ) -> Result<Vec<Option<StoredOutcome>>, Fault> {
         Ok(keys.map(|key| self.outcomes.get(key).cloned()).collect())
     }
 
-    fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
+    fn order(&self, number: u64) -> Result<Option<Order>, Fault> {
         let record = number.checked_sub(1).and_then(|index| self.orders.get(index as usize));
-        Ok(record.map(|record| Order::from_record(record).expect("it was encoded here")))
+        Ok(record.map(|record| bazaar_domain::codec::decode(record).expect("it was encoded here")))
     }
 
-    fn row<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreFault> {
+    fn row<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
         let record = self.rows.get(key).and_then(Option::as_ref);
         Ok(record.map(|record| bazaar_domain::codec::decode(record).expect("it was encoded here")))
     }
@@ -102,7 +103,8 @@ impl Applied {
             let mut applier = Applier::new(&mut self.state, &self.store);
             let applied = applier.apply(position.index, command).expect("a store in memory does not fail");
             let changes = applier.changes;
-            note.stocks = sorted(&changes.stocks).map(|(name, _)| self.state.stocks[name].stock).collect();
+            note.stocks = changes.stocks.iter().map(|name| self.state.stocks[name].stock).collect();
+            note.stocks.sort_by_key(|stock| stock.name);
             note.outcomes = changes.outcomes.iter().map(|(key, outcome)| (key.clone(), outcome.clone())).collect();
             self.store.orders.extend(changes.orders.into_iter().map(|(_, record)| Rc::from(record)));
             self.store.outcomes.extend(changes.outcomes);
@@ -124,7 +126,8 @@ impl Applied {
     /// Answers an order read like the real state machine. Also returns the highest log index that the response shows.
     pub fn read(&self, read: &Query) -> (QueryResult, u64) {
         let shown = |number| self.order(number).map_or(0, |order| order.log_index);
-        let (newest, index) = (self.state.totals.orders, self.last.index);
+        let newest = self.state.totals.orders;
+        let index = self.last.index;
         match read {
             Query::Order(query) => (query.encode_output(&self.order(query.0)), shown(query.0)),
             Query::Newest(query) => (query.encode_output(&self.order(newest)), shown(newest)),
@@ -159,6 +162,6 @@ impl Applied {
 
     pub fn inventory(&self) -> InventorySnapshot {
         let stocks = self.state.stocks.range(..).map(|record| record.stock).collect();
-        InventorySnapshot { cluster_id: CLUSTER.into(), index: self.last.index, stocks }
+        InventorySnapshot { index: self.last.index, stocks }
     }
 }

@@ -1,4 +1,4 @@
-//! Which batches and inventories enter the copy (R10, R13).
+//! Which batches and inventories enter the copy (R9).
 
 use bazaar_domain::{
     ErrorKind, StockChange,
@@ -13,11 +13,11 @@ fn change(text: &str, previous_version: Option<u64>, version: u64) -> StockChang
 }
 
 fn batch(previous: u64, through: u64, changes: &[StockChange]) -> PublishBatch {
-    PublishBatch { cluster_id: "c1".into(), previous, through, changes: changes.to_vec() }
+    PublishBatch { previous, through, changes: changes.to_vec() }
 }
 
 fn inventory(index: u64, stocks: Vec<Stock>) -> InventorySnapshot {
-    InventorySnapshot { cluster_id: "c1".into(), index, stocks }
+    InventorySnapshot { index, stocks }
 }
 
 #[test]
@@ -82,20 +82,11 @@ fn the_number_of_stocks_is_limited() {
 
 #[test]
 fn a_batch_that_contradicts_itself_is_rejected() {
-    let (a, b) = (change("A", Some(1), 2), change("B", Some(1), 2));
+    let a = change("A", Some(1), 2);
+    let b = change("B", Some(1), 2);
     for batch in [batch(10, 9, &[]), batch(10, 10, &[a]), batch(10, 11, &[b, a]), batch(10, 11, &[a, a])] {
         assert_eq!(ledger().check_batch(&batch).unwrap_err().kind, ErrorKind::InvalidRequest, "{batch:?}");
     }
-}
-
-#[test]
-fn the_copy_belongs_to_the_first_cluster_that_publishes() {
-    let mut ledger = Ledger::new(INCARNATION, LeaseConfig::default(), InventoryCopy::default(), MonotonicTime::ZERO);
-    let Ok(BatchVerdict::Apply(change)) = ledger.check_batch(&PublishBatch::empty("c2")) else { panic!("rejected") };
-    ledger.begin(change, at(SILENT_UNTIL_MS));
-    ledger.advance(at(SILENT_UNTIL_MS));
-    assert_eq!(ledger.check_batch(&batch(0, 1, &[])).unwrap_err().kind, ErrorKind::WrongCluster);
-    assert_eq!(ledger.accepts_inventory(&inventory(1, Vec::new())).unwrap_err().kind, ErrorKind::WrongCluster);
 }
 
 #[test]

@@ -145,7 +145,9 @@ impl FailoverReport {
     /// An SVG file with the latencies of all rounds, one after the other.
     fn charts(&self) -> String {
         let chart = |name: &'static str, stats: fn(&LoadReport) -> &RequestStats| {
-            let (mut points, mut periods, mut start) = (Vec::new(), Vec::new(), 0.0);
+            let mut points = Vec::new();
+            let mut periods = Vec::new();
+            let mut start = 0.0;
             for Round { victim, leader, down_s: (from, to), clients, .. } in &self.rounds {
                 let time = |step: &u128| start + *step as f64 * TIMELINE_STEP.as_secs_f64();
                 points.extend(stats(clients).slowest_ms.iter().map(|(step, slowest)| (time(step), *slowest)));
@@ -235,12 +237,14 @@ impl Experiment<'_> {
         let comparison = CheckReport::new(check::rows(self.context, Some(&self.records), false).await?);
         progress.finish_and_clear();
         let gaps = Spread::of(rounds.iter().map(|round| round.gap.total_ms)).expect("there is at least one round");
-        let (how, failed) = (self.args.how, rounds.iter().map(|round| round.failed).sum());
+        let how = self.args.how;
+        let failed = rounds.iter().map(|round| round.failed).sum();
         Ok(FailoverReport { how, rounds, median_ms: gaps.median, worst_ms: gaps.max, failed, comparison })
     }
 
     async fn round(&self, number: u64, stocks: Vec<StockName>) -> Result<Round> {
-        let (clients, seed) = (self.args.clients, self.args.seed.wrapping_add(number));
+        let clients = self.args.clients;
+        let seed = self.args.seed.wrapping_add(number);
         let records = Some(RecordFile::open(&self.records)?);
         let plan = Plan { stocks, clients, probability: 0.5, seed, records, ..Plan::default() };
         let leader = wait_healthy(&self.replicas).await?;

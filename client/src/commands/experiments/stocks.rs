@@ -177,10 +177,11 @@ impl<'a> OwnStocks<'a> {
     }
 
     async fn list(&mut self, count: usize) -> Result<()> {
-        let (run, mut signals) = (rand::random::<u32>(), Signals::handle()?);
+        let run = rand::random::<u32>();
+        let mut signals = Signals::handle()?;
         for number in 0..count {
             let name = StockName::new(&format!("{PREFIX}{run:08x}-{number}"))?;
-            let change = ListingChange::List { price: Cents::new(100)?, quantity: QUANTITY, max_quantity: None };
+            let change = ListingChange::list(Cents::new(100)?, QUANTITY);
             let result = self.change(name, change).await.result;
             // A request with an unknown outcome may have added the stock, so it must be removed too.
             if result.as_ref().err().is_none_or(|failure| failure.leaves_trade_unknown(false)) {

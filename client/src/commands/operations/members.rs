@@ -155,7 +155,8 @@ pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> 
     let voters: Vec<MemberView> = cluster.list().await?.members.into_iter().filter(|member| member.voter).collect();
     let others = voters.iter().filter(|member| member.id != id).map(|member| caller.url(&member.service, ""));
     let ready = join_all(others.map(async |url| ready(caller, &url).await.is_ok())).await;
-    let (ready, all) = (ready.into_iter().filter(|is_ready| *is_ready).count(), voters.len());
+    let ready = ready.into_iter().filter(|is_ready| *is_ready).count();
+    let all = voters.len();
     if ready <= all / 2 {
         let why = format!(
             "cannot stop replica {id}: only {ready} of {all} replicas would remain, which is not a majority; start the \

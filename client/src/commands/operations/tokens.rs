@@ -103,7 +103,8 @@ mod tests {
             account: Some(AccountId::new(r#"a"'\b"#).unwrap()),
             days: Some(30),
         };
-        let (one, other) = (made(&args), made(&args));
+        let one = made(&args);
+        let other = made(&args);
         Tokens::parse(&one.entry).unwrap();
         assert_ne!(one.token, other.token);
         assert!(!one.entry.contains(&one.token) && one.entry.contains("expires = "), "{}", one.entry);

@@ -143,7 +143,8 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
         None => words.chunks(3).map(|line| line.join(" ") + "\n").collect(),
     };
     let (numbers, lines) = parse_lines(&text)?;
-    let (change, body) = (Change::new(key), BasketBody { lines, account, reference, hold_seconds });
+    let change = Change::new(key);
+    let body = BasketBody { lines, account, reference, hold_seconds };
     body.clone().with_key(change.key.clone()).validate().map_err(|error| CliError::new(Exit::Usage, error.message))?;
     let mut error = match change.send_to_frontend(context, context.frontend.new_basket(&change.key, &body)).await {
         Ok(receipt) => return change.print(context, &receipt),
@@ -225,7 +226,8 @@ struct HoldsReport {
 }
 
 async fn holds(context: &Context, args: HoldsArgs) -> Result<()> {
-    let (frontend, limit) = (&context.frontend, args.limit as usize);
+    let frontend = &context.frontend;
+    let limit = args.limit as usize;
     let mut report = HoldsReport { holds: Vec::new(), next_after: Some(args.after) };
     while let Some(after) = report.next_after.filter(|_| report.holds.len() < limit) {
         let page = frontend.holds(args.account.as_ref(), after, (limit - report.holds.len()).min(PAGE_ORDERS_MAX));
@@ -248,7 +250,8 @@ impl Report for HoldsReport {
                 [line] => format!("{} {}", line.quantity, line.name),
                 lines => counted(lines.len() as u64, "line"),
             };
-            let (account, reference) = (or_dash(account.as_ref()), or_dash(reference.as_ref()));
+            let account = or_dash(account.as_ref());
+            let reference = or_dash(reference.as_ref());
             rows.add_row([id.to_string(), or_dash(*expires), account, total.to_string(), content, reference]);
         }
         table_text(&rows) + &self.next_after.map_or_else(String::new, |id| format!("\ncontinue with --after {id}"))

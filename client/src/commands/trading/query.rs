@@ -60,7 +60,9 @@ impl Report for QueryReport {
 }
 
 pub async fn run(context: &Context, args: QueryArgs) -> Result<()> {
-    let (mut latencies, mut cache, mut newest) = (Latencies::default(), CacheCounts::default(), None);
+    let mut latencies = Latencies::default();
+    let mut cache = CacheCounts::default();
+    let mut newest = None;
     for _ in 0..args.repeat {
         let response = if args.stale {
             timed(&mut latencies, context.wait_for(context.frontend.lookup_stale(args.name))).await

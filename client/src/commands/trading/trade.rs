@@ -50,7 +50,7 @@ pub struct TradeArgs {
     #[arg(long)]
     pub key: Option<IdempotencyKey>,
     /// Reject a buy at a higher price, or a sell at a lower one.
-    #[arg(long, alias = "price", value_name = "PRICE", allow_negative_numbers = true)]
+    #[arg(long, value_name = "PRICE", allow_negative_numbers = true)]
     pub limit_price: Option<Cents>,
     /// Your own text for the order, 1 to 64 printable characters.
     #[arg(long, value_name = "TEXT")]
@@ -122,8 +122,10 @@ fn line(order: &OrderView, is_replay: bool) -> String {
 /// Stops at the first trade that fails.
 pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     let mut latencies = Latencies::default();
-    let (mut accepted, mut replayed) = (0, 0);
-    let (mut first, mut last) = (None, None);
+    let mut accepted = 0;
+    let mut replayed = 0;
+    let mut first = None;
+    let mut last = None;
     let TradeArgs { name, quantity, repeat, key, limit_price, reference, account } = args;
     let body = TradeBody { name, side, quantity, limit_price, reference, account };
     let mut signals = Signals::handle()?;
@@ -160,7 +162,8 @@ impl Report for Receipt<OrderView> {
 
 /// `bazaar return`.
 pub async fn return_order(context: &Context, args: ReturnArgs) -> Result<()> {
-    let (change, frontend) = (Change::new(args.key), context.frontend.of_cluster(args.number.cluster));
+    let change = Change::new(args.key);
+    let frontend = context.frontend.of_cluster(args.number.cluster);
     let request = frontend.return_order(&change.key, args.number.number, args.quantity);
     change.print(context, &change.send_to_frontend(context, request).await?)
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::{heartbeats, leases};
-use crate::values::{ReplicaId, Timestamp};
+use super::{frontends, leases};
+use crate::values::ReplicaId;
 
 /// The role of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -50,10 +50,8 @@ pub struct Health {
     /// The number of orders that the replica stores.
     pub orders: u64,
     /// The version of the cluster, which decides what it accepts. It rises when all replicas have been upgraded.
-    #[serde(default)]
     pub cluster_version: u8,
     /// The newest cluster version that the replica's program supports.
-    #[serde(default)]
     pub program_version: u8,
     /// The catalog's connection to this replica; on the leader, also its lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -68,21 +66,16 @@ pub struct Health {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ReplicaProblem>,
     /// The number of folders with the files of earlier repairs, which an operator should look at and delete.
-    #[serde(default)]
     pub damaged_copies: usize,
     /// The measured round trip to each other replica, by its id, in milliseconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schema(value_type = BTreeMap<String, f64>)]
     pub round_trips_ms: BTreeMap<ReplicaId, f64>,
     /// How long the replica has been running as a member, in milliseconds.
-    #[serde(default)]
     pub uptime_ms: u64,
-    /// The time on the replica's own clock.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub time: Option<Timestamp>,
-    /// The frontends that have sent heartbeats to this replica.
+    /// The frontends that have connected to this replica.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub frontends: Vec<heartbeats::FrontendLink>,
+    pub frontends: Vec<frontends::FrontendLink>,
 }
 
 impl Health {
@@ -99,7 +92,7 @@ impl Health {
             committed: None,
             applied: None,
             orders: 0,
-            cluster_version: crate::version::OLDEST,
+            cluster_version: crate::version::NEWEST,
             program_version: crate::version::NEWEST,
             catalog: None,
             cluster_id: None,
@@ -108,7 +101,6 @@ impl Health {
             damaged_copies: 0,
             round_trips_ms: BTreeMap::new(),
             uptime_ms: 0,
-            time: None,
             frontends: Vec::new(),
         }
     }
@@ -195,7 +187,6 @@ pub struct MemberView {
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
     /// The incarnation of the replica: a random number that identifies its data directory, or 0 after `--bootstrap`.
-    #[serde(rename = "life")]
     pub incarnation: u64,
     /// Whether the member votes. Members without a vote are learners.
     pub voter: bool,
@@ -210,7 +201,6 @@ pub struct MemberView {
     pub lag: Option<u64>,
     /// How long the member has been behind, in milliseconds. Only the leader knows it.
     #[schema(required)]
-    #[serde(default)]
     pub lag_ms: Option<u64>,
     /// Why the leader cannot reach the member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -225,7 +215,6 @@ pub struct InitialMember {
     #[schema(value_type = u64)]
     pub id: ReplicaId,
     /// The incarnation of the replica, which identifies its data directory.
-    #[serde(rename = "life")]
     pub incarnation: u64,
     /// The address of the service listener, as `host:port`.
     pub service: String,
@@ -242,7 +231,6 @@ pub struct BootstrapPlan {
     /// The id of the cluster.
     pub cluster_id: String,
     /// The initial members.
-    #[serde(rename = "founders")]
     pub members: Vec<InitialMember>,
 }
 
@@ -270,7 +258,6 @@ pub struct BootstrapView {
     #[schema(value_type = u64)]
     pub id: ReplicaId,
     /// The incarnation of the replica, which identifies its data directory.
-    #[serde(rename = "life")]
     pub incarnation: u64,
     /// The id of its cluster, or null if it has not joined one.
     pub cluster_id: Option<String>,

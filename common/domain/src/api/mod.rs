@@ -3,7 +3,7 @@
 pub mod admin;
 pub mod baskets;
 mod cluster;
-pub mod heartbeats;
+pub mod frontends;
 pub mod leases;
 pub mod position;
 pub mod schemas;
@@ -200,9 +200,8 @@ pub struct OrderView {
     /// The stock's version after this order.
     #[schema(minimum = 1, example = 12)]
     pub stock_version: u64,
-    /// When the leader received the trade. Missing in orders from before this field existed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub time: Option<Timestamp>,
+    /// When the leader received the trade.
+    pub time: Timestamp,
     /// The reference that the client sent with the trade.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reference: Option<Reference>,

@@ -51,7 +51,8 @@ impl StockPageQuery {
         }
         let after = self.after.filter(|after| !after.is_empty()).map(|after| StockName::new(&after));
         let after = after.transpose().map_err(|invalid| InvalidValue(format!("after: {invalid}")))?;
-        let (limit, prefix) = (self.limit.unwrap_or(PAGE_STOCKS_DEFAULT), self.prefix.unwrap_or_default());
+        let limit = self.limit.unwrap_or(PAGE_STOCKS_DEFAULT);
+        let prefix = self.prefix.unwrap_or_default();
         if !(1..=PAGE_STOCKS_MAX).contains(&limit) {
             return Err(InvalidValue(format!("limit: expected 1 to {PAGE_STOCKS_MAX}, got {limit}")));
         }
@@ -109,7 +110,8 @@ mod tests {
 
     #[test]
     fn the_largest_inventory_fits_an_internal_message() {
-        let (name, max) = ("N".repeat(STOCK_NAME_BYTES_MAX).parse().unwrap(), STOCK_QUANTITY_MAX);
+        let name = "N".repeat(STOCK_NAME_BYTES_MAX).parse().unwrap();
+        let max = STOCK_QUANTITY_MAX;
         let plain = Stock::new(name, Cents::new(PRICE_CENTS_MAX).unwrap(), max);
         let stock = Stock {
             trade_volume: max,
@@ -133,7 +135,8 @@ mod tests {
             };
             let stocks: BTreeMap<_, _> = names.into_iter().filter_map(stock).collect();
             let expected = StockList::all(stocks.values().filter(|stock| stock.name.as_str().starts_with(&prefix)));
-            let (mut page, mut found) = (StockPage { after: None, limit, prefix }, Vec::new());
+            let mut page = StockPage { after: None, limit, prefix };
+            let mut found = Vec::new();
             for _ in 0..expected.data.len().div_ceil(limit).max(1) {
                 let list = page.select(stocks.range((page.start(), Bound::Unbounded)).map(|(_, stock)| stock));
                 found.extend(list.data);

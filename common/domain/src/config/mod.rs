@@ -48,8 +48,6 @@ pub struct FrontendConfig {
     pub public: SocketAddr,
     /// The listener on which operators remove stocks from the cache.
     pub internal: SocketAddr,
-    /// Has no effect. Earlier versions needed it, and their files must still load.
-    pub internal_advertised: Option<serde::de::IgnoredAny>,
     /// The listener for metrics.
     pub admin: SocketAddr,
     /// The number of stocks in the cache. 0 turns the cache off.
@@ -78,7 +76,6 @@ impl Default for FrontendConfig {
         Self {
             public: local(8080),
             internal: local(8081),
-            internal_advertised: None,
             admin: local(8082),
             cache_size: 20_000,
             cache_log: None,
@@ -302,7 +299,8 @@ impl ClusterConfig {
                 return fail(format!("{other} and {user} have the same address {address}"));
             }
         }
-        let (leases, raft) = (&self.leases, &self.raft);
+        let leases = &self.leases;
+        let raft = &self.raft;
         for (name, value) in [("leases.renew_ms", leases.renew_ms), ("raft.heartbeat_ms", raft.heartbeat_ms)] {
             if value == 0 {
                 return fail(format!("{name}: expected at least 1, got 0"));
@@ -321,7 +319,8 @@ impl ClusterConfig {
         }
         // Without a range to choose from, candidates would split the vote again and again (Raft paper, section 5.2).
         if raft.election_max_ms <= raft.election_min_ms {
-            let (min, max) = (raft.election_min_ms, raft.election_max_ms);
+            let min = raft.election_min_ms;
+            let max = raft.election_max_ms;
             return fail(format!("raft.election_max_ms: expected more than raft.election_min_ms ({min}), got {max}"));
         }
         if self.tls.as_ref().is_some_and(|tls| tls.public_certificate.is_some() != tls.public_key.is_some()) {

@@ -6,9 +6,12 @@ use std::collections::BTreeSet;
 use super::health::{FrontendReport, ReplicaReport, newest_leader, unreliable};
 use crate::api::{
     Health,
-    heartbeats::{FrontendLink, LinkState, SILENCE_MAX},
+    frontends::{FrontendLink, LinkState},
     leases::FrontendStatus,
 };
+
+/// A frontend connects to a replica within this time after both have started.
+const CONNECT_MS_MAX: u64 = 2_500;
 
 /// All frontends that run or have failed, sorted by address. `at_catalog` is the catalog's list, if it gave one.
 pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) -> Vec<FrontendReport> {
@@ -51,9 +54,9 @@ pub fn find(reports: &[ReplicaReport], at_catalog: Option<&[FrontendStatus]>) ->
     found
 }
 
-/// Whether a heartbeat should have arrived within this time.
+/// Whether a frontend should have connected within this time.
 fn is_overdue(time_ms: u64) -> bool {
-    u128::from(time_ms) > SILENCE_MAX.as_millis()
+    time_ms > CONNECT_MS_MAX
 }
 
 /// Returns `None` for a frontend that has shut down.
@@ -62,7 +65,7 @@ fn seen_by(witnesses: &[&Health], leader: Option<&Health>, address: &str) -> Opt
         witnesses.iter().map(|health| health.frontends.iter().find(|link| link.address == address)).collect();
     let any_is = |state| links.iter().flatten().any(|link| link.state == state);
     if !any_is(LinkState::Up) && !any_is(LinkState::Unstable) {
-        // It is enough that one replica has received the last heartbeat.
+        // It is enough that one replica was told of the shutdown.
         let problem = "down, or reaches no replica".to_owned();
         return if any_is(LinkState::Stopped) { None } else { Some(FrontendReport::new(address, Some(problem))) };
     }
@@ -78,7 +81,7 @@ fn seen_by(witnesses: &[&Health], leader: Option<&Health>, address: &str) -> Opt
                     problems.push(format!("keeps losing contact with replica {id}"));
                 }
             }
-            // One of the two has just started, or the replica runs an older program.
+            // One of the two has just started.
             None if !is_overdue(known_ms.min(health.uptime_ms)) => {}
             Some(_) | None => {
                 report.unreachable.insert(id);

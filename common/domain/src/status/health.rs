@@ -251,7 +251,9 @@ pub fn counted(count: impl Into<u64>, noun: &str) -> String {
 /// `12 s`, `3 m 12 s`, `2 h 3 m`, `4 d 2 h`.
 fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
-    let (minutes, hours, days) = (seconds / 60, seconds / 3_600, seconds / 86_400);
+    let minutes = seconds / 60;
+    let hours = seconds / 3_600;
+    let days = seconds / 86_400;
     match (days, hours, minutes) {
         (0, 0, 0) => format!("{seconds} s"),
         (0, 0, _) => format!("{minutes} m {} s", seconds % 60),
@@ -280,7 +282,8 @@ fn is_voter(health: &&Health) -> bool {
 }
 
 fn unreachable(report: &ReplicaReport) -> Option<String> {
-    let (id, reason) = (report.id, report.health.as_ref().err()?);
+    let id = report.id;
+    let reason = report.health.as_ref().err()?;
     Some(if is_not_permitted(report) {
         format!("replica {id}: {reason}")
     } else {
@@ -330,7 +333,8 @@ fn reported(witness: &Health, id: ReplicaId) -> Option<String> {
 }
 
 fn not_following(health: &Health, leader: &Health) -> Option<String> {
-    let (id, lag) = (health.id, lag(health, leader));
+    let id = health.id;
+    let lag = lag(health, leader);
     if id == leader.id {
         None
     } else if health.role != Role::Follower || health.leader != Some(leader.id) {
@@ -514,7 +518,8 @@ mod tests {
     #[test]
     fn a_follower_that_is_catching_up_does_not_count_as_a_spare() {
         let with = |applied| {
-            let (mut young, mut leader) = (follower(1), leader());
+            let mut young = follower(1);
+            let mut leader = leader();
             leader.health.as_mut().unwrap().committed = Some(8_928);
             young.health.as_mut().unwrap().applied = Some(applied);
             let mut second = follower(2);

@@ -93,7 +93,6 @@ pub struct MembershipView {
 pub struct FollowerView {
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
-    #[serde(rename = "life")]
     pub incarnation: u64,
     /// Index of the last log entry that the follower is known to have.
     #[schema(required)]
@@ -123,7 +122,7 @@ pub struct DiskView {
 pub struct EntryView {
     pub index: u64,
     pub term: u64,
-    /// `blank`, `membership`, `upgrade`, `expiry` (of holds), the kind of its operations (`trades`, `listings`,
+    /// `blank`, `membership`, `expiry` (of holds), the kind of its operations (`trades`, `listings`,
     /// `baskets`, `returns`), or `mixed`.
     pub kind: String,
     /// When the leader received the items.
@@ -140,7 +139,6 @@ pub struct StoppedLog {
     /// `None`, like `replica` and `incarnation`, if the log has no owner yet.
     pub cluster_id: Option<String>,
     pub replica: Option<ReplicaId>,
-    #[serde(rename = "life")]
     pub incarnation: Option<u64>,
     pub vote: Option<StoppedVote>,
     /// `None`, like `last`, if the log is empty.

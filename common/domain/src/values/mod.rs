@@ -75,21 +75,22 @@ impl IdempotencyKey {
         &self.0
     }
 
-    /// The key without the spaces and quotes around it, or `None` if it has none or consists of nothing else.
+    /// The key without the spaces and quotes around it, unless it consists of nothing else.
     ///
     /// HTTP removes spaces around a header, and the draft standard for `Idempotency-Key` puts the key in quotes, but JSON
     /// and paths do neither. All these spellings must name the same trade.
-    pub fn normalized(&self) -> Option<Self> {
+    #[must_use]
+    pub fn normalized(&self) -> Self {
         let (scope, sent) = self.0.split_at(self.0.find(SCOPE_END).map_or(0, |end| end + 1));
         if !sent.starts_with([' ', '"']) && !sent.ends_with(' ') {
-            return None;
+            return self.clone();
         }
         let mut key = sent.trim().to_owned();
         // Repeated, so that the key which an order shows names that order when it is sent again.
         while let Some(inner) = unquote(&key).filter(|inner| !inner.trim().is_empty()) {
             inner.trim().clone_into(&mut key);
         }
-        if key.is_empty() || key == sent { None } else { Some(Self(format!("{scope}{key}").into())) }
+        if key.is_empty() { self.clone() } else { Self(format!("{scope}{key}").into()) }
     }
 
     /// Parses the value of a header. Quotes and escapes do not count towards the length of the key.
@@ -220,7 +221,7 @@ impl_text!(Reference);
 
 /// A time in milliseconds since 1970 (UTC). Clocks can be wrong, so it decides nothing but the expiry of holds
 /// (ADR 0020). In JSON as in RFC 3339: `2026-03-01T09:30:00.123Z`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, ToSchema, Default)]
 #[schema(as = Time, description = "A time in UTC, with milliseconds.")]
 #[schema(value_type = String, format = DateTime, examples("2026-03-01T09:30:00.123Z"))]
 pub struct Timestamp(u64);
@@ -251,7 +252,8 @@ impl Timestamp {
 
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, millis) = (self.0 / 1_000, self.0 % 1_000);
+        let seconds = self.0 / 1_000;
+        let millis = self.0 % 1_000;
         let time = i64::try_from(seconds).ok().and_then(|seconds| OffsetDateTime::from_unix_timestamp(seconds).ok());
         let time = time.expect("checked: at most the year 9999");
         let (year, month, day) = time.to_calendar_date();
@@ -462,10 +464,12 @@ mod tests {
 
     #[test]
     fn two_tokens_can_use_the_same_key_and_only_its_owner_sees_it() {
-        let (till, shop) = (KeyScope::new("till-1").unwrap(), KeyScope::new("shop").unwrap());
+        let till = KeyScope::new("till-1").unwrap();
+        let shop = KeyScope::new("shop").unwrap();
         let longest = "k".repeat(255);
         for text in ["k", "till-1", longest.as_str()] {
-            let (of_till, of_shop) = (key(text).scoped(Some(&till)), key(text).scoped(Some(&shop)));
+            let of_till = key(text).scoped(Some(&till));
+            let of_shop = key(text).scoped(Some(&shop));
             assert_ne!(of_till, of_shop);
             assert_eq!(of_till.seen_by(Some(&till), 7), key(text));
             for other in [None, Some(&shop)] {
@@ -495,11 +499,11 @@ mod tests {
         for scope in [None, Some(&till)] {
             let normalized = |text| key(text).scoped(scope).normalized();
             for sent in [" a b", "a b  ", r#""a b""#, r#" " a b " "#, r#""\"a b\"""#] {
-                assert_eq!(normalized(sent), Some(key("a b").scoped(scope)), "{sent}");
+                assert_eq!(normalized(sent), key("a b").scoped(scope), "{sent}");
             }
-            assert_eq!(normalized(r#""a\"b\\""#), Some(key(r#"a"b\"#).scoped(scope)));
+            assert_eq!(normalized(r#""a\"b\\""#), key(r#"a"b\"#).scoped(scope));
             for sent in ["a b", "  ", "\"", "\"\"", "\"a", r#""a"b""#, r#""a\b""#, r#""a\""#] {
-                assert_eq!(normalized(sent), None, "{sent}");
+                assert_eq!(normalized(sent), key(sent).scoped(scope), "{sent}");
             }
         }
     }

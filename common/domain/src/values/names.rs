@@ -8,11 +8,8 @@ use std::{
 
 use utoipa::ToSchema;
 
-use super::{InvalidValue, is_plain_name};
-use crate::{
-    limits::{ACCOUNT_BYTES_MAX, STOCK_NAME_BYTES_MAX},
-    version::ClusterVersion,
-};
+use super::InvalidValue;
+use crate::limits::{ACCOUNT_BYTES_MAX, STOCK_NAME_BYTES_MAX};
 
 /// A stock's name: 1 to 64 of `A-Z a-z 0-9 . _ - ^ / $ + = : @ &` and inner spaces, which covers tickers such as `BRK/A`
 /// and `ABR^D`. Stored inline, so that copies need no allocation.
@@ -52,17 +49,12 @@ impl StockName {
     }
 
     /// Fails if no new stock may get this name. HTTP clients remove `.` and `..` from paths, so they could not look such a
-    /// stock up. [`Self::new`] accepts these names, because existing data can contain them.
+    /// stock up. [`Self::new`] accepts these names, because a prefix or the start of a page can be one.
     pub fn check_listable(&self) -> Result<(), InvalidValue> {
         if self.as_bytes().iter().any(u8::is_ascii_alphanumeric) {
             return Ok(());
         }
         Err(InvalidValue(format!("the name of a new stock must contain a letter or a digit, got '{self}'")))
-    }
-
-    /// The cluster version from which every process can decode this name.
-    pub fn min_version(&self) -> ClusterVersion {
-        if is_plain_name(self.as_str(), 32) { 4 } else { 5 }
     }
 }
 

@@ -13,7 +13,8 @@ pub struct Total(pub i128);
 
 impl fmt::Display for Total {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (sign, cents) = (if self.0 < 0 { "-" } else { "" }, self.0.unsigned_abs());
+        let sign = if self.0 < 0 { "-" } else { "" };
+        let cents = self.0.unsigned_abs();
         write!(f, "{sign}{}.{:02}", cents / 100, cents % 100)
     }
 }

@@ -1,4 +1,4 @@
-//! A client trades without a pause, in virtual time, while a lease holder misbehaves (R15).
+//! A client trades without a pause, in virtual time, while a lease holder misbehaves (R10).
 
 use std::time::Duration;
 
@@ -14,15 +14,19 @@ const RUN: u64 = 300_000;
 
 fn holder(incarnation: u64, round_trip: u64, usual: u64) -> Holder {
     let [round_trip, usual] = [round_trip, usual].map(Duration::from_millis);
-    Holder { incarnation: incarnation.into(), round_trip, usual }
+    Holder { incarnation, round_trip, usual }
 }
 
 /// Returns how long trades waited for the holder, and when it was last refused. `state` is `None` while it is frozen.
 fn run(state: impl Fn(u64) -> Option<Holder>) -> (u64, Option<u64>) {
     let leases = LeaseConfig::default();
     let mut budget = DelayBudget::new(leases, MonotonicTime::ZERO);
-    let (mut leased, mut lease_end, mut renew_at, mut sent_at) = (holder(0, 0, 0), 0, 0, 0);
-    let (mut waited, mut refused_at) = (0, None);
+    let mut leased = holder(0, 0, 0);
+    let mut lease_end = 0;
+    let mut renew_at = 0;
+    let mut sent_at = 0;
+    let mut waited = 0;
+    let mut refused_at = None;
     for millis in 0..RUN {
         let now = MonotonicTime::from_millis(millis);
         budget.tick(now);
@@ -31,12 +35,14 @@ fn run(state: impl Fn(u64) -> Option<Holder>) -> (u64, Option<u64>) {
         if took >= holder.round_trip {
             let cost = millis.min(lease_end).saturating_sub(sent_at);
             budget.charge(Holder { incarnation: leased.incarnation, ..holder }, took, Duration::from_millis(cost), now);
-            (waited, sent_at) = (waited + cost, millis + 1);
+            waited += cost;
+            sent_at = millis + 1;
         }
         if millis >= renew_at {
             renew_at = millis + leases.renew_ms;
             if budget.admits(holder, now) {
-                (leased, lease_end) = (holder, millis + LEASE);
+                leased = holder;
+                lease_end = millis + LEASE;
             } else {
                 refused_at = Some(millis);
             }

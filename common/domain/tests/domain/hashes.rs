@@ -1,37 +1,22 @@
-//! The exact bytes that are hashed. Replicas of different versions compare fingerprints and digests.
+//! What fingerprints and digests cover.
 
-use bazaar_domain::{
-    Cents, IdempotencyKey, Listing, Order, Quantity, Side, StockName, Trade,
-    operation::ListingChange,
-    records::{Record, digest::Digest},
-};
-
-fn first_eight(message: &[u8]) -> u64 {
-    u64::from_be_bytes(blake3::hash(message).as_bytes()[..8].try_into().unwrap())
-}
-
-fn part(bytes: &[u8]) -> Vec<u8> {
-    [&(bytes.len() as u64).to_be_bytes(), bytes].concat()
-}
+use bazaar_domain::{Cents, IdempotencyKey, Order, Quantity, Side, StockName, Timestamp, Trade, codec, digest::Digest};
 
 #[test]
-fn a_fingerprint_hashes_the_kind_and_each_part_with_its_length() {
-    let name = StockName::new("GameStart").unwrap();
-    let key = IdempotencyKey::new("k").unwrap();
-    let trade = Trade::new(key.clone(), name, Side::Buy, Quantity::new(7).unwrap());
-    let parts = [vec![0], part(b"GameStart"), part(b"buy"), part(&7_u64.to_be_bytes())].concat();
-    assert_eq!(trade.fingerprint(), first_eight(&parts));
-
-    let name = StockName::new(&"N".repeat(32)).unwrap();
-    let largest = ListingChange::List {
-        price: Cents::new(bazaar_domain::limits::PRICE_CENTS_MAX).unwrap(),
-        quantity: u64::MAX,
-        max_quantity: Some(u64::MAX),
-    };
-    let change = postcard::to_stdvec(&largest).unwrap();
-    let listing = Listing { key, name, change: largest };
-    let parts = [vec![1], part("N".repeat(32).as_bytes()), part(&change)].concat();
-    assert_eq!(listing.fingerprint(), first_eight(&parts));
+fn a_fingerprint_covers_every_field_of_a_trade_but_its_key() {
+    let trade = Trade::new("k".parse().unwrap(), "GameStart".parse().unwrap(), Side::Buy, Quantity::new(7).unwrap());
+    assert_eq!(Trade { key: "other".parse().unwrap(), ..trade.clone() }.fingerprint(), trade.fingerprint());
+    for other in [
+        Trade { name: "BoarCo".parse().unwrap(), ..trade.clone() },
+        Trade { side: Side::Sell, ..trade.clone() },
+        Trade { quantity: Quantity::new(8).unwrap(), ..trade.clone() },
+        Trade { limit_price: Cents::new(1).ok(), ..trade.clone() },
+        Trade { stock_version: Some(1), ..trade.clone() },
+        Trade { reference: "a".parse().ok(), ..trade.clone() },
+        Trade { account: "a".parse().ok(), ..trade.clone() },
+    ] {
+        assert_ne!(other.fingerprint(), trade.fingerprint(), "{other:?}");
+    }
 }
 
 #[test]
@@ -46,7 +31,7 @@ fn a_digest_hashes_the_previous_digest_and_the_record() {
             price: Cents::new(1_599).unwrap(),
             stock_version: 2,
             log_index: 3,
-            time: None,
+            time: Timestamp::from_millis(5),
             reference: None,
             account: None,
             basket: None,
@@ -54,7 +39,7 @@ fn a_digest_hashes_the_previous_digest_and_the_record() {
         };
         let first = Digest::default().extended(&order);
         let text = |bytes: &[u8]| blake3::hash(bytes).to_hex().to_string();
-        let expected = text(&[&[0; 32], &order.to_record(4)[..]].concat());
+        let expected = text(&[&[0; 32], &codec::encode(&order)[..]].concat());
         assert_eq!(first.to_string(), expected, "key of {key_bytes} bytes");
     }
 }

@@ -86,7 +86,8 @@ proptest! {
 
 #[test]
 fn a_column_that_looks_like_a_maximum_can_be_ignored() {
-    let (file, none) = (b"name,price,quantity,Max Order Qty\nA,1,9,5", ("max_quantity".to_owned(), String::new()));
+    let file = b"name,price,quantity,Max Order Qty\nA,1,9,5";
+    let none = ("max_quantity".to_owned(), String::new());
     let import = import_stocks(file, std::slice::from_ref(&none)).unwrap();
     assert_eq!(import.notes, ["ignored columns: \"Max Order Qty\""]);
     import_stocks(file, &[none.clone(), none]).unwrap_err();

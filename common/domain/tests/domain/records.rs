@@ -1,15 +1,13 @@
 //! Records, errors and configuration files.
 
 use bazaar_domain::{
-    ApiError, Cents, Command, ErrorKind, IdempotencyKey, Listing, ListingChange, Order, Outcome, Quantity, Reference,
-    Rejection, Side, Stock, StockName, Timestamp, Trade,
+    ApiError, Cents, Command, ErrorKind, IdempotencyKey, Listing, Order, Outcome, Quantity, Rejection, Side, StockName,
+    Timestamp, Trade,
     api::{ErrorBody, trade_result},
     codec::{DecodeError, RECORD_VERSION, decode, encode},
     config::{ClusterConfig, stocks_file::parse_stocks},
-    inventory::StockRecord,
+    digest::Digest,
     order::Decision,
-    records::{Record, decode_command, digest::Digest, encode_command},
-    version,
 };
 use proptest::prelude::*;
 
@@ -23,7 +21,7 @@ fn order(number: u64) -> Order {
         price: Cents::new(1_599).unwrap(),
         stock_version: 2,
         log_index: 7,
-        time: None,
+        time: Timestamp::from_millis(5),
         reference: None,
         account: None,
         basket: None,
@@ -36,84 +34,6 @@ fn records_begin_with_their_version_and_round_trip() {
     let bytes = encode(&order(1));
     assert_eq!(bytes[0], RECORD_VERSION);
     assert_eq!(decode::<Order>(&bytes).unwrap(), order(1));
-}
-
-/// Data directories outlive many versions, and digests cover these bytes. If this test fails, add a new layout instead of
-/// changing the numbers.
-#[test]
-fn stored_layouts_never_change() {
-    fn check<T: Record + PartialEq + std::fmt::Debug>(value: &T, version: u8, bytes: &[u8]) {
-        assert_eq!(value.to_record(version), bytes);
-        assert_eq!(T::from_record(bytes).unwrap(), *value);
-    }
-    let full = Order { time: Some(Timestamp::from_millis(5)), reference: Reference::new("r").ok(), ..order(1) };
-    check(&order(1), 1, &[1, 1, 1, b'k', 1, b'S', 0, 3, 191, 12, 2, 7]);
-    check(&full, 3, &[1, 1, 1, b'k', 1, b'S', 2, 1, 5, 1, 1, b'r', 3, 191, 12, 2, 7]);
-    check(&full, 4, &[4, 1, 1, b'k', 1, b'S', 0, 3, 191, 12, 2, 7, 1, 5, 1, 1, b'r']);
-    check(&full, 5, &full.to_record(4));
-    let owned = Order { account: "a".parse().ok(), basket: Some(8), returns: Some(9), ..order(1) };
-    check(&owned, 5, &[4, 1, 1, b'k', 1, b'S', 0, 3, 191, 12, 2, 7, 0, 2, 0, 1, 1, b'a', 1, 8, 1, 9]);
-    let held = Stock {
-        held: 6,
-        sellers: bazaar_domain::Sellers::Owners,
-        max_per_account: Some(2),
-        ..Stock::new(full.name, full.price, 5)
-    };
-    check(&held, 5, &[4, 1, b'S', 191, 12, 5, 0, 1, 0, 2, 0, 6, 1, 1, 2]);
-    let Order { key, name, side, quantity, price, time, reference, .. } = full;
-    let stock = Stock {
-        name,
-        price,
-        quantity: 0,
-        trade_volume: 3,
-        version: 2,
-        max_quantity: None,
-        is_removed: true,
-        held: 0,
-        sellers: bazaar_domain::Sellers::Anyone,
-        max_per_account: None,
-    };
-    check(&StockRecord { stock, listed: 3 }, 3, &[1, 1, b'S', 191, 12, 0, 3, 2, 1, 0, 3]);
-    check(&StockRecord { stock, listed: 3 }, 4, &[4, 1, b'S', 191, 12, 0, 3, 2, 0, 1, 6]);
-    let trade = Trade {
-        key: key.clone(),
-        name,
-        side,
-        quantity,
-        limit_price: None,
-        stock_version: Some(9),
-        reference,
-        account: None,
-    };
-    let operations = vec![trade.into(), Listing { key, name, change: ListingChange::Remove }.into()];
-    let command = Command { version: 4, time, operations };
-    let bytes = [4, 1, 5, 2, 0, 1, b'k', 1, b'S', 0, 3, 0, 1, 9, 1, 1, b'r', 1, 1, b'k', 1, b'S', 3];
-    assert_eq!(encode_command(&command), bytes);
-    assert_eq!(decode_command(&bytes).unwrap(), command);
-}
-
-#[test]
-fn the_operations_of_version_5_keep_their_layouts() {
-    let operations: [(&[u8], &str); 6] = [
-        (&[0, 1, b'k', 1, b'S', 0, 3, 0, 0, 2, 0, 1, 1, b'a'], "buy 3 S"),
-        (&[0, 1, b'k', 2, b'S', b'^', 0, 3, 0, 0, 0], "buy 3 S^"),
-        (&[2, 1, b'k', 1, 1, b'S', 0, 3, 0, 1, 1, b'a', 0, 1, 60], "hold: buy 3 S"),
-        (&[3, 1, b'k', 7, 0, 0, 1], "confirm basket 7"),
-        (&[3, 1, b'k', 7, 1, 2, 1, b'a', 1], "cancel basket 7"),
-        (&[4, 1, b'k', 7, 1, 2, 1], "return 2 of order 7"),
-    ];
-    for (operation, text) in operations {
-        let bytes = [&[5, 0, 1], operation].concat();
-        let command = decode_command(&bytes).unwrap();
-        assert_eq!((command.operations[0].to_string().as_str(), command.operations[0].min_version()), (text, 5));
-        assert_eq!(encode_command(&command), bytes);
-    }
-}
-
-#[test]
-fn an_entry_of_a_newer_cluster_version_is_not_decoded() {
-    assert!(decode_command(&[version::NEWEST, 0, 0]).is_ok());
-    assert!(matches!(decode_command(&[version::NEWEST + 1, 0, 0]), Err(DecodeError::Version { .. })));
 }
 
 #[test]
@@ -131,16 +51,17 @@ fn records_with_another_version_or_length_are_rejected() {
 proptest! {
     #[test]
     fn decoding_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        let _ = decode_command(&bytes);
-        let _ = Order::from_record(&bytes);
+        let _ = decode::<Command>(&bytes);
+        let _ = decode::<Order>(&bytes);
     }
 
     #[test]
     fn trades_round_trip(keys in prop::collection::vec("[ -~]{1,255}", 0..20), quantity in 1..1_000_000_000_u64) {
-        let (name, quantity) = (StockName::new("S").unwrap(), Quantity::new(quantity).unwrap());
+        let name = StockName::new("S").unwrap();
+        let quantity = Quantity::new(quantity).unwrap();
         let trades = keys.iter().map(|key| Trade::new(IdempotencyKey::new(key).unwrap(), name, Side::Sell, quantity));
         let command = Command::new(trades.collect());
-        prop_assert_eq!(decode_command(&encode_command(&command)).unwrap(), command);
+        prop_assert_eq!(decode::<Command>(&encode(&command)).unwrap(), command);
     }
 }
 

@@ -9,7 +9,8 @@ use bazaar_domain::{
 use proptest::prelude::*;
 
 fn stock(quantity: u64, max_quantity: Option<u64>) -> Stock {
-    let (name, price) = (StockName::new("S").unwrap(), Cents::new(1_599).unwrap());
+    let name = StockName::new("S").unwrap();
+    let price = Cents::new(1_599).unwrap();
     Stock {
         name,
         price,
@@ -90,7 +91,7 @@ fn neither_quantity_nor_volume_can_overflow() {
 
 #[test]
 fn a_listing_change_increments_the_version_and_a_stock_is_listed_once() {
-    let list = listing(ListingChange::List { price: Cents::new(1).unwrap(), quantity: 3, max_quantity: None });
+    let list = listing(ListingChange::list(Cents::new(1).unwrap(), 3));
     let listed = decide_listing(None, 0, &list).unwrap();
     assert_eq!((listed.quantity, listed.version), (3, 1));
     assert_eq!(decide_listing(Some(&listed), 1, &list), Err(Rejection::AlreadyListed));
@@ -107,12 +108,14 @@ proptest! {
     fn a_version_is_never_used_twice_even_if_the_stock_is_removed_and_listed_again(
         steps in prop::collection::vec((0..6_u8, 1..40_u64), 0..60),
     ) {
-        let (mut stock, mut version, mut volume) = (None, 0, 0);
+        let mut stock = None;
+        let mut version = 0;
+        let mut volume = 0;
         for (step, amount) in steps {
             let is_listed = stock.as_ref().is_some_and(|stock: &Stock| stock.is_listed());
             let price = Cents::new(amount).unwrap();
             let change = match step {
-                0 => ListingChange::List { price, quantity: amount, max_quantity: Some(60) },
+                0 => ListingChange::List { price, quantity: amount, max_quantity: Some(60), sellers: Default::default(), max_per_account: None },
                 1 => ListingChange::Reprice { price },
                 2 => ListingChange::Restock { quantity: amount },
                 3 => ListingChange::Remove,
@@ -120,7 +123,8 @@ proptest! {
                     let side = if step == 4 { Side::Buy } else { Side::Sell };
                     let listed = stock.as_ref().filter(|stock| stock.is_listed());
                     if let Ok(next) = decide(listed, &trade(side, amount)) {
-                        (version, volume) = (version + 1, volume + amount);
+                        version += 1;
+                        volume += amount;
                         prop_assert_eq!((next.version, next.trade_volume), (version, volume));
                         stock = Some(next);
                     }
@@ -156,7 +160,9 @@ proptest! {
         trades in prop::collection::vec((any::<bool>(), 1..3_000_u64), 0..80),
     ) {
         let mut now = stock(listed, max);
-        let (mut sold, mut bought, mut accepted) = (0, 0, 0);
+        let mut sold = 0;
+        let mut bought = 0;
+        let mut accepted = 0;
         for (buy, quantity) in trades {
             let side = if buy { Side::Buy } else { Side::Sell };
             if let Ok(next) = decide(Some(&now), &trade(side, quantity)) {

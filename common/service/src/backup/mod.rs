@@ -274,7 +274,8 @@ fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
     if found < magic.len() {
         return Err(truncated_header());
     }
-    let (format, length) = (input.read_u32()?, input.read_u32()?);
+    let format = input.read_u32()?;
+    let length = input.read_u32()?;
     if format != FORMAT {
         return Err(ArchiveError::OtherFormat(format));
     }

@@ -1,111 +1,116 @@
 //! Opens links.
 
-use std::{io, net::IpAddr, time::Duration};
+use std::{io, time::Duration};
 
-use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::{Address, api::ErrorBody, internal::headers::CLUSTER_ID};
-use serde::de::DeserializeOwned;
+use bazaar_domain::internal::Protocol;
 use tokio::{
-    io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
-    time::{Interval, timeout},
+    io::{AsyncWriteExt, BufReader},
+    time::{Instant, sleep_until, timeout},
 };
 
-use super::{Link, PROTOCOL, ticks};
-use crate::{dns, security::tls::Connector, server::serve::Transport};
+use super::{FRAME_BYTES_MAX, Hello, Link, handshake};
+use crate::{
+    client::{CONNECT_TIMEOUT, CallError},
+    dns,
+    security::tls::{Connector, Identity},
+    server::serve::Transport,
+};
 
-/// For each round trip of the handshakes. TCP repeats its first packet after one second, so a silent host is tried once
-/// per second.
-const STEP_TIMEOUT: Duration = Duration::from_secs(2);
-/// The shortest time between two attempts.
-const DIAL_EVERY: Duration = Duration::from_millis(100);
+/// The time between the starts of two attempts doubles from this value. A killed process closes its connections a moment
+/// before its port, and a failover waits until that port has refused an attempt.
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+/// A process that is back is found within this time.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Failures are logged from this many in a row. Fewer are normal while a process starts.
-const QUIET_FAILURES_MAX: u64 = 20;
-const RESPONSE_BYTES_MAX: u64 = 16 * 1024;
+const QUIET_FAILURES_MAX: u64 = 25;
 
 /// Connects to one process, again and again.
 pub struct Dialer {
     connector: Connector,
-    /// The name of that process, for the log.
-    peer: String,
+    from: Identity,
+    to: Identity,
     address: String,
-    attempts: Interval,
+    /// The earliest time for the next attempt.
+    next_attempt: Instant,
+    pause: Duration,
     failures: u64,
-    local_ip: Option<IpAddr>,
 }
 
 impl Dialer {
-    pub fn new(connector: Connector, peer: String, address: String) -> Self {
-        Self { connector, peer, address, attempts: ticks(DIAL_EVERY), failures: 0, local_ip: None }
+    /// `address` is `host:port`.
+    pub fn new(connector: Connector, from: Identity, to: Identity, address: String) -> Self {
+        Self { connector, from, to, address, next_attempt: Instant::now(), pause: PAUSE_MIN, failures: 0 }
     }
 
-    /// Makes one attempt, after a pause if the last one was just now. `target` is a path with its query. Logs the reason
-    /// once if attempts keep failing.
-    pub async fn dial<Out, In: DeserializeOwned + Send + 'static>(
+    /// Makes one attempt, after a pause if the last one was just now. Logs the reason once if attempts keep failing.
+    ///
+    /// # Errors
+    /// [`CallError::Refused`] only if the host is up and nothing listens on the port. [`CallError::Api`] if the other
+    /// side has rejected the hello.
+    pub async fn dial<P: Protocol>(
         &mut self,
-        target: &str,
-        cluster_id: Option<&str>,
-    ) -> Option<Link<Out, In>> {
-        self.attempts.tick().await;
-        match self.upgrade(target, cluster_id).await {
-            Ok(stream) => {
-                if std::mem::take(&mut self.failures) >= QUIET_FAILURES_MAX {
-                    tracing::info!(address = self.address, "connected to {}", self.peer);
+        details: P,
+        cluster: Option<&str>,
+    ) -> Result<Link<P::Up, P::Down>, CallError> {
+        self.wait_for_turn().await;
+        let hello = Hello { from: self.from, to: self.to, cluster: cluster.map(str::to_owned), details };
+        let result = self.open(hello).await;
+        match &result {
+            Ok(_) => {
+                if self.failures >= QUIET_FAILURES_MAX {
+                    tracing::info!(address = self.address, "connected to {}", self.to);
                 }
-                Some(Link::over(stream))
+                self.failures = 0;
             }
             Err(error) => {
                 self.failures += 1;
                 if self.failures == QUIET_FAILURES_MAX {
-                    tracing::warn!(address = self.address, %error, "cannot connect to {}; retrying", self.peer);
+                    tracing::warn!(address = self.address, %error, "cannot connect to {}; retrying", self.to);
                 }
-                None
             }
         }
+        result
     }
 
-    /// This host's address on the last connection.
-    pub fn local_ip(&self) -> Option<IpAddr> {
-        self.local_ip
+    async fn wait_for_turn(&mut self) {
+        if Instant::now() < self.next_attempt {
+            sleep_until(self.next_attempt).await;
+        } else if self.failures == 0 {
+            // The last link has lasted. One that closes at once must not reset the pause, or the dialer would spin.
+            self.pause = PAUSE_MIN;
+        }
+        self.next_attempt = Instant::now() + self.pause;
+        self.pause = (self.pause * 2).min(PAUSE_MAX);
     }
 
-    async fn upgrade(&mut self, target: &str, cluster_id: Option<&str>) -> Result<Box<dyn Transport>> {
-        let address: Address = self.address.parse().map_err(io::Error::other)?;
-        let stream = step(dns::connect(&self.address)).await??;
-        stream.set_nodelay(true)?;
-        self.local_ip = Some(stream.local_addr()?.ip());
-        let mut stream = BufReader::new(step(self.connector.to_host(stream, address.host())).await??);
-        let cluster = cluster_id.map(|id| format!("{CLUSTER_ID}: {id}\r\n")).unwrap_or_default();
-        let request = format!(
-            "GET {target} HTTP/1.1\r\nhost: {address}\r\nconnection: upgrade\r\nupgrade: {PROTOCOL}\r\n{cluster}\r\n"
-        );
-        step(async {
-            stream.write_all(request.as_bytes()).await?;
-            stream.flush().await?;
-            read_response((&mut stream).take(RESPONSE_BYTES_MAX)).await
-        })
-        .await??;
-        Ok(Box::new(stream))
+    async fn open<P: Protocol>(&self, hello: Hello<P>) -> Result<Link<P::Up, P::Down>, CallError> {
+        let stream = step(dns::connect(&self.address)).await?;
+        // Otherwise Nagle's algorithm and delayed acknowledgements together delay small messages by 40 ms.
+        stream.set_nodelay(true).map_err(failure)?;
+        let local_ip = stream.local_addr().map_err(failure)?.ip();
+        // The address does not prove that this is the right process. Its certificate must name it.
+        let mut stream = BufReader::new(step(self.connector.to_process(stream, self.to)).await?);
+        step(stream.write_all(hello.request(&self.address).as_bytes())).await?;
+        step(stream.flush()).await?;
+        let response = timeout(CONNECT_TIMEOUT, handshake::read_response(&mut stream)).await;
+        let cluster = response.map_err(|_| CallError::Timeout)??;
+        let stream: Box<dyn Transport> = Box::new(stream);
+        Ok(Link::start(async { Some(stream) }, FRAME_BYTES_MAX, cluster, Some(local_ip)))
     }
 }
 
-async fn step<F: Future>(work: F) -> Result<F::Output> {
-    timeout(STEP_TIMEOUT, work).await.context("timeout")
+/// Each step of the handshake takes at most one round trip.
+async fn step<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, CallError> {
+    timeout(CONNECT_TIMEOUT, work).await.map_err(|_| CallError::Timeout)?.map_err(failure)
 }
 
-async fn read_response(mut stream: impl AsyncBufRead + Unpin) -> Result<()> {
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
-        ensure!(stream.read_line(&mut head).await? > 0, "the connection closed before the end of the response");
+fn failure(error: io::Error) -> CallError {
+    if error.kind() == io::ErrorKind::ConnectionRefused {
+        return CallError::Refused;
     }
-    // After an upgrade, this waits for the server's first ping. Bytes that were sent earlier could end up in the buffer
-    // of its HTTP parser.
-    let body = stream.fill_buf().await?;
-    match head.split(' ').nth(1).unwrap_or_default() {
-        "101" => Ok(()),
-        "404" => bail!("it runs an older version, or has not joined a cluster yet"),
-        status => match serde_json::from_slice::<ErrorBody>(body) {
-            Ok(body) => Err(body.error.into()),
-            Err(_) => bail!("unexpected response with status {status}"),
-        },
+    match CallError::of(&error, false, true) {
+        // An unknown name or an unreachable host says nothing about the process.
+        CallError::Refused => CallError::Broken(error.to_string()),
+        other => other,
     }
 }

@@ -1,89 +1,135 @@
-//! A lasting connection over which both sides send messages (ADR 0017). The holder of a lease opens it to the granter.
+//! The one transport between our processes: a lasting connection over which both sides send messages (ADR 0004).
 //!
-//! It starts as an HTTP upgrade. After that, each frame is a length of four bytes, big-endian, and a record. Both sides
-//! send pings, which measure the round trip. There is no limit on the time for a message: a link closes only when no
-//! bytes arrive any more.
+//! # Who talks to whom
+//!
+//! | dialer | listener | links | protocol |
+//! |---|---|---|---|
+//! | frontend | every replica | one for operations and status, one for queries | `ClientHello` |
+//! | frontend | the catalog | one for its cache: lease, invalidations and misses | `CacheHello` |
+//! | catalog | every replica | one for operations and status | `ClientHello` |
+//! | catalog | every replica | one for its lease and the changed stocks | `CatalogHello` |
+//! | replica | every other replica | one for votes, heartbeats and status, one for entries and snapshots | `PeerHello` |
+//!
+//! A link carries its messages in order, so a long one delays all behind it. That is the only reason for a second link
+//! between two processes. All links are opened in advance and kept open, so a failover waits for no handshake.
+//!
+//! # The life of a link
+//!
+//! A [`Dialer`] resolves the name of the other process, connects, and sends an HTTP upgrade. So a link has the port, the
+//! TLS and the limits of an ordinary listener. The request says who calls, whom it wants to reach, and in which cluster.
+//! The listener checks all three ([`Hello::of`]). If the address leads to another process, for example because two
+//! containers have swapped their addresses, the handshake fails. The dialer tries again a moment later, and resolves the
+//! name again. After the handshake, nothing has to name the cluster or the sender any more.
+//!
+//! From then on, both sides send frames: a length of four bytes, big-endian, and a record. Sending never waits, so a slow
+//! process cannot hold up the others. A message either arrives, once and in order, or the link closes.
+//!
+//! A *call* is a message with a [`ReplyTo`] in it. Its reply goes straight to the caller, and so can overtake messages
+//! that wait to be received. A call has no time limit: it ends with its reply, or with its link. A transfer may
+//! therefore take as long as it needs, and only one question is left: when does a link close?
+//!
+//! # Pings
+//!
+//! Both sides send a ping five times a second, and the other side returns it. That is our only measure of the network:
+//!
+//! - The **round trip** is the shortest of the last second. Load delays single pings, but hardly ever all of them.
+//! - Any byte that arrives is **progress**, also a part of a large frame. After half a second without one, the link is
+//!   *silent*, and callers look for another way. If that happens again and again, it is *unstable*, which operators
+//!   are told. After three seconds the link closes. TCP itself would keep trying for minutes, with growing pauses,
+//!   while a new connection works as soon as the network does.
+//! - Some networks lose large packets and carry small ones. Heartbeats would then keep a leader in office whose entries
+//!   never arrive. So the handshake and every tenth ping are padded to **fill a packet**. TCP delivers nothing behind a
+//!   lost packet, so such a link falls silent and cannot be opened again. Nothing else has to know about this fault.
+//!
+//! # What ends with a link
+//!
+//! Whatever one side knows about the other belongs to the link: the status of a replica, the content of a cache, a
+//! snapshot that is half received. When the link closes, that knowledge is dropped, and the next link starts afresh.
+//! So no message needs a number that tells it from a late or repeated one.
+//!
+//! There is one exception: a lease. A closed link does not prove that the holder has stopped, so the granter still waits
+//! for the lease to end (`docs/leases.md`).
 
 mod dial;
+pub mod directory;
+mod handshake;
+mod pulse;
+pub mod replicas;
 
 use std::{
-    collections::VecDeque,
+    collections::BTreeMap,
     io,
     marker::PhantomData,
+    net::IpAddr,
     ops::Deref,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use axum::{
-    Extension,
-    extract::Request,
-    http::{Method, StatusCode, Version, header},
-    response::{IntoResponse, Response},
-};
-use bazaar_domain::{
-    ApiError, codec,
-    internal::PREFETCHES_MAX,
-    limits::{INTERNAL_BODY_BYTES_MAX, STOCK_NAME_BYTES_MAX},
-};
-use bytes::BytesMut;
+use bazaar_domain::{codec, internal::ReplyTo};
+use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter},
-    sync::mpsc,
+    sync::{mpsc, oneshot},
     time::{Interval, MissedTickBehavior},
 };
-use tokio_util::{
-    codec::{Decoder, LengthDelimitedCodec},
-    sync::{CancellationToken, DropGuard},
-};
+use tokio_util::sync::CancellationToken;
 
-pub use self::dial::Dialer;
+use self::pulse::{PING_EVERY, Pulse};
+pub use self::{dial::Dialer, handshake::Hello};
 use crate::{
-    server::serve::{Transport, Upgrade},
+    client::CallError,
+    server::serve::Transport,
     telemetry::{
         request_context::{RequestContext, RequestId},
         traces::{Span, TracePoint},
     },
 };
 
-/// The value of the header `Upgrade`. Raise its number when a message changes.
-const PROTOCOL: &str = "bazaar-link/1";
-const PING_EVERY: Duration = Duration::from_millis(200);
-/// A link closes if no byte arrives during this many pings. TCP's own retries would back off for minutes. Counting pings
-/// instead of time keeps the links of a process that was frozen.
-const SILENT_PINGS_MAX: u32 = 15;
-/// The round trip is the shortest of this many samples, so that a busy moment does not look like distance.
-const ROUND_TRIP_SAMPLES: usize = 6;
+/// The largest frame on any link.
+pub const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The MTU of Ethernet.
+const PADDING_BYTES: usize = 1_500;
+const PINGS_PER_PADDING: u32 = 10;
 /// Frames that wait in each direction.
 const QUEUED_FRAMES_MAX: usize = 1_024;
-/// The largest frame from a holder. Only granters send lists of all stocks.
-const HOLDER_FRAME_BYTES_MAX: usize = 64 * 1024;
-// A name is stored with its length, and the rest of the frame is short.
-const _: () = assert!(PREFETCHES_MAX * (STOCK_NAME_BYTES_MAX + 1) + 64 <= HOLDER_FRAME_BYTES_MAX);
+const LENGTH_BYTES: usize = 4;
 const READ_BYTES: usize = 16 * 1024;
 const REQUEST_ID_BYTES_MAX: usize = 256;
 
-#[derive(Serialize, Deserialize)]
-enum Frame<M> {
-    /// With the age of the link at the sender.
-    Ping(Duration),
-    Pong(Duration),
+/// What a link sends after the length.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Frame<M> {
+    /// `sent_at` is the age of the link at the sender.
+    Ping {
+        sent_at: Duration,
+        padding: Bytes,
+    },
+    Pong {
+        sent_at: Duration,
+    },
     Message(M, Cause),
+    /// The number in the call's [`ReplyTo`], and a record.
+    Reply(u64, Bytes),
 }
 
 /// The request for which a message was sent, if any: what the headers `X-Request-Id` and `traceparent` say in HTTP.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Cause {
     request: Option<String>,
     trace: Option<String>,
 }
 
 impl Cause {
+    fn of(context: Option<&RequestContext>) -> Self {
+        Self {
+            request: context.map(|context| context.id.as_str().to_owned()),
+            trace: context.and_then(|context| context.trace.as_ref()).map(TracePoint::header),
+        }
+    }
+
     /// Runs `work` in the context of that request.
     pub async fn scope<F: Future>(self, work: F) -> F::Output {
         let id = self.request.and_then(|id| RequestId::from_sender(id.as_bytes(), REQUEST_ID_BYTES_MAX));
@@ -100,82 +146,82 @@ impl Cause {
 pub struct Link<Out, In> {
     sender: LinkSender<Out>,
     incoming: mpsc::Receiver<(In, Cause)>,
-    _closes: DropGuard,
 }
 
-/// The sending half of a [`Link`]. It never waits, so a slow peer cannot hold up its caller.
+/// The sending half of a [`Link`], and what the link has measured. Cheap to clone.
 pub struct LinkSender<Out> {
     shared: Arc<Shared>,
     messages: PhantomData<fn(Out)>,
 }
 
 struct Shared {
+    /// The cluster of the process that has accepted the link.
+    cluster: Arc<str>,
+    /// The address from which this host has dialed.
+    local_ip: Option<IpAddr>,
     outgoing: mpsc::Sender<Vec<u8>>,
     closed: CancellationToken,
     opened_at: Instant,
-    round_trips: Mutex<VecDeque<Duration>>,
-    /// Pings since the last byte arrived.
-    silent_pings: AtomicU32,
+    pulse: Mutex<Pulse>,
+    calls: Mutex<Calls>,
+}
+
+/// The calls that have no reply yet.
+#[derive(Default)]
+struct Calls {
+    last: u64,
+    waiting: BTreeMap<u64, oneshot::Sender<Bytes>>,
 }
 
 impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
-    /// Accepts the request of a [`Dialer`]. The link works once the handler has returned the response. It does not count
-    /// as a connection of the listener, so the caller must limit the number of links.
-    ///
-    /// # Errors
-    /// `invalid_request` if the request is not an upgrade to this version of the protocol.
-    pub fn accept(request: &Request) -> Result<(Response, Self), ApiError> {
-        let is_upgrade = request.headers().get(header::UPGRADE).is_some_and(|protocol| protocol == PROTOCOL);
-        if !is_upgrade || request.method() != Method::GET || request.version() != Version::HTTP_11 {
-            return Err(ApiError::invalid(format!(
-                "expected an upgrade to {PROTOCOL}; run the same version everywhere"
-            )));
-        }
-        let (upgrade, mut upgraded) = mpsc::channel(1);
-        let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, PROTOCOL)];
-        let response = (StatusCode::SWITCHING_PROTOCOLS, headers, Extension(Upgrade(upgrade))).into_response();
-        Ok((response, Self::start(async move { upgraded.recv().await }, HOLDER_FRAME_BYTES_MAX)))
-    }
-
-    fn over(stream: Box<dyn Transport>) -> Self {
-        Self::start(async { Some(stream) }, INTERNAL_BODY_BYTES_MAX)
-    }
-
+    /// Starts a link on the connection that `stream` returns. Messages can be sent before it has.
     fn start(
         stream: impl Future<Output = Option<Box<dyn Transport>>> + Send + 'static,
         frame_bytes_max: usize,
+        cluster: Arc<str>,
+        local_ip: Option<IpAddr>,
     ) -> Self {
         let (outgoing, to_write) = mpsc::channel(QUEUED_FRAMES_MAX);
         let (received, incoming) = mpsc::channel(QUEUED_FRAMES_MAX);
-        let closed = CancellationToken::new();
+        let opened_at = Instant::now();
         let shared = Arc::new(Shared {
+            cluster,
+            local_ip,
             outgoing,
-            closed: closed.clone(),
-            opened_at: Instant::now(),
-            round_trips: Mutex::default(),
-            silent_pings: AtomicU32::new(0),
+            closed: CancellationToken::new(),
+            opened_at,
+            pulse: Mutex::new(Pulse::new(opened_at)),
+            calls: Mutex::default(),
         });
         let sender = LinkSender { shared: Arc::clone(&shared), messages: PhantomData };
-        tokio::spawn(closed.clone().run_until_cancelled_owned(async move {
-            let Some(stream) = stream.await else { return };
-            let (reader, writer) = tokio::io::split(stream);
-            let result = tokio::select! {
-                result = shared.read(reader, received, frame_bytes_max) => result,
-                result = write(writer, to_write) => result,
-                error = shared.ping() => Err(error),
+        tokio::spawn(async move {
+            let running = async {
+                let Some(stream) = stream.await else { return };
+                let (reader, writer) = tokio::io::split(stream);
+                let result = tokio::select! {
+                    biased;
+                    result = write(writer, to_write) => result,
+                    // Before the pings, so that bytes which have arrived count before the silence is judged.
+                    result = shared.read(reader, &received, frame_bytes_max) => result,
+                    error = shared.ping() => Err(error),
+                };
+                tracing::debug!(?result, "a link has closed");
             };
-            tracing::debug!(?result, "a link has closed");
-        }));
-        Self { sender, incoming, _closes: closed.drop_guard() }
+            shared.closed.run_until_cancelled(running).await;
+            shared.close();
+        });
+        Self { sender, incoming }
     }
+}
 
+impl<Out, In> Link<Out, In> {
     /// The next message, or `None` if the link has closed. Cancelling this loses no message.
     pub async fn receive(&mut self) -> Option<(In, Cause)> {
         self.incoming.recv().await
     }
 
     pub fn sender(&self) -> LinkSender<Out> {
-        LinkSender { shared: Arc::clone(&self.sender.shared), messages: PhantomData }
+        self.sender.clone()
     }
 }
 
@@ -187,38 +233,118 @@ impl<Out, In> Deref for Link<Out, In> {
     }
 }
 
+impl<Out, In> Drop for Link<Out, In> {
+    fn drop(&mut self) {
+        self.sender.close();
+    }
+}
+
 impl<Out: Serialize> LinkSender<Out> {
     /// Sends a message for the request `context`. Either it arrives, in order, or the link closes.
     pub fn send(&self, message: &Out, context: Option<&RequestContext>) {
-        let request = context.map(|context| context.id.as_str().to_owned());
-        let trace = context.and_then(|context| context.trace.as_ref()).map(TracePoint::header);
-        self.shared.send(&Frame::Message(message, Cause { request, trace }));
+        self.shared.send(&Frame::Message(message, Cause::of(context)));
     }
 
     /// Sends a periodic message, unless many others are waiting, for example behind a long transfer.
     pub fn offer(&self, message: &Out) {
-        self.shared.offer(&Frame::Message(message, Cause { request: None, trace: None }));
+        self.shared.offer(&Frame::Message(message, Cause::default()));
     }
 
-    /// The shortest round trip of about the last second; `None` before the first one.
+    /// Sends the message that `make` returns, at once. The result waits for the reply.
+    ///
+    /// # Errors
+    /// [`CallError::Broken`] if the link closes first. The other side may have executed the call.
+    pub fn call<T: DeserializeOwned, F: FnOnce(ReplyTo<T>) -> Out>(
+        &self,
+        make: F,
+        context: Option<&RequestContext>,
+    ) -> impl Future<Output = Result<T, CallError>> + use<Out, T, F> {
+        let (sender, reply) = oneshot::channel();
+        let number = self.shared.register(sender);
+        self.send(&make(ReplyTo(number, PhantomData)), context);
+        async move {
+            let reply = reply.await.map_err(|_| CallError::Broken("the connection closed".into()))?;
+            codec::decode(&reply).map_err(|error| CallError::Broken(error.to_string()))
+        }
+    }
+}
+
+impl<Out> LinkSender<Out> {
+    /// Answers a call that has arrived over this link.
+    pub fn reply<T: Serialize>(&self, to: ReplyTo<T>, reply: &T) {
+        self.shared.send(&Frame::<()>::Reply(to.0, codec::encode(reply).into()));
+    }
+
+    /// The cluster of the process that has accepted the link.
+    pub fn cluster(&self) -> &Arc<str> {
+        &self.shared.cluster
+    }
+
+    /// The address from which this host has dialed; `None` if it has accepted the link.
+    pub fn local_ip(&self) -> Option<IpAddr> {
+        self.shared.local_ip
+    }
+
+    /// The shortest round trip of about the last second; `None` before the first one, and once the link has closed.
     pub fn round_trip(&self) -> Option<Duration> {
-        self.shared.round_trips.lock().iter().min().copied()
+        self.shared.pulse.lock().round_trip().filter(|_| self.is_open())
+    }
+
+    /// Whether nothing has arrived for about half a second. A pause of this process does not count.
+    pub fn is_silent(&self) -> bool {
+        self.shared.pulse.lock().is_silent()
+    }
+
+    /// Whether the link has fallen silent repeatedly in the last seconds.
+    pub fn is_unstable(&self) -> bool {
+        self.shared.pulse.lock().is_unstable(Instant::now())
+    }
+
+    /// When a part of a frame last arrived whose rest was still under way.
+    pub fn partly_received_at(&self) -> Option<Instant> {
+        self.shared.pulse.lock().partly_received_at
     }
 
     pub fn is_open(&self) -> bool {
-        !self.shared.outgoing.is_closed() && !self.shared.closed.is_cancelled()
+        !self.shared.closed.is_cancelled()
     }
 
-    /// Closes the connection. Messages that wait to be sent are lost.
+    /// Whether both belong to the same link.
+    pub fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+
+    /// Closes the connection. Messages that wait to be sent are lost, and calls fail.
     pub fn close(&self) {
-        self.shared.closed.cancel();
+        self.shared.close();
+    }
+
+    pub async fn closed(&self) {
+        self.shared.closed.cancelled().await;
+    }
+}
+
+impl<Out> Clone for LinkSender<Out> {
+    fn clone(&self) -> Self {
+        Self { shared: Arc::clone(&self.shared), messages: PhantomData }
+    }
+}
+
+impl<Out> std::fmt::Debug for LinkSender<Out> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LinkSender").field("is_open", &self.is_open()).finish()
     }
 }
 
 impl Shared {
     fn send(&self, frame: &Frame<impl Serialize>) {
-        if self.outgoing.try_send(codec::encode(frame)).is_err() {
-            self.closed.cancel();
+        // Nothing may follow a frame that was dropped, or the receiver would see a gap.
+        if self.closed.is_cancelled() {
+            return self.close();
+        }
+        let queued = self.outgoing.try_send(codec::encode(frame));
+        if queued.is_err() {
+            self.close();
         }
     }
 
@@ -228,50 +354,103 @@ impl Shared {
         }
     }
 
+    /// Returns the number of the new call. If the link is closed, sending the call drops `reply` again.
+    fn register(&self, reply: oneshot::Sender<Bytes>) -> u64 {
+        let mut calls = self.calls.lock();
+        calls.last += 1;
+        let number = calls.last;
+        calls.waiting.insert(number, reply);
+        number
+    }
+
+    fn close(&self) {
+        self.closed.cancel();
+        self.calls.lock().waiting.clear();
+    }
+
     async fn read<In: DeserializeOwned>(
         &self,
         mut reader: impl AsyncRead + Unpin,
-        received: mpsc::Sender<(In, Cause)>,
+        received: &mpsc::Sender<(In, Cause)>,
         frame_bytes_max: usize,
     ) -> io::Result<()> {
-        let mut frames = LengthDelimitedCodec::builder().max_frame_length(frame_bytes_max).new_codec();
         let mut buffer = BytesMut::new();
         loop {
+            // The buffer grows as bytes arrive. If a length alone reserved memory, four bytes could claim megabytes.
             buffer.reserve(READ_BYTES);
-            if reader.read_buf(&mut buffer).await? == 0 {
+            let bytes = reader.read_buf(&mut buffer).await?;
+            if bytes == 0 {
                 return Ok(());
             }
-            // A part of a frame is progress, too.
-            self.silent_pings.store(0, Ordering::Relaxed);
-            while let Some(frame) = frames.decode(&mut buffer)? {
-                match codec::decode(&frame).map_err(io::Error::other)? {
-                    Frame::Ping(sent_at) => self.offer(&Frame::<()>::Pong(sent_at)),
-                    Frame::Pong(sent_at) => {
-                        let mut round_trips = self.round_trips.lock();
-                        round_trips.push_front(self.opened_at.elapsed().saturating_sub(sent_at));
-                        round_trips.truncate(ROUND_TRIP_SAMPLES);
-                    }
-                    Frame::Message(message, cause) => {
-                        received.send((message, cause)).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
-                    }
+            let now = Instant::now();
+            if self.pulse.lock().is_dead(now) {
+                // This process was paused. What has waited for it is too old, and the other side has given up.
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            self.pulse.lock().heard(now);
+            while let Some(frame) = next_frame(&mut buffer, frame_bytes_max)? {
+                if let Some(message) = self.handle(codec::decode(&frame).map_err(io::Error::other)?) {
+                    received.send(message).await.map_err(|_| io::ErrorKind::BrokenPipe)?;
                 }
+            }
+            if !buffer.is_empty() {
+                self.pulse.lock().partly_received_at = Some(now);
             }
         }
     }
 
-    /// Sends pings until the peer is silent.
+    /// Returns the message, if the frame is not for the link itself.
+    fn handle<In>(&self, frame: Frame<In>) -> Option<(In, Cause)> {
+        match frame {
+            Frame::Message(message, cause) => return Some((message, cause)),
+            Frame::Ping { sent_at, .. } => self.offer(&Frame::<()>::Pong { sent_at }),
+            Frame::Pong { sent_at } => self.pulse.lock().measured(self.opened_at.elapsed().saturating_sub(sent_at)),
+            Frame::Reply(number, reply) => {
+                let caller = self.calls.lock().waiting.remove(&number)?;
+                // This fails if the caller has given up.
+                let _ = caller.send(reply);
+            }
+        }
+        None
+    }
+
+    /// Sends pings until the other side has been silent for too long.
     async fn ping(&self) -> io::Error {
         let mut ticks = ticks(PING_EVERY);
-        while self.silent_pings.fetch_add(1, Ordering::Relaxed) < SILENT_PINGS_MAX {
+        for count in (1..=PINGS_PER_PADDING).cycle() {
             ticks.tick().await;
-            self.offer(&Frame::<()>::Ping(self.opened_at.elapsed()));
+            let now = Instant::now();
+            if self.pulse.lock().is_dead(now) {
+                break;
+            }
+            self.pulse.lock().pinged(now);
+            let padding =
+                if count == PINGS_PER_PADDING { Bytes::from_static(&[0; PADDING_BYTES]) } else { Bytes::new() };
+            self.offer(&Frame::<()>::Ping { sent_at: now - self.opened_at, padding });
         }
         io::ErrorKind::TimedOut.into()
     }
 }
 
+/// Takes the first frame out of the buffer, if it is complete.
+///
+/// # Errors
+/// If it is longer than `bytes_max`.
+pub fn next_frame(buffer: &mut BytesMut, bytes_max: usize) -> io::Result<Option<BytesMut>> {
+    let Some(length) = buffer.first_chunk() else { return Ok(None) };
+    let length = u32::from_be_bytes(*length) as usize;
+    if length > bytes_max {
+        return Err(io::Error::other(format!("a frame has {length} bytes, but at most {bytes_max} are allowed")));
+    }
+    if buffer.len() < LENGTH_BYTES + length {
+        return Ok(None);
+    }
+    buffer.advance(LENGTH_BYTES);
+    Ok(Some(buffer.split_to(length)))
+}
+
 async fn write(writer: impl AsyncWrite + Unpin, mut frames: mpsc::Receiver<Vec<u8>>) -> io::Result<()> {
-    let mut writer = BufWriter::new(writer);
+    let mut writer = BufWriter::with_capacity(READ_BYTES, writer);
     while let Some(frame) = frames.recv().await {
         writer.write_u32(u32::try_from(frame.len()).map_err(io::Error::other)?).await?;
         writer.write_all(&frame).await?;
@@ -291,29 +470,56 @@ pub fn ticks(every: Duration) -> Interval {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::duplex;
+    use tokio::io::{DuplexStream, duplex};
 
     use super::*;
 
+    fn over<Out, In: DeserializeOwned + Send + 'static>(stream: DuplexStream) -> Link<Out, In> {
+        let stream: Box<dyn Transport> = Box::new(stream);
+        Link::start(async { Some(stream) }, 1_024, "test".into(), None)
+    }
+
     #[tokio::test]
     async fn a_slow_message_arrives_while_a_silent_link_closes() {
-        let [(mut slow, mut peer), (mut silent, _silent_peer)] =
-            [duplex(4_096), duplex(4_096)].map(|(near, far)| (Link::<(), String>::over(Box::new(near)), far));
-        let text = "x".repeat(SILENT_PINGS_MAX as usize);
-        let frame = codec::encode(&Frame::Message(&text, Cause { request: None, trace: None }));
+        let (near, mut peer) = duplex(16_384);
+        let mut slow: Link<(), String> = over(near);
+        let (near, _silent_peer) = duplex(16_384);
+        let mut silent: Link<(), String> = over(near);
+        let text = "x".repeat(15);
+        let frame = codec::encode(&Frame::Message(&text, Cause::default()));
         peer.write_u32(frame.len().try_into().unwrap()).await.unwrap();
         for byte in frame {
             tokio::time::sleep(PING_EVERY).await;
             peer.write_u8(byte).await.unwrap();
         }
         assert_eq!(slow.receive().await.unwrap().0, text);
+        assert!(slow.partly_received_at().is_some());
         assert!(silent.receive().await.is_none());
+    }
+
+    #[tokio::test]
+    async fn a_call_ends_with_its_own_reply_or_with_its_link() {
+        let (near, far) = duplex(4_096);
+        let caller: Link<(u8, ReplyTo<u8>), ()> = over(near);
+        let mut callee: Link<(), (u8, ReplyTo<u8>)> = over(far);
+        let [first, second, lost] = [1, 2, 3].map(|number| caller.call(move |to| (number, to), None));
+        let mut calls = Vec::new();
+        for _ in 0..3 {
+            calls.push(callee.receive().await.unwrap().0);
+        }
+        for (number, to) in calls.into_iter().take(2).rev() {
+            callee.reply(to, &(number * 10));
+        }
+        assert_eq!((first.await, second.await), (Ok(10), Ok(20)));
+        drop(callee);
+        assert!(lost.await.is_err());
+        assert!(caller.call(|to| (4, to), None).await.is_err(), "a call on a closed link fails too");
     }
 
     #[tokio::test]
     async fn a_full_queue_drops_periodic_messages_and_closes_the_link_for_others() {
         let (near, _far) = duplex(1);
-        let link = Link::<u8, ()>::over(Box::new(near));
+        let link: Link<u8, ()> = over(near);
         (0..2 * QUEUED_FRAMES_MAX).for_each(|_| link.offer(&1));
         assert!(link.is_open());
         (0..QUEUED_FRAMES_MAX).for_each(|_| link.send(&1, None));
@@ -324,10 +530,10 @@ mod tests {
     async fn an_invalid_frame_closes_the_link() {
         for bytes in [&[0xff; 4][..], &[0, 0, 0, 0], &[0, 0, 0, 2, 1, 9]] {
             let (near, mut far) = duplex(4_096);
-            let mut link = Link::<(), ()>::over(Box::new(near));
+            let mut link: Link<(), ()> = over(near);
             far.write_all(bytes).await.unwrap();
             assert!(link.receive().await.is_none());
-            assert!(link.shared.silent_pings.load(Ordering::Relaxed) < SILENT_PINGS_MAX, "{bytes:?}");
+            assert!(!link.shared.pulse.lock().is_dead(Instant::now()), "{bytes:?}");
         }
     }
 }

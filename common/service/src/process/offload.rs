@@ -42,10 +42,12 @@ mod tests {
 
     #[tokio::test]
     async fn work_runs_on_other_threads_and_its_concurrency_is_limited() {
-        let (running, max_running) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+        let running = Arc::new(AtomicUsize::new(0));
+        let max_running = Arc::new(AtomicUsize::new(0));
         let runtime_thread = thread::current().id();
         let tasks = (0..4 * OFFLOADED_MAX).map(|_| {
-            let (running, max_running) = (Arc::clone(&running), Arc::clone(&max_running));
+            let running = Arc::clone(&running);
+            let max_running = Arc::clone(&max_running);
             offload(move || {
                 assert_ne!(thread::current().id(), runtime_thread);
                 max_running.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);

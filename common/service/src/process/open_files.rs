@@ -13,7 +13,8 @@ pub fn raise_limit(connections: u64) -> Result<()> {
     if let Err(error) = rlimit::increase_nofile_limit(WANTED) {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
-    let (limit, needed) = (limit(), connections + OTHERS);
+    let limit = limit();
+    let needed = connections + OTHERS;
     ensure!(
         limit >= needed,
         "the limit of open files is {limit}, but at least {needed} are needed; raise it with 'ulimit -n', or with \

@@ -41,6 +41,11 @@ const BLOCKED_MAX: Duration = Duration::from_secs(5);
 /// Short, because the duration of an upkeep grows with the number of samples since the last one.
 const METRICS_UPKEEP_EVERY: Duration = Duration::from_millis(500);
 
+/// A process belongs to one cluster for as long as it runs. With this error, [`main_with`] starts the program again.
+#[derive(Debug, thiserror::Error)]
+#[error("most replicas no longer belong to cluster {0}: it was restored from a backup or replaced")]
+pub struct Replaced(pub String);
+
 /// The arguments that all processes share.
 #[derive(Debug, Clone, Args)]
 pub struct CommonArgs {
@@ -175,7 +180,11 @@ where
             let endpoint = common.otlp_endpoint.as_deref().filter(|endpoint| !endpoint.is_empty());
             let traces =
                 endpoint.map(|endpoint| Traces::start(tls::http_client(), endpoint, common.trace_ratio)).transpose()?;
-            let result = run(shutdown).await;
+            let result = match run(shutdown.clone()).await {
+                // Whoever has asked this process to stop does not want it back.
+                Err(error) if error.is::<Replaced>() && shutdown.is_cancelled() => Ok(()),
+                result => result,
+            };
             if let Some(traces) = traces {
                 traces.stop().await;
             }
@@ -184,6 +193,13 @@ where
         runtime.shutdown_timeout(BLOCKED_MAX);
         result
     });
+    if let Err(error) = &result
+        && error.is::<Replaced>()
+    {
+        tracing::warn!("{error}; restarting");
+        let failure = restart_now();
+        tracing::error!(%failure, "cannot restart");
+    }
     exit_code(result)
 }
 
@@ -229,7 +245,8 @@ async fn upkeep_metrics() {
 pub fn print_error(error: &anyhow::Error) {
     let text = format!("{error:#}");
     let line = format!("error: {}\n", text.trim().replace('\n', " "));
-    if !LOGS.push_last(&line) {
+    let is_queued = LOGS.push_last(&line);
+    if !is_queued {
         // If this fails too, there is no other place to report it.
         let _ = std::io::stderr().write_all(line.as_bytes());
     }

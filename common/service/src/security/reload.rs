@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn a_persistent_error_is_logged_once_a_minute() {
-        let (mut error, start) = (ReloadError::default(), Instant::now());
+        let mut error = ReloadError::default();
+        let start = Instant::now();
         let mut is_due = |text: &str, seconds| error.is_due(text.to_owned(), start + Duration::from_secs(seconds));
         assert!(is_due("gone", 0));
         assert!(!is_due("gone", 5) && !is_due("gone", 59));

@@ -78,7 +78,8 @@ impl Slots {
     }
 
     fn register(&self, share: Share) -> Slot {
-        let (mut open, closing) = (self.open(), self.shutdown.child_token());
+        let mut open = self.open();
+        let closing = self.shutdown.child_token();
         open.count += 1;
         let number = open.count;
         open.by_client.entry(share.client().clone()).or_default().insert(number, closing.clone());

@@ -118,9 +118,8 @@ impl HttpBody for ReclaimableBody {
 
 impl Drop for ReclaimableBody {
     fn drop(&mut self) {
-        if !self.body.is_end_stream()
-            && let Some(returned) = self.returned.take()
-        {
+        let Some(returned) = self.returned.take() else { return };
+        if !self.body.is_end_stream() {
             let body = std::mem::replace(&mut self.body, Body::empty());
             // Fails if the client has disconnected, which drops the middleware.
             let _ = returned.send(Unread { body, is_begun: self.is_begun });

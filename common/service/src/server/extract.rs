@@ -17,18 +17,14 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ErrorKind, IdempotencyKey, Position,
-    api::position::is_cluster_id,
-    codec,
-    error::explain_serde,
-    internal::headers as names,
-    limits::{BATCH_BODY_BYTES_MAX, BODY_BYTES_PER_SECOND_MIN},
+    ErrorKind, IdempotencyKey, Position, api::position::is_cluster_id, error::explain_serde,
+    internal::headers as names, limits::BODY_BYTES_PER_SECOND_MIN,
 };
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{process::offload::offload, server::error::ApiFailure};
+use crate::server::error::ApiFailure;
 
 /// A body gets this time again and again while it arrives at [`BODY_BYTES_PER_SECOND_MIN`].
 const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -60,9 +56,10 @@ async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure> {
     let mut collecting = pin!(Limited::new(counted, bytes_max).collect());
     let bytes_min = BODY_BYTES_PER_SECOND_MIN * BODY_READ_TIMEOUT.as_secs() as usize;
     let collected = loop {
-        match tokio::time::timeout(BODY_READ_TIMEOUT, &mut collecting).await {
-            Err(_) if received.swap(0, Ordering::Relaxed) >= bytes_min => {}
-            result => break result,
+        let result = tokio::time::timeout(BODY_READ_TIMEOUT, &mut collecting).await;
+        let bytes = received.swap(0, Ordering::Relaxed);
+        if result.is_ok() || bytes < bytes_min {
+            break result;
         }
     };
     match collected {
@@ -183,33 +180,6 @@ pub fn reject_if_match(headers: &HeaderMap) -> Result<(), ApiFailure> {
         return Err(ApiFailure::invalid("a batch cannot have If-Match; send stock_version in each trade"));
     }
     Ok(())
-}
-
-/// A record (see [`bazaar_domain::codec`]) as a request body of at most `MAX` bytes, or as a response.
-#[derive(Debug)]
-pub struct Postcard<T, const MAX: usize = { bazaar_domain::limits::INTERNAL_BODY_BYTES_MAX }>(pub T);
-
-impl<S: Sync, T: DeserializeOwned + Send + 'static, const MAX: usize> FromRequest<S> for Postcard<T, MAX> {
-    type Rejection = ApiFailure;
-
-    async fn from_request(request: Request, _state: &S) -> Result<Self, ApiFailure> {
-        accept_media_type(request.headers(), codec::RECORD_MEDIA_TYPE)?;
-        let body = read_body(request.into_body(), MAX).await?;
-        // Decoding an inventory would block the runtime's thread for too long.
-        let decoded = if body.len() > BATCH_BODY_BYTES_MAX {
-            offload(move || codec::decode(&body)).await
-        } else {
-            codec::decode(&body)
-        };
-        decoded.map(Self).map_err(|error| ApiFailure::invalid(format!("invalid request body: {error}")))
-    }
-}
-
-impl<T: Serialize, const MAX: usize> IntoResponse for Postcard<T, MAX> {
-    fn into_response(self) -> Response {
-        let media_type = const { HeaderValue::from_static(codec::RECORD_MEDIA_TYPE) };
-        ([(header::CONTENT_TYPE, media_type)], Body::from(codec::encode(&self.0))).into_response()
-    }
 }
 
 /// A JSON response.

@@ -286,7 +286,8 @@ mod tests {
     #[test]
     fn a_client_gets_a_unit_again_exactly_when_it_has_returned_its_excess() {
         let pool = Pool::new(1_000);
-        let (mut first, _second) = (fill(&pool, &client(1), 1), fill(&pool, &client(2), 1));
+        let mut first = fill(&pool, &client(1), 1);
+        let _second = fill(&pool, &client(2), 1);
         for _ in 0..pool.excess(&client(1)) {
             assert!(pool.try_take_one(&client(1)).is_none());
             first.pop();
@@ -305,7 +306,8 @@ mod tests {
 
     #[test]
     fn clients_that_want_more_end_up_with_equal_shares() {
-        let (pool, mut running) = (Pool::new(SIZE), VecDeque::new());
+        let pool = Pool::new(SIZE);
+        let mut running = VecDeque::new();
         for _ in 0..200 {
             // The first client always asks first.
             running.extend((1..=3).flat_map(|number| fill(&pool, &client(number), 1_000)));
@@ -320,7 +322,8 @@ mod tests {
         let pool = Pool::new(100);
         let take = |number, units| Box::pin(client(number).scope(pool.take(units)));
         let held = take(1, usize::MAX).await.unwrap().until_sent("body");
-        let (mut first, mut second) = (take(1, 30), take(1, 30));
+        let mut first = take(1, 30);
+        let mut second = take(1, 30);
         assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
         assert!(take(2, 30).now_or_never().is_some() && take(1, 1).now_or_never().is_some());
         drop(held);

@@ -13,7 +13,7 @@ use axum::{
     middleware::{Next, from_fn},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{ApiError, ErrorKind, codec::RECORD_MEDIA_TYPE, internal::headers};
+use bazaar_domain::{ApiError, ErrorKind, internal::headers};
 use futures::FutureExt;
 use hyper::body::Incoming;
 use tower_service::Service;
@@ -109,7 +109,8 @@ impl HttpService {
         }
 
         // The handler consumes the request, so keep what the steps after it need.
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         let wants_problem = accepts_problem(request.headers());
         let is_chunked = request.headers().contains_key(header::TRANSFER_ENCODING);
         let span = self.start_span(&request);
@@ -145,7 +146,8 @@ impl HttpService {
             unread_body.discard(&mut response);
         }
 
-        let (is_public, took) = (self.is_public(), started.elapsed());
+        let is_public = self.is_public();
+        let took = started.elapsed();
         let summary = RequestSummary { is_public, method: method.as_str(), path: uri.path(), took };
         log_request(&context, &summary, &response);
         if let Some(span) = span {
@@ -176,7 +178,7 @@ impl HttpService {
     fn start_span(&self, request: &Request) -> Option<Span> {
         match TracePoint::read(request.headers()) {
             Some(parent) => Span::serve("request", &parent),
-            // Probes and lease renewals never stop, so they would fill the collector with useless traces.
+            // Probes never stop, so they would fill the collector with useless traces.
             None if !self.is_public() || matches!(request.uri().path(), "/livez" | "/readyz") => None,
             None => Span::begin("request"),
         }
@@ -240,9 +242,7 @@ pub fn may_have_client_key(request: &Request) -> bool {
     let may_be_in_body = if request.extensions().get::<Internal>().is_none() {
         path == "/orders/batch"
     } else {
-        // Records come from our own processes, which keep track of their earlier attempts.
-        let is_record = request.headers().get(header::CONTENT_TYPE).is_some_and(|found| found == RECORD_MEDIA_TYPE);
-        !is_record && matches!(path, "/orders" | "/admin/stocks")
+        matches!(path, "/orders" | "/admin/stocks")
     };
     may_be_in_body || request.headers().contains_key(headers::IDEMPOTENCY_KEY)
 }

@@ -142,7 +142,9 @@ async fn accept(
             REFUSED_CONNECTIONS.counter().increment(1);
             continue;
         }
-        let (slots, service, shutdown) = (slots.clone(), service.clone(), shutdown.clone());
+        let slots = slots.clone();
+        let service = service.clone();
+        let shutdown = shutdown.clone();
         let acceptor = listener.acceptor();
         connections.spawn(client.scope(async move {
             let slot = if slot.is_some() { slot } else { slots.replace_oldest().await };
@@ -161,7 +163,8 @@ async fn accept(
         let _ = tokio::time::timeout(limits.shutdown_grace, connections.wait()).await;
     }
     drop(close_all);
-    if tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await.is_err() {
+    let drained = tokio::time::timeout(DRAIN_TIMEOUT, connections.wait()).await;
+    if drained.is_err() {
         tracing::warn!("closing connections whose requests did not finish within {} s", DRAIN_TIMEOUT.as_secs());
     }
     Ok(())

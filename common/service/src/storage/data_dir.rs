@@ -123,7 +123,7 @@ pub fn make_private(path: &Path) -> io::Result<()> {
     DirBuilder::new().mode(PRIVATE).create(path)
 }
 
-/// For data directories that an older version or an operator has created.
+/// For data directories that an operator has created.
 fn restrict_permissions(path: &Path) {
     if fs::metadata(path).is_ok_and(|found| found.permissions().mode() & 0o777 & !PRIVATE != 0) {
         // Fails if the directory belongs to another user. This process may then need the permissions itself.
@@ -174,7 +174,8 @@ fn check_marker(path: &Path, marker: &Path, kind: &str, format: u32) -> Result<(
     if found == format!("{kind} format {format}\n") {
         return Ok(());
     }
-    let (found, shown) = (found.trim(), path.display());
+    let found = found.trim();
+    let shown = path.display();
     match found.rsplit_once(" format ").map(|(found_kind, number)| (found_kind == kind, number.parse::<u32>())) {
         Some((true, Ok(number))) => {
             let version = if number > format { "a newer version" } else { "an older version" };
@@ -222,7 +223,8 @@ mod tests {
     #[test]
     fn only_the_owner_can_use_a_data_directory() {
         let folder = tempfile::tempdir().unwrap();
-        let (new, old) = (folder.path().join("parent/new"), folder.path().join("old"));
+        let new = folder.path().join("parent/new");
+        let old = folder.path().join("old");
         drop(DataDir::open(&new, "catalog", 1).unwrap());
         assert_eq!(mode(&new), 0o700);
         fs::create_dir(&old).unwrap();
@@ -234,7 +236,8 @@ mod tests {
     #[test]
     fn empty_disks_and_links_are_accepted_and_foreign_folders_stay_unchanged() {
         let folder = tempfile::tempdir().unwrap();
-        let (disk, link) = (folder.path().join("disk"), folder.path().join("link"));
+        let disk = folder.path().join("disk");
+        let link = folder.path().join("link");
         fs::create_dir_all(disk.join("lost+found")).unwrap();
         symlink(&disk, &link).unwrap();
         drop(DataDir::open(&link, "catalog", 1).unwrap());

@@ -84,7 +84,8 @@ pub fn check_manifest(manifest: &[SnapshotFile]) -> io::Result<()> {
         if name.is_empty() || name.len() > 255 || name.starts_with('.') || !name.bytes().all(allowed) {
             return Err(damaged(&format!("invalid file name {name:?}")));
         }
-        if !names.insert(name) {
+        let is_new = names.insert(name);
+        if !is_new {
             return Err(damaged(&format!("duplicate file name '{name}'")));
         }
     }

@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn lines_beyond_the_limit_are_suppressed_and_counted() {
-        let (start, second) = (Instant::now(), Duration::from_secs(1));
+        let start = Instant::now();
+        let second = Duration::from_secs(1);
         let limit = RateLimit::new(2, second);
         let allowed = [0, 0, 500, 999, 1_000, 1_001, 1_002, 3_000, 5_000]
             .map(|millis| limit.allows_at(start + Duration::from_millis(millis)));

@@ -84,10 +84,6 @@ impl RequestContext {
         CURRENT.try_with(Clone::clone).ok()
     }
 
-    pub(crate) fn current_trace() -> Option<TracePoint> {
-        CURRENT.try_with(|context| context.trace.clone()).ok().flatten()
-    }
-
     /// Runs `work` in this context.
     pub fn scope<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         CURRENT.scope(self.clone(), work)

@@ -6,7 +6,7 @@ use std::{
 };
 
 use axum::response::Response;
-use bazaar_domain::{ApiError, ErrorKind, api::heartbeats::LEADERSHIP_PATH};
+use bazaar_domain::{ApiError, ErrorKind};
 
 use crate::telemetry::{log_limit::RateLimit, metrics::SUPPRESSED_LOG_LINES, request_context::RequestContext};
 
@@ -56,9 +56,7 @@ impl RequestSummary<'_> {
 
 pub(crate) fn log_request(context: &RequestContext, summary: &RequestSummary<'_>, response: &Response) {
     let is_failure = response.status().is_server_error();
-    // A replica holds that request on purpose.
-    let is_late = is_slow(summary.took) && summary.path != LEADERSHIP_PATH;
-    let is_logged = is_late || (is_failure && !summary.may_fail_quietly());
+    let is_logged = is_slow(summary.took) || (is_failure && !summary.may_fail_quietly());
     if !is_logged || !may_log() {
         return;
     }

@@ -49,11 +49,15 @@ impl TracePoint {
 
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split('-');
-        let (version, trace, span, flags) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+        let version = parts.next()?;
+        let trace = parts.next()?;
+        let span = parts.next()?;
+        let flags = parts.next()?;
         let is_known =
             version == "00" && parts.next().is_none() && (trace.len(), span.len(), flags.len()) == (32, 16, 2);
         let flags = TraceFlags::new(u8::from_str_radix(flags, 16).ok()?);
-        let (trace, span) = (TraceId::from_hex(trace).ok()?, SpanId::from_hex(span).ok()?);
+        let trace = TraceId::from_hex(trace).ok()?;
+        let span = SpanId::from_hex(span).ok()?;
         let context = SpanContext::new(trace, span, flags, true, TraceState::NONE);
         if is_known && context.is_valid() && context.is_sampled() { Some(Self(context)) } else { None }
     }

@@ -46,7 +46,8 @@ fn checked(auth: &Auth, values: &[&str], wanted: Permission) -> Result<Option<St
 async fn a_token_permits_what_its_scopes_say() {
     let dir = TempDir::new().unwrap();
     let auth = auth(&dir, false);
-    let (trader, reader) = (format!("Bearer {TRADER}"), format!("bearer  {READER}"));
+    let trader = format!("Bearer {TRADER}");
+    let reader = format!("bearer  {READER}");
     for (value, wanted, result) in [
         (&trader, Permission::Trade, Ok(Some("till".to_owned()))),
         (&trader, Permission::Read, Ok(Some("till".to_owned()))),
@@ -62,7 +63,8 @@ async fn a_token_permits_what_its_scopes_say() {
 async fn invalid_tokens_are_rejected() {
     let dir = TempDir::new().unwrap();
     let auth = auth(&dir, false);
-    let (trader, old) = (format!("Bearer {TRADER}"), format!("Bearer {OLD}"));
+    let trader = format!("Bearer {TRADER}");
+    let old = format!("Bearer {OLD}");
     let basic = format!("Basic {TRADER}");
     let hash = format!("Bearer {}", tokens::hash(TRADER));
     let cases: [&[&str]; 8] =

@@ -55,7 +55,8 @@ async fn until_closed(listening: &Listening, bytes: &[u8]) -> String {
 }
 
 async fn rest_of(stream: &mut TcpStream) -> String {
-    let (mut answer, mut part) = (Vec::new(), [0; 4_096]);
+    let mut answer = Vec::new();
+    let mut part = [0; 4_096];
     let reading = async {
         while let Ok(count @ 1..) = stream.read(&mut part).await {
             answer.extend_from_slice(&part[..count]);
@@ -208,7 +209,8 @@ async fn all_responses_have_headers_for_caches_and_proxies() {
 async fn a_request_with_an_ambiguous_end_cannot_hide_another() {
     let listening = listening(HttpLimits::default()).await;
     let hidden = "GET /routed HTTP/1.1\r\nhost: x\r\n\r\n";
-    let (chunks, length) = ("transfer-encoding: chunked\r\n", "content-length: 3\r\n");
+    let chunks = "transfer-encoding: chunked\r\n";
+    let length = "content-length: 3\r\n";
     let heads = [
         // The HTTP server uses the chunks and then closes the connection, as RFC 9112 requires.
         (format!("{length}{chunks}"), "200", false),

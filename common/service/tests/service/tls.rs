@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use axum::{Router, routing::get};
 use bazaar_domain::{CommitStatus, config::TlsConfig};
 use bazaar_service::{
-    CallError, HttpLimits, Postcard, Tls,
+    CallError, HttpLimits, JsonResponse, Tls,
     security::tls::{Connector, Identity},
     serve,
 };
@@ -28,7 +28,8 @@ struct Folder {
 
 impl Folder {
     fn new() -> Self {
-        let (dir, key) = (TempDir::new().unwrap(), KeyPair::generate().unwrap());
+        let dir = TempDir::new().unwrap();
+        let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new([]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         fs::write(dir.path().join("authority.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
@@ -81,8 +82,7 @@ async fn served(folder: &Folder) -> Served {
     let tls = Tls::load(Some(&folder.config()), Identity::Catalog).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let replicas_only =
-        Router::new().route("/publish", get(|| async { "published" }).post(async || Postcard::<_, 0>(())));
+    let replicas_only = Router::new().route("/publish", get(|| async { "published" }).post(async || JsonResponse(())));
     let routes = Router::new()
         .route("/look", get(|| async { "seen" }))
         .merge(tls.only(|who| matches!(who, Identity::Replica(_)), replicas_only));
@@ -112,7 +112,7 @@ async fn a_certificate_permits_only_the_requests_of_its_process() {
     // The client must learn that the change did not happen, so that it can safely retry.
     let publish = async |connector: &Connector| {
         let caller = connector.caller();
-        caller.post::<_, ()>(&caller.url(&served.address, "/publish"), &(), TIMEOUT, None).await
+        caller.post_json::<()>(&caller.url(&served.address, "/publish"), &(), TIMEOUT).await
     };
     assert!(publish(&replica).await.is_ok());
     let refused = publish(&frontend).await;
@@ -124,7 +124,8 @@ async fn a_certificate_permits_only_the_requests_of_its_process() {
 
 #[tokio::test]
 async fn clients_without_a_certificate_of_the_ca_are_rejected() {
-    let (folder, other) = (Folder::new(), Folder::new());
+    let folder = Folder::new();
+    let other = Folder::new();
     folder.sign_catalog();
     let served = served(&folder).await;
     let forged = other.sign("replica-1", &["replica-1.bazaar.internal"]);

@@ -53,9 +53,7 @@ const SAVED = "undecided-trade:";
 
 function savedOperation() {
   const item = Object.keys(localStorage).find((name) => name.startsWith(SAVED));
-  const saved = item && JSON.parse(localStorage.getItem(item));
-  // Earlier versions of this page saved only plain trades.
-  return saved?.trade ? { doing: `trading ${saved.trade.name}`, path: "/orders", body: saved.trade, ...saved } : saved;
+  return item && JSON.parse(localStorage.getItem(item));
 }
 
 // The operation with an unknown outcome that this page shows: { doing, path, body, headers?, key, owner }.

@@ -15,7 +15,7 @@ const TERM_COLOURS: u64 = 6;
 /// Number of items shown per entry.
 const ITEMS_SHOWN: usize = 20;
 /// The kinds of entries, with their symbols and their texts in the legend.
-const KINDS: [(&str, &str, &str); 9] = [
+const KINDS: [(&str, &str, &str); 8] = [
     ("trades", "T", "trades"),
     ("baskets", "B", "baskets and holds"),
     ("returns", "R", "returns"),
@@ -24,7 +24,6 @@ const KINDS: [(&str, &str, &str); 9] = [
     ("expiry", "E", "expiry of holds"),
     ("blank", "L", "new leader"),
     ("membership", "M", "membership"),
-    ("upgrade", "U", "upgrade"),
 ];
 
 pub(super) fn lanes(view: &View) -> Markup {
@@ -114,7 +113,6 @@ fn decoded(entry: &EntryView) -> Markup {
             p { @match entry.kind.as_str() {
                 "blank" => "Empty entry. A new leader adds one to commit the entries of earlier terms.",
                 "expiry" => "This entry ends holds whose deadline has passed.",
-                "upgrade" => "This entry raises the version of the cluster.",
                 _ => "These operations are hidden, because they may belong to other accounts.",
             } }
         }

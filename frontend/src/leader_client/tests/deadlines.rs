@@ -8,32 +8,11 @@ use super::*;
 fn a_trade_that_was_never_sent_fails_as_not_applied() {
     let mut harness = Harness::new();
     let id = harness.trade("a");
-    harness.run_to_with(TRADE_DEADLINE_MS - 1, |_| Err(CallError::Refused));
+    harness.run_to(TRADE_DEADLINE_MS - 1);
     assert!(!harness.is_answered(id));
-    harness.run_to_with(TRADE_DEADLINE_MS, |_| Err(CallError::Refused));
+    harness.run_to(TRADE_DEADLINE_MS);
     let error = harness.error_of(id);
     assert_eq!((error.code, error.kind, error.outcome), (503, ErrorKind::NoQuorum, Some(CommitStatus::NotApplied)));
-}
-
-#[test]
-fn without_a_leader_the_error_is_no_leader() {
-    let mut harness = Harness::new();
-    let id = harness.trade("a");
-    harness.run_to_with(TRADE_DEADLINE_MS, |replica| follower(replica, None));
-    let error = harness.error_of(id);
-    assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, Some(CommitStatus::NotApplied)));
-    assert_eq!(error.message, "no leader yet, 3 of 3 replicas reachable; try again");
-}
-
-#[test]
-fn without_a_cluster_the_error_says_how_to_create_one() {
-    let mut harness = Harness::new();
-    let id = harness.trade("a");
-    let joining = |replica| follower(replica, None).map(|health| Health { role: Role::Joining, term: 0, ..health });
-    harness.run_to_with(TRADE_DEADLINE_MS, joining);
-    let error = harness.error_of(id);
-    assert_eq!((error.kind, error.outcome), (ErrorKind::NoLeader, Some(CommitStatus::NotApplied)));
-    assert!(error.message.contains("'bazaar init'"), "{}", error.message);
 }
 
 /// The result of a trade whose only call failed with `error`.
@@ -41,7 +20,8 @@ fn outcome_after(error: CallError) -> (ErrorKind, Option<CommitStatus>) {
     let mut harness = Harness::with_leader();
     let id = harness.trade("a");
     harness.call_fails(error);
-    harness.run_to_with(TRADE_DEADLINE_MS, |_| Err(CallError::Refused));
+    harness.loses_quorum();
+    harness.run_to(TRADE_DEADLINE_MS);
     let error = harness.error_of(id);
     (error.kind, error.outcome)
 }
@@ -63,9 +43,10 @@ fn the_outcome_stays_unknown_when_a_retry_certainly_fails() {
     let mut harness = Harness::with_leader();
     let id = harness.trade("a");
     harness.call_fails(CallError::Timeout);
-    harness.probe_answers(3, leader(3, 5));
+    harness.finds_leader(2, 6);
     harness.call_fails(CallError::Refused);
-    harness.run_to_with(TRADE_DEADLINE_MS, |_| Err(CallError::Refused));
+    harness.loses_quorum();
+    harness.run_to(TRADE_DEADLINE_MS);
     assert_eq!(harness.error_of(id).outcome, Some(CommitStatus::Unknown));
 }
 
@@ -73,12 +54,11 @@ fn the_outcome_stays_unknown_when_a_retry_certainly_fails() {
 fn a_sent_trade_is_unknown_at_its_deadline_and_the_others_in_its_call_continue() {
     let mut harness = Harness::new();
     let early = harness.trade("early");
-    harness.run_to_with(9_000, |_| Err(CallError::Refused));
+    harness.run_to(9_000);
     let late = harness.trade("late");
-    harness.run_to_with(9_900, |_| Err(CallError::Refused));
-    harness.run_to_with(9_950, |replica| leader(replica, 6));
+    harness.finds_leader(3, 6);
     assert_eq!(harness.keys(0), ["early", "late"]);
-    harness.run_to_with(10_000, |replica| leader(replica, 6));
+    harness.run_to(10_000);
     let error = harness.error_of(early);
     assert_eq!((error.code, error.kind, error.outcome), (504, ErrorKind::OutcomeUnknown, Some(CommitStatus::Unknown)));
     assert!(!harness.is_answered(late));
@@ -92,7 +72,8 @@ fn a_read_fails_at_its_deadline_without_an_outcome() {
     let mut harness = Harness::with_leader();
     let id = harness.submit(vec![Work::Reads(vec![Query::Order(OrderByNumber(1))])])[0];
     harness.call_fails(CallError::Timeout);
-    harness.run_to_with(10_000, |_| Err(CallError::Refused));
+    harness.loses_quorum();
+    harness.run_to(10_000);
     let error = harness.error_of(id);
     assert_eq!((error.kind, error.outcome), (ErrorKind::NoQuorum, None));
 }
@@ -102,7 +83,7 @@ enum Op {
     Trades(usize),
     Read,
     Wait(u64),
-    Probe { oldest: bool, leads: bool, term: u64, reached: bool },
+    Leader(Option<(ReplicaId, u64)>),
     Call { oldest: bool, how: u8 },
 }
 
@@ -111,12 +92,7 @@ fn op() -> impl Strategy<Value = Op> {
         (1..4_usize).prop_map(Op::Trades),
         Just(Op::Read),
         (1..700_u64).prop_map(Op::Wait),
-        (any::<bool>(), any::<bool>(), 1..4_u64, any::<bool>()).prop_map(|(oldest, leads, term, reached)| Op::Probe {
-            oldest,
-            leads,
-            term,
-            reached
-        }),
+        proptest::option::of((1..4_u64, 1..4_u64)).prop_map(Op::Leader),
         (any::<bool>(), 0..4_u8).prop_map(|(oldest, how)| Op::Call { oldest, how }),
     ]
 }
@@ -156,12 +132,8 @@ proptest! {
                     keys.insert(id, (String::new(), harness.now));
                 }
                 Op::Wait(millis) => harness.run_to(harness.now + millis),
-                Op::Probe { oldest, leads, term, reached } => {
-                    let Some((probe, replica)) = take(&mut harness.probes, oldest) else { continue };
-                    let healthy = if leads { leader(replica, term) } else { follower(replica, Some(term)) };
-                    let result = if reached { healthy } else { Err(CallError::Timeout) };
-                    harness.step(Event::ProbeDone { probe, result });
-                }
+                Op::Leader(Some((replica, term))) => harness.finds_leader(replica, term),
+                Op::Leader(None) => harness.loses_quorum(),
                 Op::Call { oldest, how } => {
                     let Some((call, _, request)) = take(&mut harness.calls, oldest) else { continue };
                     let result = match how {

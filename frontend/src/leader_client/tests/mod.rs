@@ -2,13 +2,11 @@
 
 mod counts;
 mod deadlines;
-mod leader_search;
 mod sending;
 
 use bazaar_domain::{
     ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, MonotonicTime, Operation, Outcome, Quantity, ReplicaId,
     Side, StockName, Trade,
-    api::{Health, LeaderView, Role, ServiceAddress},
     order::Decision,
     query::{OrderByNumber, Query, QueryResult, TypedQuery},
 };
@@ -16,11 +14,10 @@ use bazaar_service::CallError;
 
 use super::{
     batcher::{CallId, Input, Output, WorkId},
-    state::{Effect, Event, Machine, ProbeId, Settings},
+    state::{Effect, Event, Machine, Route},
 };
 
 const TRADE_DEADLINE_MS: u64 = 10_000;
-const CHECK_EVERY_MS: u64 = 500;
 
 /// A request or a call of either kind, so that tests can keep them in one list.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,49 +37,30 @@ impl Work {
 enum Answer {
     Trades(Vec<Decision>),
     Reads(Vec<QueryResult>),
-    Leader(LeaderView),
 }
-
-/// The ID under which the harness keeps the response to [`Event::LeaderRequested`].
-const LEADER_REQUEST: WorkId = WorkId::MAX;
 
 /// The state machine, its clock, and its output that the test has not handled yet.
 struct Harness {
     machine: Machine,
     now: u64,
     next_work: WorkId,
-    probes: Vec<(ProbeId, ReplicaId)>,
     calls: Vec<(CallId, ReplicaId, Work)>,
     answers: Vec<(WorkId, Result<Answer, ApiError>)>,
-    /// The replicas that were asked to take over, with the time in milliseconds.
-    asked_to_lead: Vec<(ReplicaId, u64)>,
 }
 
 impl Harness {
-    /// Three replicas. The first health check of the first search was sent.
+    /// No replica is reachable.
     fn new() -> Self {
-        let machine = Machine::new(Settings {
-            replicas: vec![1, 2, 3],
-            trade_deadline: std::time::Duration::from_millis(TRADE_DEADLINE_MS),
-            health_check_interval: std::time::Duration::from_millis(CHECK_EVERY_MS),
-        });
-        let mut harness = Self {
-            machine,
-            now: 0,
-            next_work: 0,
-            probes: Vec::new(),
-            calls: Vec::new(),
-            answers: Vec::new(),
-            asked_to_lead: Vec::new(),
-        };
-        harness.step(Event::Tick);
+        let machine = Machine::new(std::time::Duration::from_millis(TRADE_DEADLINE_MS));
+        let mut harness = Self { machine, now: 0, next_work: 0, calls: Vec::new(), answers: Vec::new() };
+        harness.loses_quorum();
         harness
     }
 
     /// Replica 3 leads term 5.
     fn with_leader() -> Self {
         let mut harness = Self::new();
-        harness.probe_answers(3, leader(3, 5));
+        harness.finds_leader(3, 5);
         assert_eq!(harness.machine.leader(), Some(3));
         harness
     }
@@ -90,19 +68,16 @@ impl Harness {
     fn step(&mut self, event: Event) {
         for effect in self.machine.step(event, MonotonicTime::from_millis(self.now)) {
             match effect {
-                Effect::Probe { probe, replica, .. } => self.probes.push((probe, replica)),
                 Effect::Operations(Output::Call { call, replica, items, .. }) => {
                     self.calls.push((call, replica, Work::Trades(items)))
                 }
                 Effect::Queries(Output::Call { call, replica, items, .. }) => {
                     self.calls.push((call, replica, Work::Reads(items)))
                 }
-                Effect::AskToLead { replica, .. } => self.asked_to_lead.push((replica, self.now)),
                 Effect::Operations(Output::Respond { id, result }) => {
                     self.answers.push((id, result.map(Answer::Trades)))
                 }
                 Effect::Queries(Output::Respond { id, result }) => self.answers.push((id, result.map(Answer::Reads))),
-                Effect::Leader(result) => self.answers.push((LEADER_REQUEST, result.map(Answer::Leader))),
             }
         }
     }
@@ -117,18 +92,9 @@ impl Harness {
         self.now = millis;
     }
 
-    /// Advances the clock and answers every health check with `answer`.
-    fn run_to_with(&mut self, millis: u64, answer: impl Fn(ReplicaId) -> Result<Health, CallError>) {
-        while self.now < millis {
-            while let Some((probe, replica)) = self.probes.pop() {
-                self.step(Event::ProbeDone { probe, result: answer(replica) });
-            }
-            self.run_to(self.now + 1);
-        }
-    }
-
     fn submit(&mut self, works: Vec<Work>) -> Vec<WorkId> {
-        let (first, mut trades) = (self.next_work, Vec::new());
+        let first = self.next_work;
+        let mut trades = Vec::new();
         for work in works {
             match work {
                 Work::Trades(items) => trades.push((self.next_work, items)),
@@ -144,11 +110,12 @@ impl Harness {
         self.submit(vec![one_trade(key)])[0]
     }
 
-    /// Answers the oldest open health check of a replica.
-    fn probe_answers(&mut self, replica: ReplicaId, result: Result<Health, CallError>) {
-        let position = self.probes.iter().position(|(_, asked)| *asked == replica).expect("it was asked");
-        let (probe, _) = self.probes.remove(position);
-        self.step(Event::ProbeDone { probe, result });
+    fn finds_leader(&mut self, replica: ReplicaId, term: u64) {
+        self.step(Event::Leader(Ok(Route { replica, term })));
+    }
+
+    fn loses_quorum(&mut self) {
+        self.step(Event::Leader(Err(ApiError::new(ErrorKind::NoQuorum, "0 of 3 replicas reachable"))));
     }
 
     /// Answers the oldest open call. All trades are accepted and numbered from 1.
@@ -160,11 +127,6 @@ impl Harness {
     fn call_fails(&mut self, error: CallError) {
         let (call, _, request) = self.calls.remove(0);
         self.step(call_done(call, &request, Err(error)));
-    }
-
-    /// The replicas of the open health checks, oldest first.
-    fn asked(&self) -> Vec<ReplicaId> {
-        self.probes.iter().map(|(_, replica)| *replica).collect()
     }
 
     /// The keys in an open call.
@@ -214,29 +176,7 @@ fn call_done(call: CallId, request: &Work, result: Result<(), CallError>) -> Eve
 }
 
 fn accepted(number: u64) -> Decision {
-    Decision::Ordered { number, stock_version: number + 1, price: Cents::new(1_599).unwrap(), time: None }
-}
-
-fn health(id: ReplicaId, role: Role, leads: Option<ReplicaId>, term: u64) -> Result<Health, CallError> {
-    Ok(Health {
-        leader: leads,
-        term,
-        ready: true,
-        quorum_ack_age_ms: Some(12),
-        last_log_index: Some(9),
-        committed: Some(9),
-        applied: Some(9),
-        orders: 3,
-        ..Health::new(id, role)
-    })
-}
-
-fn leader(id: ReplicaId, term: u64) -> Result<Health, CallError> {
-    health(id, Role::Leader, Some(id), term)
-}
-
-fn follower(id: ReplicaId, leads: Option<ReplicaId>) -> Result<Health, CallError> {
-    health(id, Role::Follower, leads, 5)
+    Decision::Ordered { number, stock_version: number + 1, price: Cents::new(1_599).unwrap(), time: Default::default() }
 }
 
 fn answered(kind: ErrorKind, fate: Option<CommitStatus>, leads: Option<ReplicaId>) -> CallError {

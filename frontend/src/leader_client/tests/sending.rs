@@ -19,7 +19,7 @@ fn trades_that_wait_for_a_leader_share_a_call() {
     harness.trade("a");
     harness.trade("b");
     assert!(harness.calls.is_empty());
-    harness.probe_answers(3, leader(3, 5));
+    harness.finds_leader(3, 5);
     assert_eq!(harness.keys(0), ["a", "b"]);
 }
 
@@ -78,7 +78,7 @@ fn a_batch_is_not_split() {
     let mut harness = Harness::new();
     let half = |key: &str| Work::Trades(vec![trade(key); BATCH_TRADES_MAX / 2 + 1]);
     let ids = harness.submit(vec![half("a"), half("b"), one_trade("c")]);
-    harness.probe_answers(3, leader(3, 5));
+    harness.finds_leader(3, 5);
     assert_eq!(harness.keys(0).len(), BATCH_TRADES_MAX / 2 + 1);
     assert_eq!(harness.keys(1).len(), BATCH_TRADES_MAX / 2 + 2);
     harness.call_succeeds();
@@ -114,8 +114,7 @@ fn after_a_failure_the_trade_is_sent_to_the_next_leader_with_the_same_key() {
     let mut harness = Harness::with_leader();
     let id = harness.trade("a");
     harness.call_fails(CallError::Broken("reset".into()));
-    harness.probe_answers(3, Err(CallError::Refused));
-    harness.probe_answers(2, leader(2, 6));
+    harness.finds_leader(2, 6);
     assert_eq!((harness.calls[0].1, harness.keys(0)), (2, vec!["a".to_owned()]));
     harness.call_succeeds();
     assert!(harness.answer_of(id).is_ok());
@@ -131,8 +130,7 @@ fn failed_trades_are_retried_first_and_in_order() {
     let (call, ..) = harness.calls.remove(1);
     harness.step(Event::Operations(Input::CallDone { call, result: Err(CallError::Refused) }));
     harness.call_fails(CallError::Refused);
-    harness.probe_answers(3, Err(CallError::Refused));
-    harness.probe_answers(2, leader(2, 6));
+    harness.finds_leader(2, 6);
     assert_eq!(harness.keys(0), ["a", "b", "c"]);
 }
 
@@ -140,10 +138,7 @@ fn failed_trades_are_retried_first_and_in_order() {
 fn running_calls_to_a_lost_leader_are_sent_to_the_new_one_immediately() {
     let mut harness = Harness::with_leader();
     let id = harness.trade("a");
-    harness.run_to(CHECK_EVERY_MS);
-    harness.probe_answers(3, Err(CallError::Timeout));
-    harness.probe_answers(3, Err(CallError::Timeout));
-    harness.probe_answers(2, leader(2, 6));
+    harness.finds_leader(2, 6);
     assert_eq!((harness.calls[1].1, harness.keys(1)), (2, vec!["a".to_owned()]));
     let waits_for: Vec<bool> = harness.calls.iter().map(|(call, ..)| harness.machine.waits_for(*call)).collect();
     assert_eq!(waits_for, [false, true], "the call to the old leader was given up");
@@ -152,22 +147,6 @@ fn running_calls_to_a_lost_leader_are_sent_to_the_new_one_immediately() {
     assert_eq!(harness.machine.leader(), Some(2));
     harness.call_succeeds();
     assert!(harness.answer_of(id).is_ok());
-}
-
-#[test]
-fn after_two_rejections_in_a_row_there_is_a_pause() {
-    let mut harness = Harness::with_leader();
-    harness.trade("a");
-    harness.call_fails(answered(ErrorKind::NoLeader, Some(CommitStatus::NotApplied), None));
-    harness.probe_answers(3, leader(3, 5));
-    assert_eq!(harness.calls.len(), 1);
-    harness.call_fails(answered(ErrorKind::NoLeader, Some(CommitStatus::NotApplied), None));
-    harness.probe_answers(3, leader(3, 5));
-    assert!(harness.calls.is_empty());
-    harness.run_to(19);
-    assert!(harness.calls.is_empty());
-    harness.run_to(20);
-    assert_eq!(harness.calls.len(), 1);
 }
 
 #[test]
@@ -187,5 +166,6 @@ fn an_answer_that_does_not_match_the_call_is_a_failure() {
     let (call, ..) = harness.calls.remove(0);
     harness.step(Event::Operations(Input::CallDone { call, result: Ok(vec![]) }));
     assert!(!harness.is_answered(id));
-    assert_eq!(harness.machine.leader(), None);
+    harness.run_to(20);
+    assert_eq!(harness.keys(0), ["a"]);
 }

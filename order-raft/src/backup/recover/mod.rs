@@ -25,8 +25,7 @@ use super::restore::Draft;
 use crate::{
     membership::{identity::Identity, is_quorum},
     raft::{
-        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, copy_folders, recorded_reason},
-        disk_errors,
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, copy_folders, recorded_fault},
         log_store::{
             salvaged::{SalvagedLog, synced_end},
             view::position,
@@ -92,19 +91,14 @@ impl Source {
 fn damage_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
     match log {
         Err(_) if !data.join(LOG_FOLDER).exists() => Some("it has no Raft log".into()),
-        Err(error) | Ok(SalvagedLog { error: Some(error), .. }) => Some(without_advice(error)),
+        Err(error) | Ok(SalvagedLog { error: Some(error), .. }) => Some(format!("{error:#}")),
         Ok(log) if log.owner.is_none() => Some("its Raft log has lost its content".into()),
         // An intact log can be an old copy. The replica may have learned that from the leader.
-        Ok(_) => match recorded_reason(data) {
-            Ok(reason) => reason.as_deref().map(disk_errors::without_advice),
-            Err(error) => Some(without_advice(&error)),
+        Ok(_) => match recorded_fault(data) {
+            Ok(fault) => fault.map(|fault| fault.message),
+            Err(error) => Some(format!("{error:#}")),
         },
     }
-}
-
-/// The usual advice for damaged files needs a running cluster.
-fn without_advice(error: &anyhow::Error) -> String {
-    disk_errors::without_advice(&format!("{error:#}"))
 }
 
 /// Creates `data` with the data directories of a new cluster, whose members are the replicas of `config`. `data` must
@@ -153,7 +147,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
              directory of another replica, or restore a backup"
         );
     }
-    let last_order_time = db.order(state.totals().orders)?.and_then(|order| order.time);
+    let last_order_time = db.order(state.totals().orders)?.map(|order| order.time);
     db.checkpoint(&draft.state().path)?;
     drop((db, state));
     fs::remove_dir_all(&work).with_context(|| format!("cannot delete {}", work.display()))?;
@@ -205,7 +199,7 @@ fn find_states(sources: &[Source], skipped: &mut Vec<String>) -> Vec<(LogId, Pat
     for path in sources.iter().flat_map(|source| stored_states(source.dir.path())) {
         match StateDb::position_in(&path) {
             Ok(position) => states.extend(position.last_applied.map(|last| (last, path))),
-            Err(error) => skipped.push(without_advice(&error)),
+            Err(error) => skipped.push(format!("{error:#}")),
         }
     }
     states.sort_by_key(|(last, _)| Reverse(*last));
@@ -220,7 +214,7 @@ fn newest_intact(states: &[(LogId, PathBuf)], skipped: &mut Vec<String>) -> Resu
         let db = match StateDb::open_intact(path) {
             Ok(db) => db,
             Err(error) => {
-                skipped.push(without_advice(&error));
+                skipped.push(format!("{error:#}"));
                 continue;
             }
         };
@@ -273,7 +267,7 @@ fn entry_after(last: Option<LogId>, logs: &[&SalvagedLog], skipped: &mut Vec<Str
             Ok(None) => {}
             Err(error) => {
                 // All entries in a damaged block have the same error.
-                let text = without_advice(&error.into());
+                let text = error.to_string();
                 if !skipped.contains(&text) {
                     skipped.push(text);
                 }

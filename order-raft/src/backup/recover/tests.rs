@@ -27,7 +27,7 @@ struct Log(Vec<Entry>);
 impl Log {
     /// Entry 0 makes the replicas 1 to 3 voters, and entry 1 lists a stock.
     fn new() -> Self {
-        let change = ListingChange::List { price: Cents::new(100).unwrap(), quantity: 1_000, max_quantity: None };
+        let change = ListingChange::list(Cents::new(100).unwrap(), 1_000);
         let listing = Listing { key: "list".parse().unwrap(), name: "A".parse().unwrap(), change };
         Self(Vec::new()).voters(0, &[&[1, 2, 3]]).command(1, &Command::new(vec![listing]))
     }
@@ -82,7 +82,7 @@ impl Disks {
     fn write(&self, cluster: &str, id: RaftId, log: &Log, purged: Option<usize>) -> PathBuf {
         let root = TempDir::new_in(self.0.path()).unwrap().keep();
         drop(DataDir::open(&root, DATA_KIND, DATA_FORMAT).unwrap());
-        let mut store = LogStore::open(&root.join(LOG_FOLDER), |fault: String| panic!("{fault}")).unwrap();
+        let mut store = LogStore::open(&root.join(LOG_FOLDER), |fault| panic!("{fault}")).unwrap();
         block_on(store.claim(&LogOwner { cluster_id: cluster.into(), id })).unwrap();
         for entry in &log.0 {
             block_on(store.append([entry.clone()], IOFlushed::noop())).unwrap();
@@ -153,7 +153,8 @@ fn damage(folder: &Path, text: &str) {
 
 #[test]
 fn one_survivor_gives_its_whole_log_and_stays_untouched() {
-    let (disks, log) = (Disks::new(), Log::new().buys(1, 8));
+    let disks = Disks::new();
+    let log = Log::new().buys(1, 8);
     let survivor = disks.purged(2, &log, 4);
     let before = files(&survivor);
     let recovered = disks.recovers(&[&survivor], &log);
@@ -165,10 +166,12 @@ fn one_survivor_gives_its_whole_log_and_stays_untouched() {
 
 #[test]
 fn the_later_term_wins_and_then_the_longer_log() {
-    let (disks, common) = (Disks::new(), Log::new().buys(1, 2));
+    let disks = Disks::new();
+    let common = Log::new().buys(1, 2);
     let newest = common.buys(2, 2);
     let deposed = disks.purged(1, &common.buys(1, 9), 3);
-    let (behind, ahead) = (disks.replica(2, &common.buys(2, 1)), disks.replica(3, &newest));
+    let behind = disks.replica(2, &common.buys(2, 1));
+    let ahead = disks.replica(3, &newest);
     for order in [[&deposed, &behind, &ahead], [&ahead, &behind, &deposed]] {
         assert!(disks.recovers(&order, &newest).complete);
     }
@@ -176,7 +179,8 @@ fn the_later_term_wins_and_then_the_longer_log() {
 
 #[test]
 fn only_a_majority_of_the_newest_voters_proves_that_nothing_is_missing() {
-    let (disks, log) = (Disks::new(), Log::new().buys(1, 2));
+    let disks = Disks::new();
+    let log = Log::new().buys(1, 2);
     let [one, two, four] = [1, 2, 4].map(|id| disks.replica(id, &log));
     let replaced = disks.write("old", RaftId { replica: 2, incarnation: 7 }, &log, None);
     assert!(disks.recovers(&[&one, &two], &log).complete);
@@ -190,8 +194,10 @@ fn only_a_majority_of_the_newest_voters_proves_that_nothing_is_missing() {
 
 #[test]
 fn files_that_were_set_aside_are_mentioned_and_count_as_damaged() {
-    let (disks, log) = (Disks::new(), Log::new().buys(1, 2));
-    let (joining, aside) = (disks.path("joining"), disks.path("joining/damaged-2"));
+    let disks = Disks::new();
+    let log = Log::new().buys(1, 2);
+    let joining = disks.path("joining");
+    let aside = disks.path("joining/damaged-2");
     drop(DataDir::open(&joining, DATA_KIND, DATA_FORMAT).unwrap());
     fs::rename(disks.replica(1, &log), &aside).unwrap();
     fs::write(aside.join("DAMAGED"), "an old copy").unwrap();
@@ -202,7 +208,8 @@ fn files_that_were_set_aside_are_mentioned_and_count_as_damaged() {
 
 #[test]
 fn running_replicas_other_clusters_and_different_orders_are_refused() {
-    let (disks, log) = (Disks::new(), Log::new().buys(1, 2));
+    let disks = Disks::new();
+    let log = Log::new().buys(1, 2);
     let one = disks.purged(1, &log, 3);
     disks.refuses(&[&one, &disks.write("other", RaftId::initial(2), &log, None)], "to cluster other");
     disks.refuses(&[&one, &disks.purged(2, &Log::new().buys(2, 2), 3)], "hold different orders");
@@ -213,7 +220,8 @@ fn running_replicas_other_clusters_and_different_orders_are_refused() {
 
 #[test]
 fn a_lost_state_is_replaced_by_a_checkpoint_or_by_the_log_of_another_replica() {
-    let (disks, early) = (Disks::new(), Log::new().buys(1, 2));
+    let disks = Disks::new();
+    let early = Log::new().buys(1, 2);
     let log = early.buys(1, 2).buys(2, 3);
     let newest = disks.purged(1, &log, 5);
     fs::write(newest.join("state/generation-1/CURRENT"), "nonsense").unwrap();
@@ -229,7 +237,8 @@ fn a_lost_state_is_replaced_by_a_checkpoint_or_by_the_log_of_another_replica() {
 
 #[test]
 fn a_damaged_log_is_used_up_to_the_damage() {
-    let (disks, readable) = (Disks::new(), Log::new().buys(1, 4));
+    let disks = Disks::new();
+    let readable = Log::new().buys(1, 4);
     let damaged = disks.replica(1, &readable.buys(1, 3));
     damage(&damaged, "key-1-6");
     let recovered = disks.recovers(&[&disks.replica(2, &Log::new()), &damaged], &readable);
@@ -239,9 +248,11 @@ fn a_damaged_log_is_used_up_to_the_damage() {
 
 #[test]
 fn no_damage_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
-    let (disks, log) = (Disks::new(), Log::new().buys(1, 8));
+    let disks = Disks::new();
+    let log = Log::new().buys(1, 8);
     // The damaged replica has the newer state, so that it is tried first.
-    let (damaged, intact) = (disks.purged(1, &log, 6), disks.purged(2, &log, 3));
+    let damaged = disks.purged(1, &log, 6);
+    let intact = disks.purged(2, &log, 3);
     // Opening the log again moves its entries from the write-ahead log to tables.
     drop(LogStore::open(&damaged.join(LOG_FOLDER), |_| {}).unwrap());
     fs::remove_dir_all(damaged.join("snapshots")).unwrap();

@@ -5,18 +5,24 @@ use openraft::EntryPayload;
 use super::*;
 use crate::{network::PeerClient, raft::log_store::test_entries::blank};
 
-/// Relays one connection, with about 400 KB per second towards the server.
+/// Relays each connection with about 400 KB per second towards the server.
 async fn narrow_link(server: &TestServer) -> Member {
-    let (listener, target) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), server.address);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = server.address;
     let member = Member { peers: listener.local_addr().unwrap().to_string(), ..Member::default() };
-    tokio::spawn(async move {
-        let (mut requests, mut client) = listener.accept().await.unwrap().0.into_split();
+    let relay = move |stream: TcpStream| async move {
+        let (mut requests, mut client) = stream.into_split();
         let (mut replies, mut server) = TcpStream::connect(target).await.unwrap().into_split();
         tokio::spawn(async move { tokio::io::copy(&mut replies, &mut client).await });
         let mut piece = [0; 4_000];
         while let Ok(bytes @ 1..) = requests.read(&mut piece).await {
             server.write_all(&piece[..bytes]).await.unwrap();
             tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(relay(stream));
         }
     });
     member
@@ -37,7 +43,7 @@ async fn send(client: &mut PeerClient, request: AppendEntriesRequest<TypeConfig>
 #[tokio::test]
 async fn an_append_that_takes_longer_than_any_timeout_arrives_over_one_connection() {
     let server = TestServer::start(TestPeer::answering()).await;
-    let mut network = PeerNetwork::new(CLUSTER.into(), FIRST, Duration::from_millis(300));
+    let mut network = network(CLUSTER);
     let mut client = network.new_client(SERVER_ID, &narrow_link(&server).await).await;
     let results = client.stream_append(stream::iter([append(1), large(2)]), option()).await.unwrap();
     assert_eq!(results.map(|result| result.unwrap().unwrap().unwrap().index).collect::<Vec<_>>().await, [1, 2]);
@@ -47,14 +53,14 @@ async fn an_append_that_takes_longer_than_any_timeout_arrives_over_one_connectio
 async fn a_late_reply_counts_for_its_own_heartbeat_and_not_for_later_ones() {
     let peer = TestPeer::paused();
     let server = TestServer::start(peer.clone()).await;
-    let mut network = network(CLUSTER);
-    let mut client = network.new_heartbeat_client(SERVER_ID, &server.member()).await;
+    let peers = peers(FIRST, CLUSTER);
+    let mut client = network_of(&peers).new_heartbeat_client(SERVER_ID, &server.member()).await;
     assert_eq!(send(&mut client, commit(7)).await, None);
     let between = Instant::now();
     assert_eq!(send(&mut client, commit(7)).await, None);
     peer.wait_for_started(2).await;
     peer.answers.add_permits(1);
-    let follower = network.peers().get(SERVER_ID);
+    let follower = peers.get(SERVER_ID);
     eventually("the first reply counts", || follower.state().acknowledged(1).is_some()).await;
     assert_eq!(send(&mut client, commit(7)).await, Some(7));
     assert!(follower.state().acknowledged(1).unwrap().sent < between);
@@ -87,23 +93,4 @@ async fn large_entries_are_not_sent_to_a_follower_that_has_them_or_would_reject_
         assert_eq!(send(&mut server.client().await, large(5)).await, matched);
         assert_eq!(*peer.started.borrow(), [0, 0]);
     }
-}
-
-#[tokio::test]
-async fn a_follower_gets_no_heartbeats_while_entries_do_not_reach_it() {
-    let peer = TestPeer::paused();
-    let server = TestServer::start(peer.clone()).await;
-    let (mut network, member, address) = (network(CLUSTER), server.member(), server.address);
-    let mut appends = network.new_client(SERVER_ID, &member).await;
-    let mut heartbeats = network.new_heartbeat_client(SERVER_ID, &member).await;
-    tokio::join!(send(&mut appends, append(1)), async {
-        peer.wait_for_started(1).await;
-        server.stop().await;
-    });
-    let peer = TestPeer::answering();
-    let _server = TestServer::start_at(address, peer.clone()).await;
-    send(&mut heartbeats, commit(0)).await;
-    send(&mut appends, append(1)).await;
-    send(&mut heartbeats, commit(1)).await;
-    assert_eq!(peer.wait_for_started(2).await, [1, 0]);
 }

@@ -4,16 +4,16 @@ mod peer;
 use std::{
     collections::BTreeMap,
     future,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bazaar_domain::{Command, status::events::EventDetails};
-use bazaar_service::security::tls::{Connector, Stream};
-use futures::{SinkExt, StreamExt, stream};
+use bazaar_service::{
+    link::{Dialer, Link},
+    security::tls::{Connector, Identity},
+};
+use futures::{StreamExt, stream};
 use openraft::{
     RaftNetworkFactory, Snapshot,
     errors::{RPCError, ReplicationClosed, StreamingError},
@@ -22,16 +22,15 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
 
-use self::peer::{CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, eventually, network};
+use self::peer::{CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, eventually, network, network_of, peers};
 use super::{
-    PeerNetwork, PeerState,
-    connection::{CallError, Connection, Endpoint},
-    frame::{self, Call, Channel, HELLO_BYTES_MAX, Hello, HelloReply, PEER_FRAME_BYTES_MAX, Reply, SnapshotOffer},
-    peers::PAUSE_MAX,
+    Liveness, PeerNetwork,
+    client::{PeerError, call},
+    messages::{Lane, LostLeader, PeerHello, PeerStatus, SnapshotOffer, ToPeer},
 };
 use crate::{
     raft::{
@@ -52,10 +51,6 @@ fn meta() -> SnapshotMeta {
     SnapshotMeta { last_log_id: Some(log_id(1, 7)), last_membership: StoredMembership::default() }
 }
 
-fn hello(channel: Channel) -> Hello {
-    Hello { cluster_id: CLUSTER.into(), from: FIRST, to: SERVER_ID, channel, version: bazaar_domain::version::NEWEST }
-}
-
 #[tokio::test]
 async fn every_call_gets_its_own_answer() {
     let server = TestServer::start(TestPeer::answering()).await;
@@ -67,23 +62,52 @@ async fn every_call_gets_its_own_answer() {
 }
 
 #[tokio::test]
-async fn a_replica_reports_a_leader_as_lost_only_if_it_lost_that_leader() {
+async fn the_status_of_a_peer_follows_its_changes_and_ends_with_the_link() {
     let server = TestServer::start(TestPeer::answering()).await;
-    let leader = Vote::new_committed(4, FIRST);
-    let mut leaders_client = server.client().await;
-    leaders_client.append_entries(append(5), option()).await.unwrap();
-    let mut asker = network(CLUSTER);
-    let ask = async |asker: &mut PeerNetwork, vote| {
-        asker.ask_leader_lost(SERVER_ID, &server.member(), vote, WAIT_MAX).await.unwrap().agrees
-    };
-    assert!(!ask(&mut asker, leader).await, "the leader is connected");
-    let of_a_third = Vote::new_committed(4, RaftId::initial(3));
-    assert!(!ask(&mut asker, of_a_third).await, "it follows another leader");
-    drop((leaders_client, asker));
-    eventually("all connections of replica 1 are closed", || server.liveness.state(FIRST) == PeerState::Disconnected)
-        .await;
-    let mut third = PeerNetwork::new(CLUSTER.into(), RaftId::initial(3), WAIT_MAX);
-    assert!(ask(&mut third, leader).await);
+    let peers = peers(FIRST, CLUSTER);
+    let _connection = network_of(&peers).connect(SERVER_ID, &server.member());
+    let lost_leader = || peers.get(SERVER_ID).status().map(|status| status.lost_leader);
+    eventually("the first status arrives", || lost_leader() == Some(None)).await;
+    let lost = LostLeader { vote: Vote::new_committed(4, RaftId::initial(3)), last_log_id: None };
+    server.peers.lost_leader.send_replace(Some(lost));
+    eventually("the change arrives", || lost_leader() == Some(Some(lost))).await;
+    server.stop().await;
+    eventually("the status is dropped", || lost_leader().is_none()).await;
+}
+
+#[tokio::test]
+async fn a_leader_has_exited_only_if_its_port_and_its_links_are_closed() {
+    let follower = TestServer::start(TestPeer::answering()).await;
+    assert_eq!(follower.peers.liveness(FIRST), Liveness::Unknown);
+    let mut leader = follower.client().await;
+    leader.append_entries(append(5), option()).await.unwrap();
+    let _connection = network_of(&follower.peers).connect(FIRST, &closed_port().await);
+    eventually("the port refuses", || follower.peers.failure(FIRST).is_some()).await;
+    assert_eq!(follower.peers.liveness(FIRST), Liveness::Heard, "a firewall may refuse one direction");
+    drop(leader);
+    eventually("the links are closed", || follower.peers.liveness(FIRST) == Liveness::Exited).await;
+}
+
+#[tokio::test]
+async fn a_new_leader_learns_what_the_follower_has_promised_to_the_old_one() {
+    let server = TestServer::start(TestPeer::answering()).await;
+    let hour = Duration::from_secs(3_600);
+    let old = peers(RaftId::initial(3), CLUSTER);
+    *old.short_lease.lock() = Some((1, hour));
+    let mut client = network_of(&old).new_client(SERVER_ID, &server.member()).await;
+    client.append_entries(append(5), option()).await.unwrap();
+    let ack = old.get(SERVER_ID).state().acknowledged(1).unwrap();
+    assert!(ack.lease_end == ack.sent + hour && ack.earlier_leases < hour / 2);
+    let new = peers(FIRST, CLUSTER);
+    let mut client = network_of(&new).new_client(SERVER_ID, &server.member()).await;
+    let request = AppendEntriesRequest { vote: Vote::new_committed(2, FIRST), ..append(6) };
+    client.append_entries(request, option()).await.unwrap();
+    assert!(new.get(SERVER_ID).state().acknowledged(2).unwrap().earlier_leases > hour);
+}
+
+async fn closed_port() -> Member {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    Member { peers: listener.local_addr().unwrap().to_string(), ..Member::default() }
 }
 
 #[tokio::test]
@@ -196,8 +220,8 @@ async fn a_heartbeat_does_not_wait_for_appends() {
 async fn a_connection_to_the_wrong_cluster_replica_or_incarnation_is_rejected() {
     let server = TestServer::start(TestPeer::answering()).await;
     let cases = [
-        ("other-cluster", SERVER_ID, &server, "wrong cluster: this is 'test-cluster', not 'other-cluster'"),
-        (CLUSTER, RaftId::initial(3), &server, "wrong replica: this is 2, not 3"),
+        ("other-cluster", SERVER_ID, &server, "belongs to cluster test-cluster, not to other-cluster"),
+        (CLUSTER, RaftId::initial(3), &server, "this is the address of replica-2, not of replica-3"),
         (CLUSTER, RaftId { replica: 2, incarnation: 7 }, &server, "wrong replica: this is 2, not 2/7"),
     ];
     for (cluster, target, server, reason) in cases {
@@ -210,9 +234,7 @@ async fn a_connection_to_the_wrong_cluster_replica_or_incarnation_is_rejected() 
 
 #[tokio::test]
 async fn a_peer_with_a_closed_port_is_unreachable() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let member = Member { peers: listener.local_addr().unwrap().to_string(), ..Member::default() };
-    drop(listener);
+    let member = closed_port().await;
     let mut client = network(CLUSTER).new_client(SERVER_ID, &member).await;
     let error = client.append_entries(append(1), option()).await.unwrap_err();
     assert!(matches!(error, RPCError::Unreachable(_)), "{error:?}");
@@ -220,67 +242,12 @@ async fn a_peer_with_a_closed_port_is_unreachable() {
     assert!(matches!(stream.err().unwrap(), RPCError::Unreachable(_)));
 }
 
-/// Attempts before the pauses reach their maximum.
-const QUICK_ATTEMPTS: usize = 5;
-
 #[tokio::test]
-async fn a_failed_peer_gets_few_connection_attempts_and_is_found_when_it_is_back() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap();
-    let member = Member { peers: address.to_string(), ..Member::default() };
-    let attempts = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&attempts);
-    let turning_away = tokio::spawn(async move {
-        while listener.accept().await.is_ok() {
-            counted.fetch_add(1, Ordering::Relaxed);
-        }
-    });
-    let mut one = network(CLUSTER);
-    let (other, peers) = (one.clone(), one.peers());
-    let mut appends = one.new_client(SERVER_ID, &member).await;
-    let mut heartbeats = one.new_heartbeat_client(SERVER_ID, &member).await;
-    // Retry without pauses, which is worse than what Raft does.
-    let replicating = async { while appends.stream_append(stream::iter([append(1)]), option()).await.is_err() {} };
-    let beating = async { while heartbeats.append_entries(append(1), RPCOption::new(PAUSE_MAX)).await.is_err() {} };
-    let asking = async {
-        let vote = Vote::new_committed(4, FIRST);
-        while other.ask_leader_lost(SERVER_ID, &member, vote, PAUSE_MAX).await.is_none() {}
-    };
-    let coming_back = async {
-        let began = Instant::now();
-        eventually("several attempts are made", || attempts.load(Ordering::Relaxed) >= QUICK_ATTEMPTS + 5).await;
-        let most = QUICK_ATTEMPTS + 1 + (began.elapsed().as_millis() / PAUSE_MAX.as_millis()) as usize;
-        assert!(attempts.load(Ordering::Relaxed) <= most, "{attempts:?} attempts, {most} at most");
-        assert!(peers.failure(SERVER_ID).unwrap().contains(&address.to_string()));
-        turning_away.abort();
-        assert!(turning_away.await.unwrap_err().is_cancelled());
-        TestServer::start_at(address, TestPeer::answering()).await
-    };
-    let everybody = async { tokio::join!(replicating, beating, asking, coming_back) };
-    let ((), (), (), server) = tokio::time::timeout(WAIT_MAX, everybody).await.expect("all find the peer again");
-    assert_eq!(peers.failure(SERVER_ID), None);
-    server.stop().await;
-}
-
-#[tokio::test]
-async fn no_connection_is_opened_before_raft_sends_its_first_request() {
-    let server = TestServer::start(TestPeer::answering()).await;
-    let mut client = server.client().await;
-    let liveness = Arc::clone(&server.liveness);
-    let input = Box::pin(stream::once(async move {
-        tokio::time::sleep(Duration::from_millis(50)).await;
-        assert!(!liveness.hears(FIRST), "connected too early");
-        append(1)
-    }));
-    let answers: Vec<_> = client.stream_append(input, option()).await.unwrap().collect().await;
-    assert_eq!(answers.len(), 1);
-}
-
-#[tokio::test]
-async fn a_broken_connection_fails_its_calls_and_the_next_call_reconnects() {
+async fn a_broken_connection_fails_its_calls_and_is_opened_again() {
     let peer = TestPeer::paused();
     let server = TestServer::start(peer.clone()).await;
-    let (mut client, address) = (server.client().await, server.address);
+    let mut client = server.client().await;
+    let address = server.address;
     let input = stream::iter((1..=3).map(append)).chain(stream::pending());
     let mut answers = client.stream_append(input, option()).await.unwrap();
     let (first, ()) = tokio::join!(answers.next(), async {
@@ -292,71 +259,9 @@ async fn a_broken_connection_fails_its_calls_and_the_next_call_reconnects() {
     drop(answers);
 
     let server = TestServer::start_at(address, TestPeer::answering()).await;
-    client.append_entries(append(1), option()).await.unwrap();
+    let reconnecting = async { while client.append_entries(append(1), option()).await.is_err() {} };
+    tokio::time::timeout(WAIT_MAX, reconnecting).await.unwrap();
     server.stop().await;
-}
-
-#[tokio::test]
-async fn a_call_without_an_answer_times_out() {
-    let server = TestServer::start(TestPeer::paused()).await;
-    let mut network = network(CLUSTER);
-    let mut client = network.new_heartbeat_client(SERVER_ID, &server.member()).await;
-    let error = client.append_entries(append(1), RPCOption::new(Duration::from_millis(1))).await.unwrap_err();
-    assert!(matches!(error, RPCError::Timeout(_)), "{error:?}");
-}
-
-#[tokio::test]
-async fn a_connection_to_a_silent_peer_is_replaced() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let member = Member { peers: listener.local_addr().unwrap().to_string(), ..Member::default() };
-    let (accepted, mut count) = tokio::sync::watch::channel(0);
-    tokio::spawn(async move {
-        let mut open = Vec::new();
-        while let Ok((stream, _)) = listener.accept().await {
-            let mut frames = frame::framed(Stream::Left(stream));
-            frames.next().await.unwrap().unwrap();
-            frames.send(frame::encode(&HelloReply::Welcome)).await.unwrap();
-            open.push(frames);
-            accepted.send_modify(|count| *count += 1);
-        }
-    });
-    let mut network = PeerNetwork::new(CLUSTER.into(), FIRST, Duration::from_millis(500));
-    let mut client = network.new_heartbeat_client(SERVER_ID, &member).await;
-    let calling = async {
-        loop {
-            client.append_entries(append(1), RPCOption::new(Duration::from_millis(75))).await.unwrap_err();
-        }
-    };
-    tokio::select! {
-        () = calling => unreachable!("an endless loop"),
-        found = tokio::time::timeout(WAIT_MAX, count.wait_for(|count| *count == 2)) => drop(found.unwrap().unwrap()),
-    }
-}
-
-#[tokio::test]
-async fn oversized_frames_and_an_invalid_hello_close_the_connection() {
-    let server = TestServer::start(TestPeer::answering()).await;
-    let oversized_hello = u32::try_from(HELLO_BYTES_MAX + 1).unwrap().to_be_bytes();
-    for bytes in [&oversized_hello[..], b"\0\0\0\x05hello", b"GET / HTTP/1.1\r\n\r\n"] {
-        let mut stream = TcpStream::connect(server.address).await.unwrap();
-        stream.write_all(bytes).await.unwrap();
-        assert_closed(stream).await;
-    }
-    let stream = TcpStream::connect(server.address).await.unwrap();
-    let mut frames = frame::framed(Stream::Left(stream));
-    frames.send(frame::encode(&hello(Channel::Calls))).await.unwrap();
-    let reply: HelloReply = frame::decode(&frames.next().await.unwrap().unwrap()).unwrap();
-    assert_eq!(reply, HelloReply::Welcome);
-    let mut stream = frames.into_inner();
-    let length = u32::try_from(PEER_FRAME_BYTES_MAX + 1).unwrap();
-    stream.write_all(&length.to_be_bytes()).await.unwrap();
-    assert_closed(stream).await;
-    server.client().await.append_entries(append(1), option()).await.unwrap();
-}
-
-async fn assert_closed(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
-    let read = tokio::time::timeout(WAIT_MAX, stream.read(&mut [0; 16])).await.unwrap();
-    assert!(matches!(read, Ok(0) | Err(_)), "{read:?}");
 }
 
 fn snapshot_folder() -> (tempfile::TempDir, SnapshotDir) {
@@ -395,7 +300,8 @@ async fn a_corrupt_snapshot_is_not_sent_and_is_a_storage_error() {
     let server = TestServer::start(peer.clone()).await;
     let (_folder, dir) = snapshot_folder();
     let snapshot = Snapshot { meta: meta(), snapshot: dir };
-    let mut network = network(CLUSTER).with_snapshot_check(|path| Err(format!("{} is damaged", path.display())));
+    let check = Arc::new(|path: &std::path::Path| Err(format!("{} is damaged", path.display())));
+    let mut network = PeerNetwork::new(peers(FIRST, CLUSTER), Connector::default(), check, Arc::new(|_, _| {}));
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
     let sent = client.full_snapshot(Vote::new_committed(3, FIRST), snapshot, future::pending(), option()).await;
     let Err(StreamingError::StorageError(error)) = sent else { panic!("{sent:?}") };
@@ -408,11 +314,11 @@ async fn a_rejected_snapshot_can_be_sent_again_at_once() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
     let torn = offer(&server).await;
-    call(&torn, Call::SnapshotChunk("abXd".into())).await.unwrap();
-    call(&torn, Call::SnapshotEnd).await.unwrap_err();
+    call(&torn, |caller| ToPeer::SnapshotChunk("abXd".into(), caller)).await.unwrap();
+    call(&torn, ToPeer::SnapshotEnd).await.unwrap_err();
     let again = offer_more(&server).await;
-    call(&again, Call::SnapshotChunk("abcd".into())).await.unwrap();
-    call(&again, Call::SnapshotEnd).await.unwrap();
+    call(&again, |caller| ToPeer::SnapshotChunk("abcd".into(), caller)).await.unwrap();
+    call(&again, ToPeer::SnapshotEnd).await.unwrap();
     let installed = std::mem::take(&mut *peer.installed.lock());
     let [(_, files)] = installed.as_slice() else { panic!("{} installed", installed.len()) };
     assert_eq!(files["file"], b"abcd");
@@ -424,10 +330,12 @@ async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_ac
     let (_folder, dir) = snapshot_folder();
     let reported = Arc::new(Mutex::new(Vec::new()));
     let reports = Arc::clone(&reported);
-    let mut network = network(CLUSTER).with_on_snapshot(Arc::new(move |_, what| reports.lock().push(what)));
-    let peers = network.peers();
+    let peers = peers(FIRST, CLUSTER);
+    let on_snapshot = Arc::new(move |_, what| reports.lock().push(what));
+    let mut network = PeerNetwork::new(Arc::clone(&peers), Connector::default(), Arc::new(|_| Ok(())), on_snapshot);
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
-    let (vote, snapshot) = (Vote::new_committed(3, FIRST), Snapshot { meta: meta(), snapshot: dir });
+    let vote = Vote::new_committed(3, FIRST);
+    let snapshot = Snapshot { meta: meta(), snapshot: dir };
     // A file in place of the folder makes the peer reject the snapshot.
     let incoming = server.incoming.path();
     std::fs::remove_dir_all(incoming).unwrap();
@@ -463,31 +371,33 @@ async fn a_cancelled_snapshot_is_not_sent() {
 }
 
 /// Offers a snapshot of one file with the content `abcd`.
-async fn offer(server: &TestServer) -> Connection {
+async fn offer(server: &TestServer) -> Link<ToPeer, PeerStatus> {
     let connection = offer_more(server).await;
     assert_eq!(server.incoming_folders(), 1);
     connection
 }
 
 /// The same, while the folder of an earlier snapshot may still exist.
-async fn offer_more(server: &TestServer) -> Connection {
+async fn offer_more(server: &TestServer) -> Link<ToPeer, PeerStatus> {
     let connection = snapshot_connection(server).await;
     let files = vec![SnapshotFile { name: "file".into(), bytes: 4, crc32: crc32fast::hash(b"abcd") }];
     let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
-    call(&connection, Call::SnapshotBegin(Box::new(offer))).await.unwrap();
+    call(&connection, |caller| ToPeer::SnapshotBegin(Box::new(offer), caller)).await.unwrap();
     connection
 }
 
-async fn snapshot_connection(server: &TestServer) -> Connection {
-    let (address, hello, connector) = (server.address.to_string(), hello(Channel::Snapshot), Connector::default());
-    Connection::open(&Endpoint { address, hello, connector, peer: Arc::default(), work_max: WAIT_MAX }).await.unwrap()
+async fn snapshot_connection(server: &TestServer) -> Link<ToPeer, PeerStatus> {
+    let address = server.address.to_string();
+    let mut dialer = Dialer::new(Connector::default(), Identity::Replica(1), Identity::Replica(2), address);
+    dialer.dial(PeerHello { from: FIRST, to: SERVER_ID, lane: Lane::Bulk }, Some(CLUSTER)).await.unwrap()
 }
 
-async fn call(connection: &Connection, call: Call) -> Result<Reply, CallError> {
-    connection.start(call).await.unwrap().reply().await
-}
-
-async fn assert_rejected(server: &TestServer, peer: &TestPeer, answer: Result<Reply, CallError>, reason: &str) {
+async fn assert_rejected<T: std::fmt::Debug>(
+    server: &TestServer,
+    peer: &TestPeer,
+    answer: Result<T, PeerError>,
+    reason: &str,
+) {
     let error = answer.unwrap_err().to_string();
     assert!(error.contains(reason), "{error}");
     eventually("the received files are deleted", || server.incoming_folders() == 0).await;
@@ -499,8 +409,8 @@ async fn a_snapshot_with_a_corrupt_chunk_is_rejected_and_deleted() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
     let connection = offer(&server).await;
-    call(&connection, Call::SnapshotChunk("abXd".into())).await.unwrap();
-    let refused = call(&connection, Call::SnapshotEnd).await;
+    call(&connection, |caller| ToPeer::SnapshotChunk("abXd".into(), caller)).await.unwrap();
+    let refused = call(&connection, ToPeer::SnapshotEnd).await;
     assert_rejected(&server, &peer, refused, "'file' has 4 bytes with checksum").await;
 }
 
@@ -509,12 +419,12 @@ async fn a_snapshot_with_missing_or_extra_bytes_is_rejected() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
     let connection = offer(&server).await;
-    call(&connection, Call::SnapshotChunk("abc".into())).await.unwrap();
-    let refused = call(&connection, Call::SnapshotEnd).await;
+    call(&connection, |caller| ToPeer::SnapshotChunk("abc".into(), caller)).await.unwrap();
+    let refused = call(&connection, ToPeer::SnapshotEnd).await;
     assert_rejected(&server, &peer, refused, "the transfer ended before the end of 'file'").await;
 
     let connection = offer(&server).await;
-    let refused = call(&connection, Call::SnapshotChunk("abcde".into())).await;
+    let refused = call(&connection, |caller| ToPeer::SnapshotChunk("abcde".into(), caller)).await;
     assert_rejected(&server, &peer, refused, "a chunk of 5 bytes").await;
 }
 
@@ -523,7 +433,7 @@ async fn an_interrupted_transfer_is_deleted() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
     let connection = offer(&server).await;
-    call(&connection, Call::SnapshotChunk("ab".into())).await.unwrap();
+    call(&connection, |caller| ToPeer::SnapshotChunk("ab".into(), caller)).await.unwrap();
     drop(connection);
     eventually("the received files are deleted", || server.incoming_folders() == 0).await;
     assert!(peer.installed.lock().is_empty());
@@ -536,7 +446,7 @@ async fn a_manifest_with_a_path_outside_the_folder_is_rejected() {
     let connection = snapshot_connection(&server).await;
     let files = vec![SnapshotFile { name: "../outside".into(), bytes: 4, crc32: 0 }];
     let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
-    let refused = call(&connection, Call::SnapshotBegin(Box::new(offer))).await;
+    let refused = call(&connection, |caller| ToPeer::SnapshotBegin(Box::new(offer), caller)).await;
     assert_rejected(&server, &peer, refused, "../outside").await;
 }
 
@@ -547,7 +457,7 @@ async fn a_snapshot_that_does_not_fit_on_the_disk_is_rejected_before_the_transfe
     let connection = snapshot_connection(&server).await;
     let files = vec![SnapshotFile { name: "file".into(), bytes: u64::MAX, crc32: 0 }];
     let offer = SnapshotOffer { vote: Vote::new_committed(3, FIRST), meta: meta(), files };
-    let refused = call(&connection, Call::SnapshotBegin(Box::new(offer))).await;
+    let refused = call(&connection, |caller| ToPeer::SnapshotBegin(Box::new(offer), caller)).await;
     assert_rejected(&server, &peer, refused, "18446744073710 MB").await;
 }
 
@@ -565,8 +475,7 @@ async fn a_follower_that_rejects_a_heartbeat_stops_and_does_not_confirm_the_lead
     let server = TestServer::start(TestPeer { conflict_at: Some(0), ..TestPeer::answering() }).await;
     let mut client = network(CLUSTER).new_heartbeat_client(SERVER_ID, &server.member()).await;
     let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..append(8) };
-    let mut answers = client.stream_append(futures::stream::iter([heartbeat]), option()).await.unwrap();
-    answers.next().await.unwrap().unwrap_err();
+    assert!(client.stream_append(stream::iter([heartbeat]), option()).await.is_err());
     let fault = tokio::time::timeout(WAIT_MAX, server.state.failed()).await.unwrap();
-    assert!(fault.contains("lacks entry 7") && crate::raft::disk_errors::is_untrusted(&fault), "{fault}");
+    assert!(fault.message.contains("lacks entry 7") && fault.is_untrusted(), "{fault}");
 }

@@ -3,6 +3,8 @@
 use std::{collections::BTreeMap, fs, net::SocketAddr, sync::Arc, time::Duration};
 
 use anyhow::{Result, bail};
+use bazaar_domain::config::ClusterConfig;
+use bazaar_service::{Clock, security::tls::Connector};
 use openraft::{
     RaftNetworkFactory,
     raft::{
@@ -20,7 +22,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    network::{PeerClient, PeerIdentity, PeerLiveness, PeerNetwork, PeerServerConfig, Promises, RaftPeer, serve_peers},
+    network::{PeerClient, PeerNetwork, PeerServerConfig, Peers, RaftPeer, serve_peers},
     raft::{
         log_store::test_entries::{blank, log_id},
         types::{LogId, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
@@ -76,10 +78,6 @@ impl TestPeer {
 }
 
 impl RaftPeer for TestPeer {
-    async fn position(&self) -> Result<(Vote, Option<LogId>)> {
-        Ok((Vote::new_committed(4, RaftId::initial(1)), Some(log_id(4, 9))))
-    }
-
     async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<TypeConfig>> {
         let first = request.entries.first().map_or(0, |entry| entry.log_id.index);
         self.started.send_modify(|started| started.push(first));
@@ -125,7 +123,7 @@ fn read_files(dir: &SnapshotDir) -> std::io::Result<ReceivedFiles> {
 pub(super) struct TestServer {
     pub(super) address: SocketAddr,
     pub(super) incoming: TempDir,
-    pub(super) liveness: Arc<PeerLiveness>,
+    pub(super) peers: Arc<Peers>,
     pub(super) state: Arc<State>,
     _data: TempDir,
     shutdown: CancellationToken,
@@ -140,23 +138,21 @@ impl TestServer {
     pub(super) async fn start_at(address: SocketAddr, peer: TestPeer) -> Self {
         let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (incoming, shutdown) = (TempDir::new().unwrap(), CancellationToken::new());
-        let identity = PeerIdentity { cluster_id: CLUSTER.into(), id: SERVER_ID };
-        let liveness = Arc::new(PeerLiveness::new(WAIT_MAX));
+        let incoming = TempDir::new().unwrap();
+        let shutdown = CancellationToken::new();
+        let peers = peers(SERVER_ID, CLUSTER);
         let data = TempDir::new().unwrap();
         let state = State::open(data.path()).unwrap();
         let config = PeerServerConfig {
             audit: Arc::new(Audit::new(Arc::clone(&state))),
             peer,
-            peers: Arc::default(),
-            promises: Arc::new(Mutex::new(Promises::new(Default::default(), std::time::Instant::now()))),
-            liveness: Arc::clone(&liveness),
+            peers: Arc::clone(&peers),
             on_offer: Box::new(|_| {}),
             incoming: incoming.path().to_owned(),
             on_snapshot: Arc::new(|_, _| {}),
         };
-        let serving = serve_peers(listener.into(), identity, config, shutdown.clone());
-        Self { address, incoming, liveness, state, _data: data, shutdown, task: tokio::spawn(serving) }
+        let serving = serve_peers(listener.into(), config, shutdown.clone());
+        Self { address, incoming, peers, state, _data: data, shutdown, task: tokio::spawn(serving) }
     }
 
     /// Closes all connections and the port.
@@ -179,8 +175,20 @@ impl TestServer {
     }
 }
 
+pub(super) fn peers(own: RaftId, cluster: &str) -> Arc<Peers> {
+    let mut config = ClusterConfig::parse(include_str!("../../../../config/cluster.toml")).unwrap();
+    config.raft.leader_silence_ms = WAIT_MAX.as_millis() as u64;
+    config.raft.election_max_ms = 2 * config.raft.leader_silence_ms;
+    Peers::new(own, cluster.into(), &config, Clock::start())
+}
+
+pub(super) fn network_of(peers: &Arc<Peers>) -> PeerNetwork {
+    PeerNetwork::new(Arc::clone(peers), Connector::default(), Arc::new(|_| Ok(())), Arc::new(|_, _| {}))
+}
+
+/// The network of replica 1.
 pub(super) fn network(cluster: &str) -> PeerNetwork {
-    PeerNetwork::new(cluster.into(), RaftId::initial(1), WAIT_MAX)
+    network_of(&peers(RaftId::initial(1), cluster))
 }
 
 /// An append with one entry.

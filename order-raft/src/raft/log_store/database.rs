@@ -5,7 +5,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::anyhow;
 use bazaar_domain::codec::{self, DecodeError};
 use bazaar_service::process::open_files;
 use rocksdb::{
@@ -15,7 +14,7 @@ use rocksdb::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::SYNC_MARK_FILE;
-use crate::raft::{disk_errors, disk_errors::with_advice, types::Entry};
+use crate::raft::{fault::Fault, types::Entry};
 
 /// Column family: log index to entry.
 const LOG: &str = "log";
@@ -28,7 +27,7 @@ pub const VOTE: &[u8] = b"vote";
 pub(super) const COMMITTED: &[u8] = b"committed";
 /// The last purged log id.
 pub(super) const PURGED: &[u8] = b"purged";
-/// Exists once the log has a sync mark. It tells a deleted mark from a log of a version without one.
+/// Exists once the log has a sync mark. It tells a deleted mark from a crash during the first start.
 pub(super) const HAS_SYNC_MARK: &[u8] = b"has-sync-mark";
 
 const WRITE_BUFFER_BYTES: usize = 16 * 1024 * 1024;
@@ -61,8 +60,9 @@ impl Database {
             [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
         let mut options = database_options();
         options.set_wal_recovery_mode(recovery_mode(path));
-        let db = DB::open_cf_descriptors(&options, path, families)
-            .map_err(|error| anyhow!("cannot open the Raft log in {}: {}", path.display(), with_advice(&error)))?;
+        let db = DB::open_cf_descriptors(&options, path, families).map_err(|error| {
+            Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display()))
+        })?;
         Ok(Self { db, path: path.to_owned() })
     }
 
@@ -83,8 +83,9 @@ impl Database {
         options.set_wal_recovery_mode(mode);
         options.create_if_missing(false);
         options.create_missing_column_families(false);
-        let db = DB::open_cf_descriptors_read_only(&options, path, families, false)
-            .map_err(|error| anyhow!("cannot open the Raft log in {}: {}", path.display(), with_advice(&error)))?;
+        let db = DB::open_cf_descriptors_read_only(&options, path, families, false).map_err(|error| {
+            Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display()))
+        })?;
         Ok(Self { db, path: path.to_owned() })
     }
 
@@ -123,8 +124,8 @@ impl Database {
     }
 
     /// The changes are readable now, and durable after the next [`Self::sync`].
-    pub(super) fn write(&self, changes: Changes) -> Result<(), String> {
-        self.db.write(changes.0).map_err(|error| with_advice(&error))
+    pub(super) fn write(&self, changes: Changes) -> Result<(), Fault> {
+        self.db.write(changes.0).map_err(|error| Fault::from(&error))
     }
 
     /// Size of the files that hold entries, without those that are still in memory.
@@ -135,8 +136,8 @@ impl Database {
     }
 
     /// Makes all earlier writes durable.
-    pub(super) fn sync(&self) -> Result<(), String> {
-        self.db.flush_wal(true).map_err(|error| with_advice(&error))
+    pub(super) fn sync(&self) -> Result<(), Fault> {
+        self.db.flush_wal(true).map_err(|error| Fault::from(&error))
     }
 
     /// Deletes files that hold only entries before `end`. This takes effect at once and survives a power failure, so
@@ -209,7 +210,7 @@ impl Database {
     }
 
     fn read_error(&self, error: &rocksdb::Error) -> io::Error {
-        io::Error::other(format!("cannot read the Raft log in {}: {}", self.path.display(), with_advice(error)))
+        Fault::from(error).during(format_args!("cannot read the Raft log in {}", self.path.display())).into()
     }
 }
 
@@ -240,15 +241,12 @@ pub fn decode_meta<T: DeserializeOwned>(path: &Path, key: &[u8], bytes: &[u8]) -
 }
 
 fn unreadable(path: &Path, what: &str, error: &DecodeError) -> io::Error {
-    let error = disk_errors::decode_error_with_advice(error);
-    let text = format!("cannot read {what} of the Raft log in {}: {error}", path.display());
-    io::Error::new(io::ErrorKind::InvalidData, text)
+    Fault::from(error).during(format_args!("cannot read {what} of the Raft log in {}", path.display())).into()
 }
 
 /// The error for a log whose records contradict each other.
 pub(super) fn damaged(path: &Path, what: &str) -> io::Error {
-    let text = format!("the Raft log in {} is damaged: {what}; {}", path.display(), disk_errors::DAMAGED);
-    io::Error::new(io::ErrorKind::InvalidData, text)
+    Fault::damaged(format_args!("the Raft log in {} is damaged: {what}", path.display())).into()
 }
 
 fn recovery_mode(path: &Path) -> DBRecoveryMode {
@@ -335,8 +333,8 @@ mod tests {
         let mut bytes = codec::encode(&normal(3, 7, 100));
         bytes.truncate(20);
         let error = decode_entry(path(), 7, &bytes).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
         let text = error.to_string();
+        assert!(Fault::from(error).is_untrusted());
         assert!(text.contains("replica-1/raft") && text.contains("entry 7"), "{text}");
     }
 

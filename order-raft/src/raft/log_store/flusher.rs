@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{metrics, raft::disk_errors};
+use crate::{metrics, raft::fault::Fault};
 
 /// When this many wait, the next append blocks.
 const FLUSH_WAITERS_MAX: usize = 16_384;
@@ -24,23 +24,24 @@ pub(super) type Waiter = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// The first failure of the store. Nothing is retried after it, because the state of the file is unknown after a failed
 /// fsync.
 pub(super) struct Fatal {
-    on_fatal: Box<dyn Fn(String) + Send + Sync>,
-    failure: OnceLock<String>,
+    on_fatal: Box<dyn Fn(Fault) + Send + Sync>,
+    failure: OnceLock<Fault>,
 }
 
 impl Fatal {
-    /// `on_fatal` is called at most once, with the error message.
-    pub(super) fn new(on_fatal: impl Fn(String) + Send + Sync + 'static) -> Self {
+    /// `on_fatal` is called at most once.
+    pub(super) fn new(on_fatal: impl Fn(Fault) + Send + Sync + 'static) -> Self {
         Self { on_fatal: Box::new(on_fatal), failure: OnceLock::new() }
     }
 
     /// Records a failure. Returns the first recorded failure, which all later calls get too.
-    pub(super) fn report(&self, message: String) -> io::Error {
-        if disk_errors::is_repeated_failure(&message) {
+    pub(super) fn report(&self, fault: Fault) -> io::Error {
+        if fault.is_repetition() {
             self.wait_for_cause();
         }
-        if self.failure.set(message.clone()).is_ok() {
-            (self.on_fatal)(message);
+        let is_first = self.failure.set(fault.clone()).is_ok();
+        if is_first {
+            (self.on_fatal)(fault);
         }
         self.check().expect_err("a failure was just recorded")
     }
@@ -56,7 +57,7 @@ impl Fatal {
     /// Returns the first failure as an error.
     pub(super) fn check(&self) -> io::Result<()> {
         match self.failure.get() {
-            Some(message) => Err(io::Error::other(message.clone())),
+            Some(fault) => Err(fault.clone().into()),
             None => Ok(()),
         }
     }
@@ -72,7 +73,7 @@ impl Flusher {
     /// `sync` must make all earlier writes durable. Its argument is true for the last sync.
     pub(super) fn start(
         fatal: Arc<Fatal>,
-        sync: impl FnMut(bool) -> Result<(), String> + Send + 'static,
+        sync: impl FnMut(bool) -> Result<(), Fault> + Send + 'static,
     ) -> io::Result<Self> {
         let (sender, receiver) = mpsc::sync_channel(FLUSH_WAITERS_MAX);
         let thread = thread::Builder::new().name("log-flusher".into()).spawn(move || run(&receiver, &fatal, sync))?;
@@ -91,15 +92,14 @@ impl Flusher {
 impl Drop for Flusher {
     fn drop(&mut self) {
         drop(self.waiters.take());
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
+        let joined = self.thread.take().map(thread::JoinHandle::join);
+        if matches!(joined, Some(Err(_))) {
             tracing::error!("the thread that syncs the Raft log panicked");
         }
     }
 }
 
-fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bool) -> Result<(), String>) {
+fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bool) -> Result<(), Fault>) {
     let mut batch: Vec<Waiter> = Vec::new();
     while let Ok(first) = receiver.recv() {
         batch.push(first);
@@ -121,14 +121,14 @@ fn run(receiver: &mpsc::Receiver<Waiter>, fatal: &Fatal, mut sync: impl FnMut(bo
     let _ = flush(fatal, || sync(true));
 }
 
-fn flush(fatal: &Fatal, sync: impl FnOnce() -> Result<(), String>) -> io::Result<()> {
+fn flush(fatal: &Fatal, sync: impl FnOnce() -> Result<(), Fault>) -> io::Result<()> {
     // After a failed fsync, Linux marks the unwritten pages as clean. Another fsync would succeed without them ("Can
     // Applications Recover from fsync Failures?", USENIX ATC 2020).
     fatal.check()?;
     let started = Instant::now();
     let result = sync();
     metrics::LOG_FSYNC_SECONDS.histogram().record(started.elapsed().as_secs_f64());
-    result.map_err(|message| fatal.report(message))
+    result.map_err(|fault| fatal.report(fault))
 }
 
 fn count(waiters: usize) {
@@ -147,7 +147,7 @@ mod tests {
     /// A flusher whose syncs wait until the test sends their results.
     struct TestFlusher {
         started: mpsc::Receiver<()>,
-        results: mpsc::Sender<Result<(), String>>,
+        results: mpsc::Sender<Result<(), Fault>>,
         fatal_calls: Arc<AtomicUsize>,
         syncs: Arc<AtomicUsize>,
         /// Dropped last, because its thread ends only after `results` is dropped.
@@ -157,8 +157,10 @@ mod tests {
     fn flusher() -> TestFlusher {
         let (started_sender, started) = mpsc::channel();
         let (results, results_receiver) = mpsc::channel();
-        let (fatal_calls, syncs) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-        let (calls, count) = (Arc::clone(&fatal_calls), Arc::clone(&syncs));
+        let fatal_calls = Arc::new(AtomicUsize::new(0));
+        let syncs = Arc::new(AtomicUsize::new(0));
+        let calls = Arc::clone(&fatal_calls);
+        let count = Arc::clone(&syncs);
         let fatal = Arc::new(Fatal::new(move |_| {
             calls.fetch_add(1, Ordering::SeqCst);
         }));
@@ -216,7 +218,7 @@ mod tests {
         let first = flusher.submit();
         flusher.wait_for_sync();
         let second = flusher.submit();
-        flusher.results.send(Err("input/output error".into())).unwrap();
+        flusher.results.send(Err(io::Error::other("input/output error").into())).unwrap();
         let error = first.recv_timeout(WAIT_MAX).unwrap().unwrap_err();
         assert!(error.to_string().contains("input/output error"), "{error}");
         second.recv_timeout(WAIT_MAX).unwrap().unwrap_err();
@@ -229,11 +231,13 @@ mod tests {
     fn the_failure_that_names_the_cause_is_reported() {
         let fatal = Arc::new(Fatal::new(|_| {}));
         let repeated = Arc::clone(&fatal);
-        let writer = thread::spawn(move || repeated.report("IO error: Seen error. Skip writing buffer.".into()));
-        fatal.report("input/output error".into());
-        assert_eq!(writer.join().unwrap().to_string(), "input/output error");
+        let writer = thread::spawn(move || {
+            repeated.report(io::Error::other("IO error: Seen error. Skip writing buffer.").into())
+        });
+        fatal.report(io::Error::other("input/output error").into());
+        assert!(writer.join().unwrap().to_string().starts_with("input/output error"));
         let alone = Fatal::new(|_| {});
-        assert!(alone.report("Seen error".into()).to_string().contains("Seen error"));
+        assert!(alone.report(io::Error::other("Seen error").into()).to_string().contains("Seen error"));
     }
 
     #[test]

@@ -42,7 +42,7 @@ use self::{
     sync_mark::{SyncMark, SyncMarkFile},
 };
 use crate::raft::{
-    disk_errors,
+    fault::Fault,
     types::{Entry, LogId, RaftId, TypeConfig, Vote},
 };
 
@@ -79,7 +79,8 @@ impl LogPositions {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        let (start, end) = (start.max(self.first?), end.min(self.last?.index + 1));
+        let start = start.max(self.first?);
+        let end = end.min(self.last?.index + 1);
         if start < end { Some((start, end)) } else { None }
     }
 
@@ -131,17 +132,17 @@ impl LogStore {
     /// Opens the log in the directory `path`, or creates it. Fails if it has lost entries or a vote that were
     /// synced. The sync mark is a file in the parent directory.
     ///
-    /// `on_fatal` is called once, with the error and the advice, when a write, fsync or read fails. It must end the
+    /// `on_fatal` is called once, when a write, fsync or read fails. It must end the
     /// process, because the content of the disk is then unknown. All later operations on the log fail.
-    pub fn open(path: &Path, on_fatal: impl Fn(String) + Send + Sync + 'static) -> anyhow::Result<Self> {
+    pub fn open(path: &Path, on_fatal: impl Fn(Fault) + Send + Sync + 'static) -> anyhow::Result<Self> {
         Self::open_with_sync(path, on_fatal, Database::sync)
     }
 
     /// Like [`Self::open`], with a `sync` that tests can make fail.
     fn open_with_sync(
         path: &Path,
-        on_fatal: impl Fn(String) + Send + Sync + 'static,
-        sync: impl Fn(&Database) -> Result<(), String> + Send + 'static,
+        on_fatal: impl Fn(Fault) + Send + Sync + 'static,
+        sync: impl Fn(&Database) -> Result<(), Fault> + Send + 'static,
     ) -> anyhow::Result<Self> {
         if SyncMark::read(path)?.is_some() {
             // Opening a damaged log for writing would delete everything after the damage.
@@ -155,11 +156,14 @@ impl LogStore {
         let mark_file = Arc::new(SyncMarkFile::create(path, mark, Arc::clone(&fatal))?);
         let state = State { positions, recent: RecentEntries::default(), committed: None, mark };
         let state = Arc::new(Mutex::new(state));
-        let (synced, unwritten, file) = (Arc::clone(&db), Arc::clone(&state), Arc::clone(&mark_file));
+        let synced = Arc::clone(&db);
+        let unwritten = Arc::clone(&state);
+        let file = Arc::clone(&mark_file);
         let flusher = Flusher::start(Arc::clone(&fatal), move |is_last| {
             // Before the sync, which need not cover what is written while it runs.
             let mark = unwritten.lock().mark;
-            let failed = |message| format!("cannot sync the Raft log in {}: {message}", synced.path().display());
+            let failed =
+                |fault: Fault| fault.during(format_args!("cannot sync the Raft log in {}", synced.path().display()));
             // No append follows that could carry the committed log id.
             if is_last {
                 let mut changes = Changes::default();
@@ -169,7 +173,7 @@ impl LogStore {
             sync(&synced).map_err(failed)?;
             // After the sync, so that the mark is never ahead of the log; before the waiters run, so that it covers
             // every acknowledgement.
-            file.write(mark, is_last).map_err(|error| failed(disk_errors::io_with_advice(&error)))
+            file.write(mark, is_last).map_err(|error| failed(error.into()))
         })?;
         let log = Self { state, fatal, flusher: Arc::new(flusher), mark_file, db };
         // Only now that the file is durable. In the other order, a crash in between would look like a deleted mark.
@@ -277,8 +281,8 @@ impl LogStore {
 
     fn write(&self, changes: Changes) -> io::Result<()> {
         self.fatal.check()?;
-        self.db.write(changes).map_err(|message| {
-            self.fatal.report(format!("cannot write the Raft log in {}: {message}", self.db.path().display()))
+        self.db.write(changes).map_err(|fault| {
+            self.fatal.report(fault.during(format_args!("cannot write the Raft log in {}", self.db.path().display())))
         })
     }
 
@@ -306,7 +310,7 @@ impl LogStore {
 
     /// A failed read is fatal, because a replica must not run without a part of its log.
     fn read_disk(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
-        self.read_unchecked(range, bytes_max).map_err(|error| self.fatal.report(error.to_string()))
+        self.read_unchecked(range, bytes_max).map_err(|error| self.fatal.report(error.into()))
     }
 
     fn read_unchecked(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -419,7 +423,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        self.db.meta_record(VOTE)
+        self.db.meta_record(VOTE).map_err(|error| self.fatal.report(error.into()))
     }
 }
 
@@ -453,7 +457,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let unwritten = self.state.lock().committed;
-        Ok(unwritten.or(self.db.meta_record::<Option<LogId>>(COMMITTED)?.flatten()))
+        let stored =
+            self.db.meta_record::<Option<LogId>>(COMMITTED).map_err(|error| self.fatal.report(error.into()))?;
+        Ok(unwritten.or(stored.flatten()))
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> Result<(), io::Error>
@@ -475,8 +481,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             if let Some(expected) = expected
                 && expected != index
             {
-                let what = format!("entry {expected} must be appended next, not entry {index}");
-                return Err(damaged(self.db.path(), &what));
+                // That is a mistake of the caller, and says nothing about the files.
+                return Err(io::Error::other(format!("entry {expected} must be appended next, not entry {index}")));
             }
             expected = Some(index + 1);
             sized.push((self.db.put_entry(&mut changes, &entry), entry));
@@ -514,7 +520,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.write(changes)?;
             state.recent.truncate_from(start);
             if start <= first {
-                (state.positions.first, state.positions.last) = (None, None);
+                state.positions.first = None;
+                state.positions.last = None;
             } else {
                 state.positions.last = last_kept;
             }
@@ -551,7 +558,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             state.positions.first = positions.first.max(Some(purged.index + 1));
         } else {
             // The snapshot covers the whole log. Its last entry now stands for the end of the log in elections.
-            (state.positions.first, state.positions.last) = (None, None);
+            state.positions.first = None;
+            state.positions.last = None;
             state.mark.last = Some(purged);
         }
         state.positions.assert_consistent();

@@ -70,7 +70,8 @@ impl RecentEntries {
     /// The entries of `[start, end)`: as many as fit into `bytes_max`, but at least one. `None` if a part of the range
     /// is not in memory.
     pub(super) fn range(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
-        let (first, last) = (self.first()?, self.last()?);
+        let first = self.first()?;
+        let last = self.last()?;
         if start < first || end > last + 1 || start >= end {
             return None;
         }

@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{database::damaged, flusher::Fatal};
-use crate::raft::{disk_errors, types::LogId};
+use crate::raft::{fault::Fault, types::LogId};
 
 /// The name of the file in the data directory.
 pub(crate) const SYNC_MARK_FILE: &str = "synced";
@@ -119,10 +119,9 @@ impl SyncMarkFile {
     pub(super) fn create(log: &Path, mark: SyncMark, fatal: Arc<Fatal>) -> io::Result<Self> {
         let path = log.with_file_name(SYNC_MARK_FILE);
         let file = write_durably(&path, &mark.encode()).and_then(|()| File::options().write(true).open(&path));
-        let file = file.map_err(|error| {
-            io::Error::other(format!("cannot write {}: {}", path.display(), disk_errors::io_with_advice(&error)))
-        })?;
-        let (written, synced_at) = (Mutex::new(mark), Mutex::new(Instant::now()));
+        let file = file.map_err(|error| Fault::from(error).during(format_args!("cannot write {}", path.display())))?;
+        let written = Mutex::new(mark);
+        let synced_at = Mutex::new(Instant::now());
         let shared = Arc::new(Shared { file, log: log.to_owned(), written, synced_at, sync_times: Mutex::default() });
         let (keeps_syncing, dropped) = mpsc::channel();
         let in_thread = Arc::clone(&shared);
@@ -171,14 +170,14 @@ impl Shared {
     }
 
     /// Syncs the file until the sender of `dropped` is dropped.
-    fn keep_synced(&self, mut synced: SyncMark, dropped: &mpsc::Receiver<()>) -> Result<(), String> {
-        let failed = |error| {
-            format!("cannot sync the Raft log in {}: {}", self.log.display(), disk_errors::io_with_advice(&error))
+    fn keep_synced(&self, mut synced: SyncMark, dropped: &mpsc::Receiver<()>) -> Result<(), Fault> {
+        let failed = |error: io::Error| {
+            Fault::from(error).during(format_args!("cannot sync the Raft log in {}", self.log.display()))
         };
         while dropped.recv_timeout(SYNC_EVERY) == Err(RecvTimeoutError::Timeout) {
             // Twice, because a listing can miss both files while RocksDB replaces one by the next.
             if self.is_log_deleted() && self.is_log_deleted() {
-                return Err(damaged(&self.log, "its files were deleted while it was in use").to_string());
+                return Err(damaged(&self.log, "its files were deleted while it was in use").into());
             }
             let written = self.written.lock();
             if *written == synced {

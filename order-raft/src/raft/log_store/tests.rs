@@ -37,7 +37,8 @@ async fn the_log_survives_a_restart() {
     let vote = Vote::new(3, RaftId::initial(2));
     log.save_vote(&vote).await.unwrap();
     log.save_committed(Some(log_id(1, 7))).await.unwrap();
-    let (written, positions) = (all(&mut log).await, log.positions());
+    let written = all(&mut log).await;
+    let positions = log.positions();
     log.close().await.unwrap();
 
     let mut log = open(&folder);
@@ -201,11 +202,11 @@ async fn the_error_for_a_missing_entry_names_the_log_and_the_index() {
     let error = log.try_get_log_entries(2..8).await.unwrap_err().to_string();
     assert!(error.contains("entry 4 is missing"), "{error}");
     assert!(error.contains(path(&folder).to_str().unwrap()), "{error}");
-    assert_eq!(*fatal.lock(), [error]);
+    assert_eq!(*fatal.lock(), [Fault::damaged(error)]);
 }
 
 /// Opens a log, and collects its fatal errors.
-fn open_collecting_errors(folder: &TempDir) -> (LogStore, Arc<Mutex<Vec<String>>>) {
+fn open_collecting_errors(folder: &TempDir) -> (LogStore, Arc<Mutex<Vec<Fault>>>) {
     let fatal = Arc::new(Mutex::new(Vec::new()));
     let errors = Arc::clone(&fatal);
     let log = LogStore::open(&path(folder), move |message| errors.lock().push(message)).unwrap();
@@ -227,7 +228,7 @@ async fn reading_a_damaged_file_is_fatal_and_the_error_says_what_to_do() {
     std::fs::write(&file, bytes).unwrap();
     let (mut log, fatal) = open_collecting_errors(&folder);
     let error = log.try_get_log_entries(0..200).await.unwrap_err().to_string();
-    assert!(error.contains("Corruption") && error.ends_with(crate::raft::disk_errors::DAMAGED), "{error}");
+    assert!(error.contains("Corruption") && fatal.lock()[0].is_untrusted(), "{error}");
     assert_eq!(fatal.lock().len(), 1);
     log.append([blank(1, 200)], IOFlushed::noop()).await.unwrap_err();
 }
@@ -262,12 +263,13 @@ async fn nothing_is_acknowledged_after_a_failed_sync() {
     let folder = TempDir::new().unwrap();
     let calls = Arc::new(AtomicUsize::new(0));
     let message = Arc::new(Mutex::new(String::new()));
-    let (call_count, fatal) = (Arc::clone(&calls), Arc::clone(&message));
-    let on_fatal = move |text| {
+    let call_count = Arc::clone(&calls);
+    let fatal = Arc::clone(&message);
+    let on_fatal = move |fault: Fault| {
         call_count.fetch_add(1, Ordering::SeqCst);
-        *fatal.lock() = text;
+        *fatal.lock() = fault.message;
     };
-    let failing = || Err("no space left on device".to_owned());
+    let failing = || Err(io::Error::other("no space left on device").into());
     let mut log = LogStore::open_with_sync(&path(&folder), on_fatal, move |_| failing()).unwrap();
 
     let (sender, receiver) = TypeConfig::oneshot();
@@ -303,8 +305,8 @@ async fn damage_at_any_synced_byte_is_detected_and_leaves_the_file_as_it_is() {
             flipped[position] ^= 0x10;
             for bytes in [&flipped, &intact[..position]] {
                 std::fs::write(&file, bytes).unwrap();
-                let error = LogStore::open(&path(&folder), |_| {}).unwrap_err().to_string();
-                assert!(disk_errors::is_untrusted(&error), "byte {position}: {error}");
+                let error = LogStore::open(&path(&folder), |_| {}).unwrap_err();
+                assert!(Fault::within(&error).unwrap().is_untrusted(), "byte {position}: {error}");
                 assert_eq!(std::fs::read(&file).unwrap(), bytes);
             }
         }
@@ -323,8 +325,10 @@ async fn a_power_failure_may_leave_anything_after_the_last_sync() {
         let folder = TempDir::new().unwrap();
         let mut log = open(&folder);
         append(&mut log, [blank(1, 0)]).await;
-        let (file, mark) = (write_ahead_log(&folder), folder.path().join(SYNC_MARK_FILE));
-        let (synced, old_mark) = (std::fs::read(&file).unwrap().len(), std::fs::read(&mark).unwrap());
+        let file = write_ahead_log(&folder);
+        let mark = folder.path().join(SYNC_MARK_FILE);
+        let synced = std::fs::read(&file).unwrap().len();
+        let old_mark = std::fs::read(&mark).unwrap();
         append(&mut log, [normal(1, 1, 40_000)]).await;
         append(&mut log, [blank(1, 2)]).await;
         drop(log);
@@ -353,5 +357,5 @@ fn only_a_log_that_never_had_a_sync_mark_opens_without_one() {
     drop(database::Database::open(&path(&folder)).unwrap());
     drop(open(&folder));
     std::fs::remove_file(folder.path().join(SYNC_MARK_FILE)).unwrap();
-    assert!(disk_errors::is_untrusted(&LogStore::open(&path(&folder), |_| {}).unwrap_err().to_string()));
+    assert!(Fault::within(&LogStore::open(&path(&folder), |_| {}).unwrap_err()).unwrap().is_untrusted());
 }

@@ -74,18 +74,18 @@ pub fn entry_view(entry: &Entry) -> Result<EntryView, DecodeError> {
         }
         EntryPayload::Normal(command) => {
             let command = command.decode()?;
-            time = command.time;
+            time = Some(command.time);
             (kind(&command), command.operations.iter().map(item).collect())
         }
     };
-    let (index, term) = (entry.log_id.index, entry.log_id.leader_id.term);
+    let index = entry.log_id.index;
+    let term = entry.log_id.leader_id.term;
     Ok(EntryView { index, term, kind: kind.to_owned(), time, items })
 }
 
 fn kind(command: &Command) -> &'static str {
     match command.operations.split_first() {
-        None if command.time.is_some() => "expiry",
-        None => "upgrade",
+        None => "expiry",
         Some((first, rest)) if rest.iter().all(|other| other.kind() == first.kind()) => first.kind(),
         Some(_) => "mixed",
     }

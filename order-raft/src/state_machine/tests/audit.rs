@@ -6,7 +6,6 @@ use bazaar_domain::{
     codec,
     inventory::AccountPosition,
     operation::{Actor, NewBasket, Return},
-    records::Record,
 };
 use serde::de::DeserializeOwned;
 
@@ -50,7 +49,7 @@ fn change<T: Serialize + DeserializeOwned>(db: &StateDb, key: &[u8], edit: impl 
 fn change_order(db: &StateDb, number: u64, edit: impl FnOnce(&mut Order)) {
     let mut order = db.order(number).unwrap().unwrap();
     edit(&mut order);
-    db.db().put_cf(db.family(ORDERS), number.to_be_bytes(), order.to_record(version::NEWEST)).unwrap();
+    db.db().put_cf(db.family(ORDERS), number.to_be_bytes(), bazaar_domain::codec::encode(&order)).unwrap();
 }
 
 fn without(key: &[u8]) -> Vec<String> {

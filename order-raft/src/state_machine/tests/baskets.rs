@@ -39,7 +39,7 @@ impl Shop {
     }
 
     fn apply(&self, operations: Vec<Operation>) -> Vec<Decision> {
-        let command = Command { time: Some(Timestamp::from_millis(self.now_ms)), ..Command::new(operations) };
+        let command = Command { time: Timestamp::from_millis(self.now_ms), ..Command::new(operations) };
         apply(&self.state, self.state.applied_index() + 1, &command)
     }
 
@@ -137,7 +137,8 @@ fn the_total_of_the_largest_basket_is_exact() {
     shop.update(Update { price: Cents::new(PRICE_CENTS_MAX - 1).ok(), max_quantity: Some(None), ..Update::default() })
         .unwrap();
     shop.basket(&vec![("A", Sell, TRADE_QUANTITY_MAX - 1); BASKET_LINES_MAX], None).unwrap();
-    let (total, json) = (shop.read(1).total(), "-2047999997931520000020.48");
+    let total = shop.read(1).total();
+    let json = "-2047999997931520000020.48";
     assert_eq!(serde_json::to_string(&total).unwrap(), json);
     assert_eq!(total, serde_json::from_str(json).unwrap());
 }
@@ -200,7 +201,8 @@ fn sweeps_and_the_number_of_holds_are_bounded() {
     let plenty = Update { quantity: Some(QuantityChange::Set(1_000)), max_quantity: Some(None), ..Update::default() };
     shop.update(plenty).unwrap();
     (0..600).for_each(|_| _ = shop.hold(1));
-    let (made, expires) = (Timestamp::from_millis(0), Timestamp::from_millis(u64::MAX));
+    let made = Timestamp::from_millis(0);
+    let expires = Timestamp::from_millis(u64::MAX);
     for id in 600..HOLDS_MAX as u64 {
         shop.state.inner.write().state.holds.insert(holds::Hold { id: id + 1_000, made, expires, account: None });
     }
@@ -269,10 +271,12 @@ proptest! {
         trades in prop::collection::vec((0..2_usize, 0..3_usize, prop::bool::weighted(0.2)), 0..60),
         queries in prop::collection::vec((0..3_usize, 0..3_usize, 0..20_u64, 0..70_u64, any::<bool>(), 1..9_usize), 20),
     ) {
-        let (shop, names) = (Shop::new(), ["A", "AB", ""]);
+        let shop = Shop::new();
+        let names = ["A", "AB", ""];
         shop.run(listing("AB", 100).into()).unwrap();
         for (stock, account, is_indexed) in trades {
-            let (key, account) = (shop.key(), names[account].parse().ok());
+            let key = shop.key();
+            let account = names[account].parse().ok();
             shop.run(Trade { key, account, ..trade("k", names[stock], Buy, 1) }.into()).unwrap();
             if is_indexed {
                 shop.state.flush_db().unwrap();
@@ -281,7 +285,8 @@ proptest! {
         }
         let all = shop.state.flush_db().unwrap().orders_after(0, 100).unwrap();
         for (stock, account, after, before, newest_first, limit) in queries {
-            let (name, account) = (names[stock].parse().ok(), names[account].parse().ok());
+            let name = names[stock].parse().ok();
+            let account = names[account].parse().ok();
             let mut expected = all.clone();
             expected.retain(|order| after < order.number && order.number < before);
             expected.retain(|order| name.is_none_or(|name| name == order.name));
@@ -289,7 +294,8 @@ proptest! {
             if newest_first {
                 expected.reverse();
             }
-            let (mut find, mut found) = (FindOrders { name, account, after, before, newest_first, limit }, Vec::new());
+            let mut find = FindOrders { name, account, after, before, newest_first, limit };
+            let mut found = Vec::new();
             for _ in 0..=all.len() {
                 let page = query(&shop.state, find.clone()).0.unwrap();
                 prop_assert!(page.orders.len() <= limit);

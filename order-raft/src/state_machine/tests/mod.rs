@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use bazaar_domain::{
     self, Cents, Command, IdempotencyKey, Listing, ListingChange, Quantity, Reference, Rejection, Side, StockName,
     Timestamp, Trade,
+    digest::Digest,
     limits::STOCK_QUANTITY_MAX,
     order::{Decision, Outcome},
     query::{NewestOrder, OrderByNumber, OutcomeByKey, Query, StocksFrom, TypedQuery},
-    records::digest::Digest,
 };
 use openraft::{EntryPayload, RaftSnapshotBuilder, storage::RaftStateMachine, vote::RaftLeaderId};
 use proptest::prelude::*;
@@ -42,7 +42,13 @@ fn key(text: &str) -> IdempotencyKey {
 }
 
 fn listing(stock: &str, quantity: u64) -> Listing {
-    let change = ListingChange::List { price: Cents::new(1_599).unwrap(), quantity, max_quantity: Some(200) };
+    let change = ListingChange::List {
+        price: Cents::new(1_599).unwrap(),
+        quantity,
+        max_quantity: Some(200),
+        sellers: Default::default(),
+        max_per_account: None,
+    };
     Listing { key: key(&format!("list-{stock}")), name: name(stock), change }
 }
 
@@ -62,29 +68,12 @@ fn open() -> (tempfile::TempDir, Arc<State>) {
 
 fn ordered(outcome: Outcome) -> Decision {
     let Outcome::Accepted { number, stock_version } = outcome else { panic!("{outcome:?}") };
-    Decision::Ordered { number, stock_version, price: Cents::new(1_599).unwrap(), time: None }
+    Decision::Ordered { number, stock_version, price: Cents::new(1_599).unwrap(), time: Timestamp::from_millis(0) }
 }
 
 fn query<Q: TypedQuery>(state: &State, query: Q) -> (Q::Output, u64) {
     let (result, shown) = state.read(&query.clone().into()).unwrap();
     (query.decode_output(&result).unwrap(), shown)
-}
-
-/// Applies a buy of two units of A, in an entry with the bytes of cluster version 1, 2 or 3.
-fn apply_old_buy(state: &State, index: u64, version: u8, key: &str) -> Decision {
-    let time = if version == 1 { &[][..] } else { &[7] };
-    let bytes = [&[version], time, &[0, 1, key.len() as u8], key.as_bytes(), &[1, b'A', 0, 2]].concat();
-    apply_bytes(state, index, bytes)
-}
-
-/// Lists 100 units of A at 0.09 in an entry of version 1.
-fn apply_old_listing(state: &State) {
-    apply_bytes(state, 1, vec![1, 1, 1, 1, b'l', 1, b'A', 0, 9, 100, 0]);
-}
-
-fn apply_bytes(state: &State, index: u64, bytes: Vec<u8>) -> Decision {
-    let payload = EntryPayload::Normal(LogCommand { bytes: bytes.into(), context: None });
-    state.apply(&[&Entry { log_id: log_id(index), payload }]).unwrap()[0].decisions[0].clone()
 }
 
 fn apply(state: &State, index: u64, command: &Command) -> Vec<Decision> {
@@ -107,20 +96,13 @@ fn a_replayed_key_returns_its_outcome_and_changes_nothing() {
 }
 
 #[test]
-fn a_key_that_an_earlier_version_stored_with_quotes_or_spaces_is_still_found() {
+fn a_key_with_quotes_or_spaces_is_stored_and_found_without_them() {
     let (_folder, state) = open();
-    apply_old_listing(&state);
-    for (index, key) in (2..).zip(["\"old\"", "padded ", "old"]) {
-        apply_old_buy(&state, index, 2, key);
-    }
-    let buys = ["\"old\"", "padded ", "old", "\"new\"", " new", "new"].map(|key| trade(key, "A", Side::Buy, 2));
-    let outcomes = apply(&state, 5, &Command::new(buys.to_vec())).into_iter().map(|decision| decision.outcome());
-    assert!(
-        outcomes.eq([1, 2, 3, 4, 4, 4].map(|number| Some(Outcome::Accepted { number, stock_version: number + 1 })))
-    );
-    for (sent, stored) in [("\"old\"", "\"old\""), ("\"new\"", "new")] {
-        assert_eq!(query(&state, OutcomeByKey(key(sent))).0.unwrap().1.unwrap().key, key(stored));
-    }
+    apply(&state, 1, &listed());
+    let buys = ["\"new\"", " new", "new"].map(|key| trade(key, "A", Side::Buy, 2));
+    let outcomes = apply(&state, 2, &Command::new(buys.to_vec())).into_iter().map(|decision| decision.outcome());
+    assert!(outcomes.eq([1; 3].map(|number| Some(Outcome::Accepted { number, stock_version: 2 }))));
+    assert_eq!(query(&state, OutcomeByKey(key("\"new\""))).0.unwrap().1.unwrap().key, key("new"));
 }
 
 #[test]
@@ -147,7 +129,8 @@ fn a_rejected_key_stays_rejected_even_if_the_trade_becomes_possible() {
 #[test]
 fn an_order_keeps_its_time_and_reference() {
     let folder = tempfile::tempdir().unwrap();
-    let (time, reference) = (Some(Timestamp::from_millis(1_700_000_000_123)), Reference::new("cart 17").ok());
+    let time = Timestamp::from_millis(1_700_000_000_123);
+    let reference = Reference::new("cart 17").ok();
     {
         let state = State::open(folder.path()).unwrap();
         apply(&state, 1, &listed());
@@ -165,18 +148,12 @@ fn change_record(state: &State, change: impl FnOnce(&mut StockRecord)) {
 }
 
 #[test]
-fn a_full_volume_rejects_trades_only_in_entries_of_earlier_versions() {
-    let (folder, state) = open();
-    apply_old_listing(&state);
+fn a_full_volume_rejects_no_trade() {
+    let (_folder, state) = open();
+    apply(&state, 1, &listed());
     change_record(&state, |record| record.stock.trade_volume = STOCK_QUANTITY_MAX - 1);
-    let rejected = Outcome::Rejected(Rejection::QuantityLimit { max: STOCK_QUANTITY_MAX });
-    assert_eq!(apply_old_buy(&state, 2, 1, "first"), Decision::Fresh(rejected.clone()));
-    assert_eq!(apply_old_buy(&state, 3, 2, "second"), Decision::Fresh(rejected.clone()));
-    assert!(matches!(apply_old_buy(&state, 4, 3, "third"), Decision::Ordered { .. }));
-    assert_eq!(apply_old_buy(&state, 5, 2, "second"), Decision::Replayed(rejected));
-    drop(state);
-    let state = State::open(folder.path()).unwrap();
-    assert_eq!(state.applied_version(), Some(3), "the version is stored, and never falls");
+    let decisions = apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 2)]));
+    assert!(matches!(decisions[..], [Decision::Ordered { .. }]));
     let stock = state.inventory().unwrap().1[0].stock;
     assert_eq!((stock.quantity, stock.trade_volume), (98, STOCK_QUANTITY_MAX));
 }
@@ -228,7 +205,7 @@ fn a_removed_stock_is_not_found_also_after_a_restart_and_continues_its_versions(
     let record = |state: &State| state.inventory().unwrap().1[1];
     assert_eq!((record(&state).stock.quantity, record(&state).listed), (0, -90));
     let price = Cents::new(1).unwrap();
-    let list = ListingChange::List { price, quantity: 7, max_quantity: None };
+    let list = ListingChange::list(price, 7);
     let listed = apply(&state, 6, &change("list", list));
     assert_eq!(listed, [Decision::Fresh(Outcome::Listed { stock_version: 4 })]);
     assert_eq!((record(&state).stock.quantity, record(&state).listed), (7, -83));
@@ -311,7 +288,7 @@ mod openraft_suite {
     impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Builder {
         async fn build(&self) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
             let folder = tempfile::tempdir().unwrap();
-            let log = LogStore::open(&folder.path().join("raft"), |fault: String| panic!("{fault}")).unwrap();
+            let log = LogStore::open(&folder.path().join("raft"), |fault| panic!("{fault}")).unwrap();
             let state = State::open(folder.path()).unwrap();
             Ok((folder, log, StateMachine::new(state)))
         }
@@ -355,18 +332,11 @@ fn replicas_differ_unless_one_has_a_prefix_of_the_others_orders() {
 }
 
 #[test]
-fn an_old_listing_with_a_maximum_of_0_is_a_removed_stock() {
-    let (_folder, state) = open();
-    apply_bytes(&state, 1, vec![1, 1, 1, 1, b'l', 1, b'A', 0, 9, 0, 1, 0]);
-    assert_eq!(apply_old_buy(&state, 2, 1, "k"), Decision::Fresh(Outcome::Rejected(Rejection::StockNotFound)));
-}
-
-#[test]
 fn the_state_of_a_newer_cluster_version_is_refused_but_not_taken_for_damaged() {
     let (folder, state) = open();
     apply(&state, 1, &listed());
     state.inner.write().state.version = version::NEWEST + 1;
     drop(state);
     let error = State::open(folder.path()).unwrap_err().to_string();
-    assert!(error.ends_with("upgrade it") && !crate::raft::disk_errors::is_untrusted(&error), "{error}");
+    assert!(error.ends_with("upgrade it"), "{error}");
 }

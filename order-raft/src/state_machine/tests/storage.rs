@@ -52,7 +52,7 @@ async fn a_restart_continues_from_an_installed_snapshot_without_a_checkpoint() {
     let mut machine = adapter::StateMachine::new(Arc::clone(&other));
     machine.install_snapshot(&sent.meta, received).await.unwrap_err();
     let fault = other.failed().await;
-    assert!(fault.contains("; after a restart, the replica continues"), "{fault}");
+    assert!(fault.message.contains("after a restart, the replica continues"), "{fault}");
     drop((machine, other));
     assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
 }
@@ -139,7 +139,7 @@ async fn a_failed_flush_is_a_fault_at_the_next_write() {
     state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap_err();
     apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 1)]));
     state.flush_db().unwrap_err();
-    assert!(state.failed().await.contains("cannot use the state database"));
+    assert!(state.failed().await.message.contains("cannot use the state database"));
 }
 
 /// On a file system without hard links, checkpoints are copies.
@@ -188,7 +188,7 @@ fn verify_detects_a_damaged_checkpoint() {
     bytes[among_the_rows] ^= 1;
     std::fs::write(&largest, bytes).unwrap();
     let damage = StateDb::verify(&path).unwrap_err();
-    assert!(damage.contains("is damaged") && damage.ends_with(crate::raft::disk_errors::DAMAGED), "{damage}");
+    assert!(damage.message.contains("is damaged") && damage.is_untrusted(), "{damage}");
     std::fs::remove_dir_all(&path).unwrap();
     StateDb::verify(&path).unwrap();
 }
@@ -238,8 +238,8 @@ fn a_damaged_file_current_does_not_delete_the_state() {
     let path = path.to_str().unwrap();
     for name in ["generation-2", "gener\u{1}tion-1", "", "generation-", "./generation-1", "generation-1/", path] {
         std::fs::write(&current, name).unwrap();
-        let refused = State::open(folder.path()).unwrap_err().to_string();
-        assert!(refused.ends_with(crate::raft::disk_errors::DAMAGED) && refused.contains("CURRENT"), "{refused}");
+        let refused = Fault::within(&State::open(folder.path()).unwrap_err()).unwrap();
+        assert!(refused.is_untrusted() && refused.message.contains("CURRENT"), "{refused}");
     }
     std::fs::write(&current, "generation-1").unwrap();
     assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
@@ -254,8 +254,8 @@ fn failed_returns_the_first_fault_of_the_database() {
         let failed = state.failed();
         tokio::pin!(failed);
         assert!(futures::poll!(failed.as_mut()).is_pending());
-        state.faults.send_replace(Some("first".into()));
-        assert_eq!(failed.await, "first");
+        state.faults.send_replace(Some(Fault::damaged("first")));
+        assert_eq!(failed.await.message, "first");
     });
 }
 
@@ -275,10 +275,11 @@ fn a_snapshot_does_not_replace_orders_that_it_lacks() {
         apply(state, 2, &Command::new(vec![trade(key, "A", Side::Buy, 1)]));
     }
     apply(&leader, 3, &listed());
-    let (snapshot, before) = (folder.path().join("sent"), witness.summary());
+    let snapshot = folder.path().join("sent");
+    let before = witness.summary();
     leader.flush_db().unwrap().checkpoint(&snapshot).unwrap();
-    let error = witness.install(&snapshot, Some(log_id(3))).unwrap_err().to_string();
-    assert!(error.contains(DIVERGED) && witness.summary() == before, "{error}");
+    let error = witness.install(&snapshot, Some(log_id(3))).unwrap_err();
+    assert!(witness.fault().unwrap().kind == FaultKind::Diverged && witness.summary() == before, "{error}");
 }
 
 #[test]

@@ -8,7 +8,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_service::{client::connection::Connection, security::tls::Connector};
+use bazaar_client::api::connection::Connection;
+use bazaar_service::security::tls::Connector;
 use futures::{TryStreamExt, future::try_join_all, stream::FuturesUnordered};
 use hdrhistogram::Histogram;
 use serde_json::Value;
@@ -98,7 +99,8 @@ pub async fn drive(
 ) -> Result<LoadResult> {
     let clients = try_join_all((0..clients).map(|_| Client::connect(bazaar))).await?;
     let latencies_us = RefCell::new(Histogram::<u64>::new(3)?);
-    let (start, requests) = (Instant::now(), Cell::new(0));
+    let start = Instant::now();
+    let requests = Cell::new(0);
     let has_ended = || match limit {
         Limit::Seconds(seconds) => start.elapsed().as_secs() >= seconds,
         Limit::Requests(wanted) => requests.get() >= wanted,

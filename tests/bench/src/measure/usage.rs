@@ -168,9 +168,11 @@ mod tests {
     use super::*;
 
     fn at(total: u64, programs: u64, known_ticks: u64, leader: u64, written: u64) -> Snapshot {
-        let (idle, stolen) = (total / 4, total / 100);
+        let idle = total / 4;
+        let stolen = total / 100;
         let machine = MachineTicks { total, programs, idle, stolen };
-        let (ticks, written_bytes) = ([("leader", leader)].into(), [("leader", written)].into());
+        let ticks = [("leader", leader)].into();
+        let written_bytes = [("leader", written)].into();
         Snapshot { machine, known_ticks, ticks, written_bytes }
     }
 

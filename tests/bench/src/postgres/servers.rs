@@ -67,7 +67,8 @@ impl Postgres {
         fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o755))?;
         // Root starts PostgreSQL as its package's user.
         let wrapper = child::wrapper(owner.map(|_| USER));
-        let (servers, ports) = (Vec::new(), Ports::take()?);
+        let servers = Vec::new();
+        let ports = Ports::take()?;
         let mut cluster = Self { servers, ports, folder, programs, wrapper, load };
         cluster.start_all().await?;
         Ok(cluster)
@@ -78,7 +79,8 @@ impl Postgres {
         self.call("initdb", &["-D", &primary, "-A", "trust", "-U", USER, "-E", "UTF8", "--locale=C"]).await?;
         self.start_server(0).await?;
         for server in 1..SERVERS {
-            let (port, data) = (self.port(0), self.data(server));
+            let port = self.port(0);
+            let data = self.data(server);
             let from = ["-h", "127.0.0.1", "-p", &port, "-U", USER];
             let to = ["-D", &data, "-R", "-X", "stream", "-c", "fast"];
             self.call("pg_basebackup", &[&from[..], &to].concat()).await?;
@@ -97,7 +99,8 @@ impl Postgres {
     }
 
     async fn start_server(&mut self, server: u16) -> Result<()> {
-        let (port, data) = (self.port(server), self.data(server));
+        let port = self.port(server);
+        let data = self.data(server);
         let name = format!("cluster_name=s{server}");
         let sockets = self.folder.path().to_string_lossy();
         let mut arguments = vec!["-D", &data, "-p", &port, "-k", &sockets, "-c", &name];
@@ -126,7 +129,9 @@ impl Postgres {
             files.push(format!("--file={}@{weight}", file.display()));
         }
         let prefix = scratch.path().join("log").to_string_lossy().into_owned();
-        let (port, clients, duration) = (self.port(0), clients.to_string(), duration_s.to_string());
+        let port = self.port(0);
+        let clients = clients.to_string();
+        let duration = duration_s.to_string();
         // pgbench rejects more threads than clients. Two threads are enough for all loads here.
         let threads = if clients == "1" { "1" } else { "2" };
         let to = ["-h", "127.0.0.1", "-p", &port, "-U", USER, "-n", "-M", "prepared"];

@@ -41,7 +41,8 @@ async fn run(Arguments { mutants, minutes, seed }: Arguments) -> Result<()> {
         [] => MUTANTS.to_vec(),
         names => names.iter().map(|name| find(name)).collect::<Result<_>>()?,
     };
-    let (mut rows, mut unnoticed) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut unnoticed = Vec::new();
     for mutant in mutants {
         print_line(format_args!("{}: {}", mutant.name, mutant.description));
         let detection = tokio::select! {
@@ -78,6 +79,7 @@ fn find(name: &str) -> Result<Mutant> {
 fn row(mutant: &Mutant, detection: &Detection) -> String {
     let faults: Vec<_> = mutant.faults.iter().map(|fault| format!("`{fault}`")).collect();
     let Detection { check, after, .. } = detection;
-    let (name, description) = (mutant.name, mutant.description);
+    let name = mutant.name;
+    let description = mutant.description;
     format!("| `{name}` | {description} | {} | {check} | {:.0} s |", faults.join(", "), after.as_secs_f64())
 }

@@ -159,7 +159,8 @@ impl Chaos {
             files(&self.cluster.data(name))?.into_iter().filter(|file| file.metadata().is_ok_and(|it| it.len() > 0));
         let files: Vec<PathBuf> = files.collect();
         let file = self.pick(&files);
-        let (place, bit) = (self.rng.random_range(0..file.metadata()?.len()), self.rng.random_range(0..8));
+        let place = self.rng.random_range(0..file.metadata()?.len());
+        let bit = self.rng.random_range(0..8);
         flip(&file, place, 1 << bit)?;
         self.cluster.launch(name, false)?;
         let after = if self.becomes_ready(name).await? {
@@ -231,7 +232,8 @@ impl Chaos {
 
     pub(super) async fn restore_old_directory(&mut self) -> Result<String> {
         let id = self.pick_follower().await?;
-        let (name, data) = (Name::Replica(id), self.cluster.data(Name::Replica(id)));
+        let name = Name::Replica(id);
+        let data = self.cluster.data(Name::Replica(id));
         let old = data.with_extension("old");
         self.cluster.kill(name);
         copy_folder(&data, &old)?;

@@ -99,7 +99,8 @@ impl Chaos {
 
     pub(super) async fn split_cluster(&mut self) -> Result<String> {
         let minority = Name::Replica(self.pick_replica().await?);
-        let (mut one, mut other) = (vec![minority], Vec::new());
+        let mut one = vec![minority];
+        let mut other = Vec::new();
         let (mut frontends, mut others): (Vec<Name>, Vec<Name>) =
             self.cluster.names().filter(|name| *name != minority).partition(|name| matches!(name, Name::Frontend(_)));
         frontends.shuffle(&mut self.rng);
@@ -153,7 +154,8 @@ impl Chaos {
     /// Gives all links of one process a fault. If it is the only fault, the clients of the others must keep their speed.
     pub(super) async fn disturb_links(&mut self, fault: LinkFault) -> Result<String> {
         let victim = self.pick_process().await?;
-        let (direction, time) = (self.pick(&[Direction::Out, Direction::In, Direction::Both]), self.time());
+        let direction = self.pick(&[Direction::Out, Direction::In, Direction::Both]);
+        let time = self.time();
         let is_judged = self.healthy_rates.is_some() && self.second_fault.is_none();
         let before = if is_judged { Some(self.traffic.rates().await) } else { None };
         let all: Vec<Host> = self.cluster.names().map(Cluster::host).collect();
@@ -180,8 +182,10 @@ impl Chaos {
     pub(super) async fn lose_packets(&mut self) -> Result<String> {
         let victim = self.pick_process().await?;
         let (hook, field) = if self.rng.random_bool(0.5) { ("output", "daddr") } else { ("input", "saddr") };
-        let (percent, time) = (self.pick(&LOSS_PERCENT), self.time());
-        let (network, host) = (self.network()?, Cluster::host(victim));
+        let percent = self.pick(&LOSS_PERCENT);
+        let time = self.time();
+        let network = self.network()?;
+        let host = Cluster::host(victim);
         let observer = network.address(OBSERVER);
         // The links between the host and the clients of the test stay reliable.
         network.filter(

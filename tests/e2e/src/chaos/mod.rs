@@ -136,6 +136,7 @@ impl Chaos {
         let Some(disk) = SmallDisk::mount(&small, SMALL_DISK_MIB)? else { return Ok(None) };
         cluster.launch_all().await?;
         let mut chaos = Self { small_disk: Some(disk), ..Self::start(cluster, seed).await? };
+        chaos.traffic.hurry();
         chaos.traffic.add_catalog("catalog", chaos.cluster.url_of(Name::Catalog), AllowedFailures::Lost);
         Ok(Some(chaos))
     }

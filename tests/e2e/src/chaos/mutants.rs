@@ -34,7 +34,7 @@ pub const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         name: "drop-some-invalidations",
-        description: "one of a hundred invalidations is not sent",
+        description: "one in ten invalidations is not sent",
         faults: &[Fault::Kill],
         config: "",
     },
@@ -51,8 +51,8 @@ pub const MUTANTS: &[Mutant] = &[
         config: "",
     },
     Mutant {
-        name: "fill-below-floor",
-        description: "caches store answers that are older than an invalidation",
+        name: "fill-pending",
+        description: "caches store stocks that are about to change",
         faults: &[Fault::Kill, Fault::Freeze],
         config: "",
     },

@@ -23,7 +23,8 @@ impl Chaos {
     }
 
     pub(super) async fn kill(&mut self) -> Result<String> {
-        let (victim, pause) = (self.pick_process().await?, self.pause());
+        let victim = self.pick_process().await?;
+        let pause = self.pause();
         let process = self.cluster.process(victim)?.id();
         self.cluster.kill(victim);
         happened(!Path::new(&format!("/proc/{process}")).exists(), || format!("process {process} still exists"))?;
@@ -33,7 +34,8 @@ impl Chaos {
     }
 
     pub(super) async fn stop(&mut self) -> Result<String> {
-        let (victim, pause) = (self.pick_process().await?, self.pause());
+        let victim = self.pick_process().await?;
+        let pause = self.pause();
         self.terminate(&[victim]).await?;
         sleep(pause).await;
         self.launch(victim)?;

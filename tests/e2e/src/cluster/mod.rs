@@ -199,7 +199,8 @@ impl Cluster {
         let ports = Ports::take()?;
         let client = bazaar_service::security::tls::http_client().timeout(REQUEST_TIMEOUT).build()?;
         let extra_config = extra_config.to_owned();
-        let (processes, network) = (BTreeMap::new(), None);
+        let processes = BTreeMap::new();
+        let network = None;
         let cluster = Self {
             processes,
             network,

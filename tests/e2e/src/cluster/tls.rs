@@ -62,7 +62,8 @@ impl Cluster {
 
     /// Runs `bazaar certs init` or `renew`.
     pub fn make_certificates(&self, action: &str) -> Result<()> {
-        let (config, dir) = (self.config(), self.folder().join("certs"));
+        let config = self.config();
+        let dir = self.folder().join("certs");
         // The configuration names only the first frontend.
         let hosts = self.network.iter().flat_map(|network| {
             (2..=self.frontends).map(|number| format!("--host={}", network.address(Self::host(Name::Frontend(number)))))

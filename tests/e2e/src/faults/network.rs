@@ -75,7 +75,8 @@ impl Network {
         }
         remove_leftovers();
         let number = CREATED.fetch_add(1, Ordering::Relaxed);
-        let (subnet, name) = (free_subnet(number)?, format!("{NAMESPACE_PREFIX}{}-{number}", id()));
+        let subnet = free_subnet(number)?;
+        let name = format!("{NAMESPACE_PREFIX}{}-{number}", id());
         // From here on, dropping the network removes what exists of it.
         let mut network = Self { name, subnet, hosts: hosts.to_vec(), has_own_link: false, shaper: OnceLock::new() };
         if let Err(error) = network.create_first_link() {
@@ -121,7 +122,9 @@ impl Network {
 
     /// Creates a pair of connected interfaces (veth): `link` in the host's namespace, the other end in the bridge's.
     fn create_link(&self, host: Host, link: &str, namespace: Option<&str>) -> Result<()> {
-        let (bridge, port, hardware) = (self.bridge(), bridge_port(host), hardware(host.0));
+        let bridge = self.bridge();
+        let port = bridge_port(host);
+        let hardware = hardware(host.0);
         let command =
             ["link", "add", link, "address", &hardware, "type", "veth", "peer", "name", &port, "netns", &bridge];
         let prefix = namespace.map_or(vec![], |namespace| vec!["-n", namespace]);
@@ -223,7 +226,8 @@ impl Network {
         if let Some(shaper) = self.shaper.get() {
             return Ok(shaper);
         }
-        let (device, shaper) = (format!("{}s", self.own_link()), Arc::default());
+        let device = format!("{}s", self.own_link());
+        let shaper = Arc::default();
         shaper::start(&device, Arc::clone(&shaper))?;
         ip(&["link", "set", &device, "netns", &self.bridge()], "")?;
         ip(&["-n", &self.bridge(), "link", "set", &device, "txqueuelen", "10000", "master", "bridge", "up"], "")?;

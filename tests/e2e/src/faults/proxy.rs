@@ -83,7 +83,8 @@ impl Proxy {
         late_deliveries: &LateDeliveries,
     ) -> Result<Self> {
         let listener = TcpListener::bind((on, 0)).await.context("the proxy cannot listen")?;
-        let (address, affected) = (listener.local_addr()?, Arc::<AtomicU64>::default());
+        let address = listener.local_addr()?;
+        let affected = Arc::<AtomicU64>::default();
         let forwarder =
             Forwarder { target, fault, affected: Arc::clone(&affected), late_deliveries: late_deliveries.clone() };
         Ok(Self { target, address, affected, task: tokio::spawn(accept(listener, forwarder)) })
@@ -209,7 +210,8 @@ impl Forwarder {
     async fn replay(self, client: TcpStream, after: Duration) -> Result<()> {
         let (mut from_client, mut to_client) = client.into_split();
         let (mut from_server, mut to_server) = self.server().await?.into_split();
-        let (mut stored, mut fits) = (Vec::new(), true);
+        let mut stored = Vec::new();
+        let mut fits = true;
         let requests = async {
             let mut chunk = vec![0; CHUNK_BYTES];
             loop {
@@ -258,7 +260,8 @@ impl Forwarder {
     /// Forwards both directions until the server has sent something: a greeting that the client waits for, or the response to
     /// the first request.
     async fn pass_until_answered(&self, client: &mut TcpStream, server: &mut TcpStream) -> Result<()> {
-        let (mut sent, mut answered) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
+        let mut sent = vec![0; CHUNK_BYTES];
+        let mut answered = vec![0; CHUNK_BYTES];
         loop {
             tokio::select! {
                 length = client.read(&mut sent) => match length? {
@@ -317,7 +320,8 @@ mod tests {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let sender = sender.clone();
                 tokio::spawn(async move {
-                    let (mut all, mut byte) = (Vec::new(), [0]);
+                    let mut all = Vec::new();
+                    let mut byte = [0];
                     while stream.read_exact(&mut byte).await.is_ok() {
                         all.push(byte[0]);
                         let _ = stream.write_all(&byte).await;

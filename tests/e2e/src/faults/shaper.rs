@@ -108,7 +108,8 @@ impl Shaper {
 /// Creates a TAP device with this name, and forwards its frames until the device is deleted.
 pub(super) fn start(name: &str, shaper: Arc<Mutex<Shaper>>) -> Result<()> {
     let device = Arc::new(Iface::without_packet_info(name, Mode::Tap).context("cannot create a TAP device")?);
-    let (output, (sender, receiver)) = (Arc::clone(&device), mpsc::channel());
+    let output = Arc::clone(&device);
+    let (sender, receiver) = mpsc::channel();
     spawn_urgent(move || receive(&device, &shaper, &sender));
     spawn_urgent(move || deliver(&output, &receiver));
     Ok(())

@@ -99,7 +99,8 @@ pub async fn run(cluster: &mut Cluster, transfer: Transfer, orders: u64, kbit_pe
 
 /// Narrows the links from the other replicas to the follower.
 pub(super) fn narrow(cluster: &Cluster, follower: u64, kbit_per_s: u64) -> Result<()> {
-    let (follower, all) = (hosts(&[Name::Replica(follower)]), hosts(&REPLICAS.map(Name::Replica)));
+    let follower = hosts(&[Name::Replica(follower)]);
+    let all = hosts(&REPLICAS.map(Name::Replica));
     cluster.network()?.disturb(&follower, Direction::In, &all, LinkFault::Narrow { kbit_per_s })
 }
 

@@ -15,7 +15,8 @@ use crate::{
 pub(super) fn launch(cluster: &Cluster, id: u64) -> Result<Process> {
     let etcd = program("etcd").context("etcd not found (Debian: etcd-server)")?;
     let name = Name::Replica(id);
-    let (clients, peers) = (cluster.url_of(name), cluster.admin_url(id));
+    let clients = cluster.url_of(name);
+    let peers = cluster.admin_url(id);
     let members = REPLICAS.map(|id| format!("{id}={}", cluster.admin_url(id)));
     let [certificate, key] = ["pem", "key"].map(|extension| cluster.certificate(&format!("replica-{id}.{extension}")));
     let arguments = [

@@ -95,7 +95,8 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 async fn attempt(options: &Options, name: &str, cell: &Cell) -> Outcome {
-    let (started, mut outcome) = (Instant::now(), Outcome::default());
+    let started = Instant::now();
+    let mut outcome = Outcome::default();
     match start(options).await {
         Ok(mut chaos) => {
             if let Err(error) = judge(&mut chaos, cell, &mut outcome).await {
@@ -120,7 +121,8 @@ async fn start(options: &Options) -> Result<Chaos> {
 }
 
 async fn judge(chaos: &mut Chaos, cell: &Cell, outcome: &mut Outcome) -> Result<()> {
-    let (cluster, traffic) = (&chaos.cluster, &chaos.traffic);
+    let cluster = &chaos.cluster;
+    let traffic = &chaos.traffic;
     let network = cluster.network()?;
     traffic.wait_trades().await?;
     wait_healthy(cluster).await.context("before the fault")?;

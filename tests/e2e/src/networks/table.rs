@@ -259,9 +259,11 @@ impl Site {
     async fn pauses(&self, holder: Holder) -> Result<String> {
         let cluster = &self.cluster;
         // The lookups put the stock into the caches again and again, so that trades have to invalidate it.
-        let (trades, _lookups) = (Probe::start(self.write()), self.read("/stocks/S0"));
+        let trades = Probe::start(self.write());
+        let _lookups = self.read("/stocks/S0");
         trades.wait(50).await?;
-        let (since, sides) = (Instant::now(), alone(cluster, IDLE));
+        let since = Instant::now();
+        let sides = alone(cluster, IDLE);
         match holder {
             Holder::FrontendUnreachable => self.block_listeners(IDLE, &sides[1])?,
             Holder::FrontendSilent => cluster.network()?.isolate(Cluster::host(IDLE))?,
@@ -275,21 +277,24 @@ impl Site {
             }
         }
         sleep(WATCH_TIME.saturating_sub(since.elapsed())).await;
-        let (latency, longest) = (latency("trades", &trades, since), trades.longest_gap(since));
+        let latency = latency("trades", &trades, since);
+        let longest = trades.longest_gap(since);
         let paused: Duration = trades.gaps(since).into_iter().filter(|gap| *gap > PAUSE_MIN).sum();
         let percent = 100.0 * paused.saturating_sub(longest).div_duration_f64(since.elapsed() - longest);
         Ok(format!("{latency}; longest pause {}, other pauses {percent:.1} % of the time", ms(longest)))
     }
 
     async fn silent_catalog(&self) -> Result<String> {
-        let (lookups, orders) = (self.read("/stocks/S0"), self.read("/orders/1"));
+        let lookups = self.read("/stocks/S0");
+        let orders = self.read("/orders/1");
         lookups.wait(10).await?;
         self.cluster.network()?.isolate(Cluster::host(Name::Catalog))?;
         sleep(2 * SECOND).await;
         let since = Instant::now();
         sleep(4 * SECOND).await;
         let longest = ms(lookups.longest_gap(since));
-        let (lookups, orders) = (latency("lookups", &lookups, since), latency("order reads", &orders, since));
+        let lookups = latency("lookups", &lookups, since);
+        let orders = latency("order reads", &orders, since);
         Ok(format!("after 2 s, {lookups}, at most {longest}; {orders}"))
     }
 
@@ -304,7 +309,8 @@ impl Site {
             probe::send(etcd::put(cluster, self.leader, WRITE_BYTES * ORDERS_PER_BATCH as usize)).await?;
         }
         catch_up::narrow(cluster, follower, NARROW_KBIT_PER_S)?;
-        let (_member, load) = (etcd::launch(cluster, follower)?, Probe::start(self.write()));
+        let _member = etcd::launch(cluster, follower)?;
+        let load = Probe::start(self.write());
         Ok(catch_up::watch(cluster, follower, load, async |id| etcd::applied(cluster, id).await).await?.to_string())
     }
 

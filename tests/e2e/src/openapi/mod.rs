@@ -30,7 +30,8 @@ static DOCUMENTS: Mutex<BTreeMap<String, Option<Arc<Document>>>> = Mutex::new(BT
 /// Sends a request and checks the response against the description. If there is no response, the error is a [`reqwest::Error`].
 pub async fn send(request: RequestBuilder) -> Result<Response> {
     let (request, response) = SentRequest::send(request).await?;
-    let (status, headers) = (response.status(), response.headers().clone());
+    let status = response.status();
+    let headers = response.headers().clone();
     let body = response.bytes().await?;
     request.check(status, &headers, &body).await?;
     Ok(rebuild(status, headers, body))

@@ -91,7 +91,7 @@ pub(super) async fn repeat<F: Future<Output = Result<()>>>(
             endpoint.shared.errors.add(error);
             break;
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(pause * endpoint.shared.pause_factor.load(Ordering::Relaxed)).await;
     }
 }
 

@@ -4,7 +4,7 @@ use std::{
     future::Future,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -109,6 +109,8 @@ pub(super) struct Shared {
     pub(super) shop: ShopLog,
     pub(super) errors: ClientErrors,
     pub(super) stopped: AtomicBool,
+    /// The pauses between a client's requests are this many times their minimum.
+    pub(super) pause_factor: AtomicU32,
 }
 
 impl Shared {
@@ -249,7 +251,8 @@ impl Endpoint {
 
     /// Records that a trade was answered now.
     pub(super) fn note_trade(&self, operation: &Operation) {
-        let (mut timing, now) = (locked(&self.timing), Instant::now());
+        let mut timing = locked(&self.timing);
+        let now = Instant::now();
         timing.newest_sent = timing.newest_sent.max(operation.began);
         timing.longest_pause = timing.longest_pause.max(timing.last_answer.map_or(Duration::ZERO, |last| now - last));
         timing.last_answer = Some(now);

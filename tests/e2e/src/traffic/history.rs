@@ -175,8 +175,10 @@ mod tests {
     use super::{Claim, History, Observation, first_contradiction};
 
     fn current(version: u64, began: u64, ended: u64) -> Observation {
-        let ([began, ended], claim) = ([began, ended].map(Duration::from_millis), Claim::Current);
-        let (subject, operation) = ("A".into(), "lookup".into());
+        let [began, ended] = [began, ended].map(Duration::from_millis);
+        let claim = Claim::Current;
+        let subject = "A".into();
+        let operation = "lookup".into();
         Observation { subject, version, quantity: Some(100 - version), claim, began, ended, operation }
     }
 
@@ -238,8 +240,9 @@ mod tests {
         let mut found = 0;
         for _ in 0..4_000 {
             let mut answer = |_| {
-                let (version, began, lasts) =
-                    (rng.random_range(0..5), rng.random_range(0..30), rng.random_range(0..20));
+                let version = rng.random_range(0..5);
+                let began = rng.random_range(0..30);
+                let lasts = rng.random_range(0..20);
                 let observe = *[current, created, exists].choose(&mut rng).expect("not empty");
                 observe(version, began, began + lasts)
             };

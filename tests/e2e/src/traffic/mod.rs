@@ -1,4 +1,4 @@
-//! Load on a cluster: clients that trade and read without a pause, and checks of every response they get.
+//! Load on a cluster: clients that trade and read all the time, and checks of every response they get.
 
 mod clients;
 mod endpoint;
@@ -14,7 +14,7 @@ use std::{
     future::Future,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
 };
 
@@ -35,6 +35,8 @@ use crate::{
 
 /// Answers of each kind that a test needs at least; with fewer it proves nothing.
 const ANSWERS_MIN: u64 = 20;
+/// Most tests share the machine with several other clusters.
+const SHARED_PAUSE_FACTOR: u32 = 4;
 
 /// The clients of a test. Dropping this stops them.
 #[derive(Debug)]
@@ -57,6 +59,7 @@ impl Traffic {
             shop: shop::ShopLog::default(),
             errors: ClientErrors::default(),
             stopped: AtomicBool::new(false),
+            pause_factor: AtomicU32::new(SHARED_PAUSE_FACTOR),
         };
         Self { shared: Arc::new(shared), endpoints: Vec::new(), clients: JoinSet::new(), lasting_hold: None }
     }
@@ -64,12 +67,18 @@ impl Traffic {
     /// Starts a light load at every frontend. Its rates depend on the cluster's latency, and little on free processor time.
     pub fn steady(cluster: &Cluster) -> Self {
         let mut traffic = Self::with_recorder(Recorder::with_client(cluster.client().clone()));
+        traffic.hurry();
         for name in cluster.names().filter(|name| matches!(name, Name::Frontend(_))) {
             let required = &[Counter::Trades, Counter::Lookups, Counter::Hits];
             let endpoint = traffic.open(name.to_string(), cluster.url_of(name), AllowedFailures::Lost, required);
             clients::spawn_steady(&endpoint, &mut traffic.clients);
         }
         traffic
+    }
+
+    /// Shortens the pauses of all clients, for a cluster that has the machine to itself.
+    pub fn hurry(&self) {
+        self.shared.pause_factor.store(1, Ordering::Relaxed);
     }
 
     /// Starts clients of all kinds at a frontend.

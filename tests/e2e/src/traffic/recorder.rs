@@ -227,7 +227,8 @@ impl Recorder {
             Ok(error) => lost(error),
             Err(undescribed) => undescribed.into(),
         })?;
-        let (status, headers) = (answer.status(), answer.headers().clone());
+        let status = answer.status();
+        let headers = answer.headers().clone();
         let bytes = answer.bytes().await.map_err(lost)?;
         let text = || format!("{}: {status} {}", operation.label, String::from_utf8_lossy(&bytes));
         let kind = match status {
@@ -246,7 +247,9 @@ impl Recorder {
     }
 
     fn observation(&self, operation: &Operation, claim: Claim, subject: &str, version: u64) -> Observation {
-        let (began, operation, ended) = (operation.began, Arc::clone(&operation.label), self.history.now());
+        let began = operation.began;
+        let operation = Arc::clone(&operation.label);
+        let ended = self.history.now();
         Observation { subject: subject.into(), version, quantity: None, claim, began, ended, operation }
     }
 
@@ -283,7 +286,8 @@ impl Recorder {
     fn record_receipt(&self, operation: &Operation, order: &Order, receipt: Value) -> Result<(), RequestError> {
         let field =
             |field| receipt[field].as_u64().with_context(|| format!("{}: no {field}: {receipt}", operation.label));
-        let (number, version) = (field("transaction_number")?, field("stock_version")?);
+        let number = field("transaction_number")?;
+        let version = field("stock_version")?;
         self.record_answer(operation, order, Answer::Accepted(Shown::version(version)));
         let mut accepted = self.accepted();
         if let Some(first) = accepted.receipts.get(&order.key) {
@@ -315,7 +319,8 @@ impl Recorder {
     fn observe_stock(&self, operation: &Operation, stock: &Value) -> Result<Observation> {
         let number = |field| stock[field].as_u64().with_context(|| format!("{}: no {field}: {stock}", operation.label));
         let name = stock["name"].as_str().context("the stock has no name")?;
-        let (quantity, version) = (number("quantity")?, number("version")?);
+        let quantity = number("quantity")?;
+        let version = number("version")?;
         let lookup = Recorded::lookup(name, &operation.label, micros(operation.began));
         let shown = Answer::Shown(Shown::both(quantity, version));
         self.operations_mut().answered.push(lookup.answered(micros(self.history.now()), shown));
@@ -366,7 +371,8 @@ impl Recorder {
     pub async fn order(&self, accepted: &Value) -> Result<(), RequestError> {
         let operation = self.begin(&format!("order {}", accepted["number"]));
         let (_, body) = self.get(&operation, &format!("/orders/{}", accepted["number"])).await?;
-        let (order, fields) = (&body["data"], accepted.as_object().context("an order is an object")?);
+        let order = &body["data"];
+        let fields = accepted.as_object().context("an order is an object")?;
         if fields.iter().any(|(field, value)| order[field] != *value) {
             return Err(violation(format!("{}: got {order}, but {accepted} was accepted", operation.label)));
         }

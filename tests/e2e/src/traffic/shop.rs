@@ -237,7 +237,8 @@ impl Basket {
     }
 
     async fn return_one(&self, endpoint: &Endpoint, index: usize, attempt: u64) -> Result<()> {
-        let (bought, key) = (self.orders[index], format!("{}/return/{index}/{attempt}", self.key));
+        let bought = self.orders[index];
+        let key = format!("{}/return/{index}/{attempt}", self.key);
         let request = Request::Return { basket: self.key.clone(), line: index, quantity: 1 };
         let url = endpoint.recorder.url(&format!("/orders/{bought}/returns"));
         if let (Response::Done, data) = send(endpoint, request, &url, Some((&key, &json!({ "quantity": 1 })))).await? {
@@ -258,7 +259,8 @@ async fn send(
     url: &str,
     post: Option<(&str, &Value)>,
 ) -> Result<(Response, Value)> {
-    let (recorder, records) = (&endpoint.recorder, &endpoint.shared.shop.records);
+    let recorder = &endpoint.recorder;
+    let records = &endpoint.shared.shop.records;
     let mut operation = recorder.begin(url);
     let index = {
         let mut records = records.lock();
@@ -269,7 +271,8 @@ async fn send(
         let result = recorder.exchange(&operation, url, post).await;
         if let Some(mut body) = endpoint.record_result(Counter::ShopRequests, result)? {
             let response = interpret(&request, &body).with_context(|| format!("{url}: unexpected response {body}"))?;
-            let (call_us, return_us) = (micros(operation.began), micros(recorder.history().now()));
+            let call_us = micros(operation.began);
+            let return_us = micros(recorder.history().now());
             records.lock()[index] = Record { call_us, request, response: Some((return_us, response.clone())) };
             return Ok((response, body["data"].take()));
         }
@@ -282,7 +285,8 @@ async fn send(
 }
 
 fn interpret(request: &Request, body: &Value) -> Option<Response> {
-    let (data, error) = (&body["data"], &body["error"]);
+    let data = &body["data"];
+    let error = &body["error"];
     Some(match (request, error["kind"].as_str()) {
         (_, Some("hold_expired")) => Response::Basket(Status::Expired),
         (Request::Confirm(_), Some("basket_cancelled")) => Response::Basket(Status::Cancelled),

@@ -20,7 +20,10 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 fn paths(file: &Path) -> Vec<Vec<String>> {
     let text = fs::read_to_string(file).unwrap();
     let code = text.split("mod tests {").next().unwrap();
-    let (mut paths, mut path, mut prefixes, mut previous) = (Vec::new(), Vec::new(), Vec::<Vec<String>>::new(), "");
+    let mut paths = Vec::new();
+    let mut path = Vec::new();
+    let mut prefixes = Vec::<Vec<String>>::new();
+    let mut previous = "";
     for token in Regex::new(r"(?-u:\w)+|//.*|::|\S").unwrap().find_iter(code).map(|token| token.as_str()) {
         match (previous, token) {
             (_, "::" | "as") => {}

@@ -2,16 +2,18 @@
 
 mod snapshots;
 
+use std::{marker::PhantomData, time::Duration};
+
+use bazaar_domain::{Timestamp, codec, internal::ReplyTo};
 use bazaar_order_raft::{
     network::{
         append::append_item,
-        frame::{
-            self, Call, Channel, FrameCodec, Hello, HelloReply, LeaderLost, Reply, Request, Response, SnapshotOffer,
-        },
+        messages::{Appended, LostLeader, PeerStatus, SnapshotOffer, ToPeer},
     },
     raft::types::{LogId, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
     snapshot_dir::SnapshotFile,
 };
+use bazaar_service::link::{Cause, FRAME_BYTES_MAX, Frame, next_frame};
 use bytes::BytesMut;
 use openraft::{
     EntryPayload,
@@ -20,53 +22,47 @@ use openraft::{
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
-use tokio_util::codec::Decoder;
 
-use crate::{entries, is_readable, log_id, members, round_trip, round_trip_bytes, selected, with_selector};
+use crate::{entries, is_readable, log_id, members, round_trip_bytes, selected, with_selector};
 
 pub(crate) use snapshots::{snapshot_seeds, snapshots};
 
-/// Connections of both sides, and single messages, which need no valid frame length.
-const KINDS: usize = 6;
+/// Links in both directions, and single messages, which need no valid frame length.
+const KINDS: usize = 4;
 
 /// Decodes the input as what the first byte selects. Returns whether it is valid.
 pub(crate) fn peer_messages(bytes: &[u8]) -> bool {
     let Some((kind, received)) = selected(bytes, KINDS) else { return false };
     match kind {
-        0 => connection(received, hello, request),
-        1 => connection(received, hello_reply, response),
-        2 => hello(received),
-        3 => hello_reply(received),
-        4 => request(received),
+        0 => link(received, request),
+        1 => link(received, response),
+        2 => request(received),
         _ => response(received),
     }
 }
 
-/// A connection: a first message, then others. It ends at the first invalid one.
-fn connection(received: &[u8], first: impl Fn(&[u8]) -> bool, later: impl Fn(&[u8]) -> bool) -> bool {
+/// A link ends at its first invalid frame.
+fn link(received: &[u8], check: impl Fn(&[u8]) -> bool) -> bool {
     let Some((piece, stream)) = received.split_first() else { return false };
     let mut is_valid = false;
-    let in_pieces = frames(stream, usize::from(*piece).max(1), |position, frame| {
-        is_valid = if position == 0 { first(frame) } else { later(frame) };
+    let in_pieces = frames(stream, usize::from(*piece).max(1), |frame| {
+        is_valid = check(frame);
         is_valid
     });
-    let at_once =
-        frames(stream, stream.len().max(1), |position, frame| if position == 0 { first(frame) } else { later(frame) });
+    let at_once = frames(stream, stream.len().max(1), &check);
     assert_eq!(in_pieces, at_once, "the frames depend on the size of the pieces in which they arrive");
     is_valid
 }
 
 /// The frames of a stream that arrives in pieces, up to the first invalid one. They are copied, because a frame keeps
 /// its whole buffer in memory.
-fn frames(stream: &[u8], piece: usize, mut check: impl FnMut(usize, &[u8]) -> bool) -> Vec<Vec<u8>> {
-    let (mut codec, mut buffer, mut found) = (FrameCodec::for_hello(), BytesMut::new(), Vec::new());
+fn frames(stream: &[u8], piece: usize, mut check: impl FnMut(&[u8]) -> bool) -> Vec<Vec<u8>> {
+    let mut buffer = BytesMut::new();
+    let mut found = Vec::new();
     for piece in stream.chunks(piece) {
         buffer.extend_from_slice(piece);
-        while let Ok(Some(frame)) = codec.decode(&mut buffer) {
-            if found.is_empty() {
-                codec.allow_large();
-            }
-            let is_valid = check(found.len(), &frame);
+        while let Ok(Some(frame)) = next_frame(&mut buffer, FRAME_BYTES_MAX) {
+            let is_valid = check(&frame);
             found.push(frame.to_vec());
             if !is_valid {
                 return found;
@@ -76,17 +72,9 @@ fn frames(stream: &[u8], piece: usize, mut check: impl FnMut(usize, &[u8]) -> bo
     found
 }
 
-fn hello(frame: &[u8]) -> bool {
-    round_trip::<Hello>(frame).is_some()
-}
-
-fn hello_reply(frame: &[u8]) -> bool {
-    round_trip::<HelloReply>(frame).is_some()
-}
-
 fn request(frame: &[u8]) -> bool {
-    let Some(Request { call, .. }) = round_trip_bytes::<Request>(frame) else { return false };
-    if let Call::Append(append) = call {
+    let Some(frame) = round_trip_bytes::<Frame<ToPeer>>(frame) else { return false };
+    if let Frame::Message(ToPeer::Append { request: append, .. }, _) = frame {
         for entry in append.entries {
             if let EntryPayload::Normal(command) = entry.payload {
                 // Followers store commands that they cannot read.
@@ -99,8 +87,12 @@ fn request(frame: &[u8]) -> bool {
 
 /// Also converts the reply to an append, for several log positions of the append.
 fn response(frame: &[u8]) -> bool {
-    let Some(Response { reply, .. }) = round_trip_bytes::<Response>(frame) else { return false };
-    if let Ok(Reply::Append(reply)) = reply {
+    let Some(frame) = round_trip_bytes::<Frame<PeerStatus>>(frame) else { return false };
+    let Frame::Reply(_, reply) = frame else { return true };
+    round_trip_bytes::<Result<VoteResponse<TypeConfig>, String>>(&reply);
+    round_trip_bytes::<Result<TransferLeaderResponse<TypeConfig>, String>>(&reply);
+    round_trip_bytes::<Result<SnapshotResponse<TypeConfig>, String>>(&reply);
+    if let Some(Ok(Appended { response: reply, .. })) = round_trip_bytes::<Result<Appended, String>>(&reply) {
         let positions: [(Option<LogId>, Option<LogId>); 3] =
             [(None, None), (None, Some(log_id(2, 7))), (Some(log_id(2, 7)), Some(log_id(2, 9)))];
         for (previous, last) in positions {
@@ -121,7 +113,11 @@ fn meta() -> SnapshotMeta {
     SnapshotMeta { last_log_id: Some(log_id(2, 7)), last_membership }
 }
 
-fn calls() -> Vec<Call> {
+fn caller<T>() -> ReplyTo<T> {
+    ReplyTo(7, PhantomData)
+}
+
+fn calls() -> Vec<ToPeer> {
     let append = |entries| AppendEntriesRequest {
         vote: vote(),
         prev_log_id: Some(log_id(1, 1)),
@@ -132,37 +128,46 @@ fn calls() -> Vec<Call> {
     transferred.leadership_transfer = true;
     let files = vec![SnapshotFile { name: "CURRENT".into(), bytes: 16, crc32: 7 }];
     vec![
-        Call::Append(append(Vec::new())),
-        Call::Append(append(entries())),
-        Call::Vote(transferred.clone()),
-        Call::PreVote(transferred),
-        Call::TransferLeader(TransferLeaderRequest::new(vote(), RaftId::initial(2), Some(log_id(2, 7)))),
-        Call::SnapshotBegin(Box::new(SnapshotOffer { vote: vote(), meta: meta(), files })),
-        Call::SnapshotChunk(b"MANIFEST-000005\n".as_slice().into()),
-        Call::SnapshotEnd,
-        Call::LeaderLost(vote()),
-        Call::OfferToLead,
-        Call::Probe(Some(frame::Leases { term: 2, duration: std::time::Duration::from_millis(700) })),
-        Call::Forgotten(log_id(2, 7)),
-        Call::Summary { is_first: true, padding: vec![0; 8].into() },
+        ToPeer::Append { request: append(Vec::new()), lease: Duration::from_secs(1), caller: caller() },
+        ToPeer::Append { request: append(entries()), lease: Duration::from_millis(700), caller: caller() },
+        ToPeer::Vote(transferred.clone(), caller()),
+        ToPeer::PreVote(transferred, caller()),
+        ToPeer::TransferLeader(TransferLeaderRequest::new(vote(), RaftId::initial(2), Some(log_id(2, 7))), caller()),
+        ToPeer::SnapshotBegin(Box::new(SnapshotOffer { vote: vote(), meta: meta(), files }), caller()),
+        ToPeer::SnapshotChunk(b"MANIFEST-000005\n".as_slice().into(), caller()),
+        ToPeer::SnapshotEnd(caller()),
+        ToPeer::OfferToLead,
+        ToPeer::Forgotten(log_id(2, 7)),
+        ToPeer::Stays(caller()),
     ]
 }
 
-fn replies() -> Vec<Result<Reply, String>> {
+fn reply(result: impl serde::Serialize) -> Frame<PeerStatus> {
+    Frame::Reply(7, codec::encode(&Ok::<_, String>(result)).into())
+}
+
+fn responses() -> Vec<Frame<PeerStatus>> {
+    let appended = |response| reply(Appended { response, earlier_leases: Duration::from_millis(300) });
+    let status = PeerStatus {
+        time: Timestamp::from_millis(1_772_357_400_123),
+        program_version: 1,
+        summary: Default::default(),
+        quorum_round_trip: Some(Duration::from_millis(1)),
+        lost_leader: Some(LostLeader { vote: vote(), last_log_id: Some(log_id(2, 7)) }),
+    };
     vec![
-        Ok(Reply::Append(AppendEntriesResponse::Success)),
-        Ok(Reply::Append(AppendEntriesResponse::PartialSuccess(Some(log_id(2, 8))))),
-        Ok(Reply::Append(AppendEntriesResponse::Conflict)),
-        Ok(Reply::Append(AppendEntriesResponse::HigherVote(vote()))),
-        Ok(Reply::Vote(VoteResponse::new(vote(), Some(log_id(2, 7)), true))),
-        Ok(Reply::TransferLeader(TransferLeaderResponse::Ok(()))),
-        Ok(Reply::TransferLeader(Err(TransferLeaderError::VoteChanged { expected: vote(), actual: vote() }))),
-        Ok(Reply::SnapshotAccepted),
-        Ok(Reply::SnapshotInstalled(SnapshotResponse::new(vote()))),
-        Ok(Reply::LeaderLost(LeaderLost { agrees: true, last_log_id: Some(log_id(2, 7)) })),
-        Ok(Reply::Ack),
-        Ok(Reply::Summary(Box::default())),
-        Err("the replica is stopping".into()),
+        appended(AppendEntriesResponse::Success),
+        appended(AppendEntriesResponse::PartialSuccess(Some(log_id(2, 8)))),
+        appended(AppendEntriesResponse::Conflict),
+        appended(AppendEntriesResponse::HigherVote(vote())),
+        reply(VoteResponse::<TypeConfig>::new(vote(), Some(log_id(2, 7)), true)),
+        reply(TransferLeaderResponse::<TypeConfig>::Err(TransferLeaderError::VoteChanged {
+            expected: vote(),
+            actual: vote(),
+        })),
+        reply(SnapshotResponse::<TypeConfig>::new(vote())),
+        Frame::Message(status, Cause::default()),
+        Frame::Pong { sent_at: Duration::from_secs(3) },
     ]
 }
 
@@ -171,32 +176,17 @@ fn framed(record: &[u8]) -> Vec<u8> {
     [&length.to_be_bytes(), record].concat()
 }
 
-/// One connection of each side, and every message alone.
+/// One link in each direction, and every message alone.
 pub(crate) fn peer_message_seeds() -> Vec<Vec<u8>> {
-    let hello = Hello {
-        version: bazaar_domain::version::NEWEST,
-        cluster_id: "bazaar-0123456789abcdef".into(),
-        from: RaftId::initial(1),
-        to: RaftId { replica: 2, incarnation: 0xabcd },
-        channel: Channel::Calls,
-    };
-    let hello = frame::encode(&hello).to_vec();
-    let welcome = frame::encode(&HelloReply::Welcome).to_vec();
-    let refused = frame::encode(&HelloReply::Refused("wrong cluster".into())).to_vec();
-    let requests = calls().into_iter().zip(1..).map(|(call, id)| frame::encode(&Request { id, call }).to_vec());
-    let requests: Vec<Vec<u8>> = requests.collect();
-    let responses = replies().into_iter().zip(1..);
-    let responses: Vec<Vec<u8>> =
-        responses.map(|(reply, id)| frame::encode(&Response { id, reply }).to_vec()).collect();
-    let stream = |first: &Vec<u8>, later: &[Vec<u8>]| {
-        let frames: Vec<u8> = [first].into_iter().chain(later).flat_map(|record| framed(record)).collect();
-        [&[7][..], &frames].concat()
-    };
-    let mut seeds = vec![with_selector(0, &stream(&hello, &requests)), with_selector(1, &stream(&welcome, &responses))];
+    let requests: Vec<Vec<u8>> =
+        calls().iter().map(|call| codec::encode(&Frame::Message(call, Cause::default()))).collect();
+    let responses: Vec<Vec<u8>> = responses().iter().map(codec::encode).collect();
+    let stream = |records: &[Vec<u8>]| [vec![7], records.iter().flat_map(|record| framed(record)).collect()].concat();
+    let mut seeds = vec![with_selector(0, &stream(&requests)), with_selector(1, &stream(&responses))];
     // A length without its bytes must not reserve memory for the whole frame.
-    let longest = u32::try_from(frame::PEER_FRAME_BYTES_MAX).expect("fits the length field").to_be_bytes();
-    seeds.push(with_selector(0, &[&stream(&hello, &[])[..], &longest].concat()));
-    let singles = [(2, vec![hello]), (3, vec![welcome, refused]), (4, requests), (5, responses)];
+    let longest = u32::try_from(FRAME_BYTES_MAX).expect("fits the length field").to_be_bytes();
+    seeds.push(with_selector(0, &[&stream(&requests[..1])[..], &longest].concat()));
+    let singles = [(2, requests), (3, responses)];
     for (kind, records) in singles {
         seeds.extend(records.iter().map(|record| with_selector(kind, record)));
     }

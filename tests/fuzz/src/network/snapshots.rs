@@ -7,9 +7,10 @@ use std::{
 };
 
 use arbitrary::{Result, Unstructured};
+use bazaar_domain::codec;
 use bazaar_order_raft::{
     network::{
-        frame::{self, Call, Request, SnapshotOffer},
+        messages::{SnapshotOffer, ToPeer},
         snapshot_receive::{IncomingRoot, IncomingSnapshot},
     },
     snapshot_dir::{SnapshotDir, SnapshotFile, check_manifest},
@@ -17,7 +18,7 @@ use bazaar_order_raft::{
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use super::{meta, vote};
+use super::{caller, meta, vote};
 use crate::{selected, with_selector};
 
 /// Arbitrary messages, and generated transfers with valid checksums.
@@ -53,11 +54,11 @@ pub(crate) fn snapshots(bytes: &[u8]) -> bool {
 }
 
 /// Decodes calls, each after its length in two bytes.
-fn calls(mut bytes: &[u8]) -> Vec<Call> {
+fn calls(mut bytes: &[u8]) -> Vec<ToPeer> {
     let mut calls = Vec::new();
     while let Some((length, rest)) = bytes.split_first_chunk::<2>()
         && let Some((record, rest)) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))
-        && let Ok(Request { call, .. }) = frame::decode(record)
+        && let Ok(call) = codec::decode(record)
     {
         calls.push(call);
         bytes = rest;
@@ -67,20 +68,20 @@ fn calls(mut bytes: &[u8]) -> Vec<Call> {
 }
 
 /// Receives a snapshot as the server does, and checks the files that it would install.
-fn receive(calls: Vec<Call>) -> io::Result<()> {
+fn receive(calls: Vec<ToPeer>) -> io::Result<()> {
     let root = IncomingRoot::new(folder());
     let mut incoming = None;
     for call in calls {
         match (call, incoming.take()) {
-            (Call::SnapshotBegin(offer), None) => {
+            (ToPeer::SnapshotBegin(offer, _), _) => {
                 let files = offer.files.clone();
                 incoming = Some((files, IncomingSnapshot::begin(&root, *offer)?));
             }
-            (Call::SnapshotChunk(chunk), Some((files, mut snapshot))) => {
+            (ToPeer::SnapshotChunk(chunk, _), Some((files, mut snapshot))) => {
                 snapshot.write_chunk(&chunk)?;
                 incoming = Some((files, snapshot));
             }
-            (Call::SnapshotEnd, Some((files, snapshot))) => {
+            (ToPeer::SnapshotEnd(_), Some((files, snapshot))) => {
                 let received = snapshot.finish()?;
                 received.event();
                 check_received(received.path(), &files);
@@ -137,9 +138,10 @@ fn generated(u: &mut Unstructured<'_>) -> Result<bool> {
     apply(fault, &mut chunks);
     let has_valid_names = check_manifest(&manifest).is_ok();
     assert_eq!(has_valid_names, are_plain(&manifest), "{manifest:?}");
-    let begin = Call::SnapshotBegin(Box::new(SnapshotOffer { vote: vote(), meta: meta(), files: manifest }));
-    let chunks = chunks.into_iter().map(|chunk| Call::SnapshotChunk(Bytes::from(chunk)));
-    let accepted = receive([begin].into_iter().chain(chunks).chain([Call::SnapshotEnd]).collect()).is_ok();
+    let begin =
+        ToPeer::SnapshotBegin(Box::new(SnapshotOffer { vote: vote(), meta: meta(), files: manifest }), caller());
+    let chunks = chunks.into_iter().map(|chunk| ToPeer::SnapshotChunk(Bytes::from(chunk), caller()));
+    let accepted = receive([begin].into_iter().chain(chunks).chain([ToPeer::SnapshotEnd(caller())]).collect()).is_ok();
     assert_eq!(accepted, has_valid_names && fault == Fault::None, "{fault:?}, valid names: {has_valid_names}");
     Ok(accepted)
 }
@@ -177,11 +179,11 @@ fn apply(fault: Fault, chunks: &mut Vec<Vec<u8>>) {
 pub(crate) fn snapshot_seeds() -> Vec<Vec<u8>> {
     let contents = [("000012.sst", b"some orders".as_slice()), ("CURRENT", b"MANIFEST-000005\n"), ("empty", b"")];
     let files = contents.map(|(name, content)| listed(name, content)).to_vec();
-    let begin = Call::SnapshotBegin(Box::new(SnapshotOffer { vote: vote(), meta: meta(), files }));
+    let begin = ToPeer::SnapshotBegin(Box::new(SnapshotOffer { vote: vote(), meta: meta(), files }), caller());
     let chunks = contents.into_iter().filter(|(_, content)| !content.is_empty());
-    let chunks = chunks.map(|(_, content)| Call::SnapshotChunk(Bytes::from_static(content)));
-    let calls = [begin].into_iter().chain(chunks).chain([Call::SnapshotEnd]).zip(1..);
-    let records = calls.map(|(call, id)| frame::encode(&Request { id, call }));
+    let chunks = chunks.map(|(_, content)| ToPeer::SnapshotChunk(Bytes::from_static(content), caller()));
+    let calls = [begin].into_iter().chain(chunks).chain([ToPeer::SnapshotEnd(caller())]);
+    let records = calls.map(|call| codec::encode(&call));
     let sent = records.flat_map(|record| {
         let length = u16::try_from(record.len()).expect("small");
         [&length.to_be_bytes(), &record[..]].concat()

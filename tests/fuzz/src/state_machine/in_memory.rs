@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange, codec,
+    digest::Digest,
     inventory::StockRecord,
     order::{Decision, StoredOutcome},
-    records::{Record, digest::Digest},
 };
+use bazaar_order_raft::raft::fault::Fault;
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     state_machine::{
-        apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, Store, StoreFault, Totals},
+        apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, Store, Totals},
         apply_entry, index_of,
         recent::RecentEntries,
         rows::HOLD,
@@ -35,9 +36,9 @@ impl Rows {
         Some(codec::decode(record).expect("a stored record can be decoded"))
     }
 
-    fn of_family<T: Record>(&self, family: &'static str) -> Vec<T> {
+    fn of_family<T: DeserializeOwned>(&self, family: &'static str) -> Vec<T> {
         let rows = self.0.iter().filter(|((found, _), _)| *found == family);
-        rows.map(|(_, record)| T::from_record(record).expect("a stored record can be decoded")).collect()
+        rows.map(|(_, record)| bazaar_domain::codec::decode(record).expect("a stored record can be decoded")).collect()
     }
 }
 
@@ -45,16 +46,16 @@ impl Store for Rows {
     fn outcomes<'k>(
         &self,
         keys: impl Iterator<Item = &'k IdempotencyKey>,
-    ) -> Result<Vec<Option<StoredOutcome>>, StoreFault> {
+    ) -> Result<Vec<Option<StoredOutcome>>, Fault> {
         Ok(keys.map(|key| self.read(OUTCOMES, key.as_str().as_bytes())).collect())
     }
 
-    fn order(&self, number: u64) -> Result<Option<Order>, StoreFault> {
+    fn order(&self, number: u64) -> Result<Option<Order>, Fault> {
         let record = self.0.get(&(ORDERS, number.to_be_bytes().to_vec()));
-        Ok(record.map(|record| Order::from_record(record).expect("a stored record can be decoded")))
+        Ok(record.map(|record| bazaar_domain::codec::decode(record).expect("a stored record can be decoded")))
     }
 
-    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StoreFault> {
+    fn row<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, Fault> {
         Ok(self.read(ROWS, key))
     }
 }
@@ -89,7 +90,8 @@ impl Replica for InMemory {
     }
 
     fn apply(&mut self, entries: &[&Entry]) -> Vec<Vec<Decision>> {
-        let (mut decisions, mut published) = (Vec::new(), Vec::new());
+        let mut decisions = Vec::new();
+        let mut published = Vec::new();
         let mut applier = Applier::new(&mut self.state, &self.rows);
         for entry in entries {
             let (decided, recent) = apply_entry(&mut applier, &mut self.position, entry).expect("a map does not fail");

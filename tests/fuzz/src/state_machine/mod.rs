@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use arbitrary::Unstructured;
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange,
+    digest::Digest,
     inventory::{AccountPosition, StockRecord},
     order::{Decision, StoredOutcome},
-    records::digest::Digest,
 };
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},
@@ -100,7 +100,8 @@ struct Pair<R: Replica> {
 
 impl<R: Replica> Pair<R> {
     fn new() -> Self {
-        let (log, model) = (Vec::new(), Model::default());
+        let log = Vec::new();
+        let model = Model::default();
         let mut pair = Self { log, model, leader: R::new(), follower: R::new(), followed: 0, snapshot: None };
         // Every log begins with a membership entry.
         pair.entry(Payload::Members);
@@ -224,7 +225,9 @@ mod tests {
 
     #[test]
     fn generated_runs_match_the_model_and_reach_every_rejection() {
-        let (mut rejections, mut states, mut returns) = (HashSet::new(), HashSet::new(), 0);
+        let mut rejections = HashSet::new();
+        let mut states = HashSet::new();
+        let mut returns = 0;
         for seed in 0..RUNS {
             // The test runner prints this only if the check panics.
             println!("seed {seed}");

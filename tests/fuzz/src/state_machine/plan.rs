@@ -58,8 +58,10 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn read(u: &mut Unstructured<'_>) -> Result<Self> {
-        let (mut steps, mut large) = (Vec::new(), 0);
-        let (kind, mut shop) = (u.arbitrary::<u8>()?, Shop::default());
+        let mut steps = Vec::new();
+        let mut large = 0;
+        let kind = u.arbitrary::<u8>()?;
+        let mut shop = Shop::default();
         let large_max = if kind == LARGE_COMMANDS_BYTE { LARGE_COMMANDS_MAX } else { 0 };
         while !u.is_empty() && steps.len() < STEPS_MAX {
             let step = match u.int_in_range(0..=15)? {
@@ -144,7 +146,13 @@ fn listing(u: &mut Unstructured<'_>) -> Result<Listing> {
     let change = match u.int_in_range(0..=3)? {
         0 => {
             let max_quantity = if u.arbitrary()? { Some(number(u, &bounds)?) } else { None };
-            ListingChange::List { price: price(u)?, quantity: number(u, &bounds)?, max_quantity }
+            ListingChange::List {
+                price: price(u)?,
+                quantity: number(u, &bounds)?,
+                max_quantity,
+                sellers: Default::default(),
+                max_per_account: None,
+            }
         }
         1 => ListingChange::Reprice { price: price(u)? },
         2 => ListingChange::Restock { quantity: number(u, &bounds)? },

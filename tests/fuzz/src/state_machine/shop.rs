@@ -45,7 +45,7 @@ impl Shop {
             let operation = self.operation(u)?;
             self.sent.push(operation);
         }
-        let time = Some(Timestamp::from_millis((100 * YEAR_MS + self.elapsed_ms).unsigned_abs()));
+        let time = Timestamp::from_millis((100 * YEAR_MS + self.elapsed_ms).unsigned_abs());
         let command = Command { time, ..Command::new(self.sent[first..].to_vec()) };
         self.model.apply(0, &command);
         Ok(command)
@@ -56,11 +56,12 @@ impl Shop {
             self.sent.push(Listing { key: key(text), name: name(text), change: list(u)? }.into());
         }
         if u.ratio(1_u8, 16)? {
-            let change = ListingChange::List { price: price(u)?, quantity: STOCK_QUANTITY_MAX, max_quantity: None };
+            let change = ListingChange::list(price(u)?, STOCK_QUANTITY_MAX);
             self.sent.push(Listing { key: key("large"), name: name("large"), change }.into());
             for text in ["large-1", "large-2", "large-3"] {
                 let line = Line { name: name("large"), limit_price: None, ..line(u, true)? };
-                let (lines, hold_seconds) = (vec![line; LARGE_HOLD_LINES], Some(u.int_in_range(1..=2)?));
+                let lines = vec![line; LARGE_HOLD_LINES];
+                let hold_seconds = Some(u.int_in_range(1..=2)?);
                 let hold = NewBasket { key: key(text), lines, account: None, reference: None, hold_seconds };
                 self.sent.push(Operation::Basket(hold));
             }
@@ -189,7 +190,13 @@ fn max_per_account(u: &mut Unstructured<'_>) -> Result<Option<u64>> {
 fn list(u: &mut Unstructured<'_>) -> Result<ListingChange> {
     let quantity = amount(u, 40)?;
     let max_quantity = sometimes(u, 2, |u| Ok(quantity.saturating_add(amount(u, 2)?)))?;
-    Ok(ListingChange::list(price(u)?, quantity, max_quantity, sellers(u)?, max_per_account(u)?))
+    Ok(ListingChange::List {
+        price: price(u)?,
+        quantity,
+        max_quantity,
+        sellers: sellers(u)?,
+        max_per_account: max_per_account(u)?,
+    })
 }
 
 fn line(u: &mut Unstructured<'_>, is_held: bool) -> Result<Line> {

@@ -4,10 +4,10 @@ use std::{fs, path::Path, sync::Arc};
 
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange,
+    digest::Digest,
     inventory::{AccountPosition, StockRecord},
     order::{Decision, StoredOutcome},
     query::{FindOrders, OpenHolds, PositionsOf, TypedQuery},
-    records::digest::Digest,
 };
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},
@@ -158,7 +158,8 @@ impl Replica for Stored {
                 let mut orders: Vec<_> =
                     orders.filter(|order| name.is_none_or(|name| name == order.name)).cloned().collect();
                 for newest_first in [false, true] {
-                    let (account, limit) = (account.clone(), 1 + orders.len() / 4);
+                    let account = account.clone();
+                    let limit = 1 + orders.len() / 4;
                     assert_eq!(
                         self.find_all(FindOrders { name, account, after: 0, before: u64::MAX, newest_first, limit }),
                         orders

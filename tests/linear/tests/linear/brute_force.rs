@@ -83,7 +83,8 @@ fn any_record(random: &mut Random) -> Recorded {
         version: random.one_in(2).then(|| 1 + random.below(4)),
     };
     // The key's name contains side and quantity, so no other trade uses it.
-    let (side, key) = (random.below(2), random.below(3));
+    let side = random.below(2);
+    let key = random.below(3);
     let answered = !random.one_in(4);
     let (asked, answer) = match (random.below(3), side) {
         (0, _) => (Recorded::lookup(STOCK, "", called), Answer::Shown(shown(random))),
@@ -210,7 +211,7 @@ proptest! {
         let mut weaker = records.clone();
         let record = &mut weaker[1..][index.index(records.len() - 1)];
         if lost {
-            (record.return_us, record.answer) = (None, None);
+            record.return_us = None; record.answer = None;
         } else {
             record.return_us = record.return_us.map(|end| end + longer);
             record.call_us = record.call_us.saturating_sub(longer);

@@ -81,7 +81,8 @@ pub(crate) fn simulated(random: &mut Random, plan: Plan) -> Vec<Recorded> {
     }
     made.sort_by_key(|(effect, _)| *effect);
     let listed = Recorded::listed(STOCK, plan.listed, 1);
-    let (mut state, mut records) = (PlainState::of(&listed), vec![listed]);
+    let mut state = PlainState::of(&listed);
+    let mut records = vec![listed];
     for (effect, mut record) in made {
         if effect.is_some() {
             let answer = state.act(&input(&record));

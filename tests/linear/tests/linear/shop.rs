@@ -56,7 +56,9 @@ fn read(stocks: &[(&str, i64, i64, u64)]) -> Step {
 
 #[test]
 fn no_read_shows_half_a_basket() {
-    let (new_a, old_b, new_b) = (("A", 4, 0, 2), ("B", 5, 0, 1), ("B", 4, 0, 2));
+    let new_a = ("A", 4, 0, 2);
+    let old_b = ("B", 5, 0, 1);
+    let new_b = ("B", 4, 0, 2);
     let bought = || basket("k", [1, 1], Confirmed);
     assert!(is_linearizable(&[&[bought(), read(&[new_a, new_b])]]));
     assert!(!is_linearizable(&[&[bought(), read(&[new_a, old_b])]]));
@@ -95,7 +97,8 @@ fn a_hold_whose_units_were_released_cannot_be_confirmed() {
 #[test]
 fn returns_never_exceed_the_purchase() {
     let give_back = |quantity| (Request::Return { basket: "k".into(), line: 0, quantity }, Some(Response::Done));
-    let (bought, other) = ([basket("k", [2, 1], Confirmed)], [basket("other", [2, 1], Confirmed)]);
+    let bought = [basket("k", [2, 1], Confirmed)];
+    let other = [basket("other", [2, 1], Confirmed)];
     assert!(is_linearizable(&[&bought, &other, &[give_back(1), give_back(1)]]));
     assert!(is_linearizable(&[&bought, &other, &[rejected(give_back(2), &[0]), give_back(2)]]));
     assert!(!is_linearizable(&[&bought, &other, &[give_back(2), give_back(2)]]));

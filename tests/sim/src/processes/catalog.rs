@@ -3,32 +3,26 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     rc::Rc,
-    time::Duration,
 };
 
-use bazaar_catalog::ledger::{
-    Advance, BatchVerdict, Change, InventoryCopy, Ledger, SendInvalidation, Serving, StockUpdate,
-};
+use bazaar_catalog::ledger::{Advance, BatchVerdict, CacheId, Change, InventoryCopy, Ledger, Serving, StockUpdate};
 use bazaar_domain::{
     ApiError, ErrorKind, MonotonicTime,
     config::LeaseConfig,
-    internal::{InventorySnapshot, PublishBatch},
+    internal::{CatalogToFrontend, FrontendToCatalog, InventorySnapshot, PublishBatch},
 };
 use bazaar_service::CallError;
 use rand::{RngExt, rngs::SmallRng};
 
 use crate::{
     counters::{Counter, Counters},
-    message::{CallId, CallIds, Effect, Effects, Message, Process, Request, Response, StockReply, Timer},
+    message::{CallId, CallIds, Effect, Effects, LinkEnd, Message, Process, Request, Response, Segment, Timer},
     processes::slot::StartContext,
     raft::REPLICAS,
 };
 
 /// Publishes that may wait at a time.
 const PUBLISHES_MAX: usize = 8;
-/// Stands for the time until a frontend reconnects, and gets a lost invalidation again.
-const PUSH_TIMEOUT: Duration = Duration::from_millis(300);
-const PUSH_PAUSE: Duration = Duration::from_millis(25);
 /// Copies that a power failure may restore, including the newest.
 const COPIES_KEPT: usize = 3;
 
@@ -52,7 +46,6 @@ enum Content {
 struct Exposing {
     from: Process,
     call: CallId,
-    pushes: BTreeMap<u128, SendInvalidation>,
 }
 
 #[derive(Debug)]
@@ -62,9 +55,9 @@ pub struct Catalog {
     disk: Disk,
     waiting: VecDeque<Publish>,
     exposing: Option<Exposing>,
-    /// The frontend's incarnation that each push was sent to.
-    pushes: BTreeMap<CallId, u128>,
-    frontends: BTreeMap<u128, Process>,
+    incarnation: u64,
+    /// The newest link of each frontend.
+    frontends: BTreeMap<Process, (CacheId, LinkEnd<FrontendToCatalog>)>,
     /// When each lease request without a response was sent.
     asked: BTreeMap<CallId, MonotonicTime>,
     calls: CallIds,
@@ -76,12 +69,12 @@ impl Catalog {
         let copy = disk.back().cloned().unwrap_or_default();
         out.wake(now, Timer::Renew);
         Self {
-            ledger: Ledger::new(incarnation, leases, copy, now),
+            ledger: Ledger::new(leases, copy, now),
             leases,
             disk,
             waiting: VecDeque::new(),
             exposing: None,
-            pushes: BTreeMap::new(),
+            incarnation,
             frontends: BTreeMap::new(),
             asked: BTreeMap::new(),
             calls: CallIds::of(Process::Catalog, incarnation),
@@ -109,8 +102,9 @@ impl Catalog {
 
     pub fn receive(&mut self, from: Process, message: Message, now: MonotonicTime, out: &mut Effects) {
         match message {
-            Message::Call(call, request) => self.handle_call(from, call, request, now, out),
-            Message::Answer(call, result) => self.answered(call, result, now, out),
+            Message::Call(call, request) => self.handle_call(from, call, request, out),
+            Message::Answer(call, result) => self.answered(call, result, now),
+            Message::ToCatalog(segment, message) => self.serve_frontend(from, segment, message, now, out),
             message => unreachable!("{from} does not send {message:?} to the catalog"),
         }
         self.go_on(now, out);
@@ -120,29 +114,55 @@ impl Catalog {
         match timer {
             Timer::Tick => {}
             Timer::Renew => self.request_lease(now, out),
-            Timer::RetryPush(frontend) => self.push(frontend, now, out),
-            Timer::CallTimeout(call) => self.answered(call, Err(CallError::Timeout), now, out),
             timer => unreachable!("the catalog does not ask for {timer:?}"),
         }
         self.go_on(now, out);
     }
 
-    fn handle_call(&mut self, from: Process, call: CallId, request: Request, now: MonotonicTime, out: &mut Effects) {
+    fn serve_frontend(
+        &mut self,
+        from: Process,
+        segment: Segment,
+        message: FrontendToCatalog,
+        now: MonotonicTime,
+        out: &mut Effects,
+    ) {
+        if self.frontends.get(&from).is_none_or(|(_, end)| end.id() < segment.link) {
+            let link = (self.ledger.connect(), LinkEnd::new(segment.link, self.incarnation));
+            if let Some((replaced, _)) = self.frontends.insert(from, link) {
+                self.ledger.disconnect(replaced);
+            }
+        }
+        let (cache, end) = self.frontends.get_mut(&from).expect("it has a link");
+        let cache = *cache;
+        for message in end.receive(segment, message) {
+            match message {
+                FrontendToCatalog::Renew { asked_at, .. } => {
+                    let lease = self.ledger.renew(cache, now);
+                    self.send(
+                        cache,
+                        CatalogToFrontend::Renewed { asked_at, lease, serving: self.ledger.serving(now) },
+                        out,
+                    );
+                }
+                FrontendToCatalog::Acknowledge { prefetch } => self.ledger.acknowledge(cache, prefetch),
+                FrontendToCatalog::Fetch(fetches) => {
+                    let readings = fetches.into_iter().map(|fetch| self.ledger.fetch(cache, fetch, now)).collect();
+                    self.send(cache, CatalogToFrontend::Fetched(readings), out);
+                }
+                FrontendToCatalog::Leave => unreachable!("simulated frontends only crash"),
+            }
+        }
+    }
+
+    fn send(&mut self, to: CacheId, message: CatalogToFrontend, out: &mut Effects) {
+        if let Some((frontend, (_, end))) = self.frontends.iter_mut().find(|(_, (cache, _))| *cache == to) {
+            out.send(*frontend, Message::ToFrontend(end.next_segment(), message));
+        }
+    }
+
+    fn handle_call(&mut self, from: Process, call: CallId, request: Request, out: &mut Effects) {
         let content = match request {
-            Request::Stock(frontend, name) => {
-                let reading = self.ledger.lookup(frontend, name, now);
-                let reply = StockReply { stock: reading.value, index: reading.index, cacheable: reading.cacheable };
-                let result = match reading.serving {
-                    Serving::Yes => Ok(Response::Stock(reply)),
-                    _ => Err(ApiError::new(ErrorKind::CatalogUnavailable, "no lease")),
-                };
-                return out.answer(from, call, result);
-            }
-            Request::Subscribe(request) => {
-                self.frontends.insert(request.frontend, from);
-                let reply = self.ledger.subscribe(&request, now);
-                return out.answer(from, call, Ok(Response::Subscribed(reply)));
-            }
             Request::Publish(batch) => Content::Batch(batch),
             Request::Inventory(snapshot) => Content::Inventory(snapshot),
             request => unreachable!("nobody asks the catalog for {request:?}"),
@@ -169,6 +189,9 @@ impl Catalog {
                     }
                 }
             }
+            for (cache, stocks) in self.ledger.take_prefetches() {
+                self.send(cache, CatalogToFrontend::Prefetched(stocks), out);
+            }
             let Some(publish) = self.waiting.pop_front() else { return };
             self.begin(publish, now, out);
         }
@@ -185,12 +208,9 @@ impl Catalog {
             Ok(Some(change)) => change,
         };
         self.write(&change, self.ledger.applied());
-        let sends = self.ledger.begin(change, now);
-        let pushes: BTreeMap<u128, SendInvalidation> = sends.into_iter().map(|send| (send.frontend, send)).collect();
-        let frontends: Vec<u128> = pushes.keys().copied().collect();
-        self.exposing = Some(Exposing { from, call, pushes });
-        for frontend in frontends {
-            self.push(frontend, now, out);
+        self.exposing = Some(Exposing { from, call });
+        for (cache, stocks) in self.ledger.begin(change) {
+            self.send(cache, CatalogToFrontend::Invalidate(stocks), out);
         }
     }
 
@@ -218,7 +238,6 @@ impl Catalog {
             return;
         }
         let mut copy = self.disk.back().cloned().unwrap_or_default();
-        copy.cluster_id = Some(change.cluster_id.clone());
         copy.applied = change.through;
         match &change.update {
             StockUpdate::Changed(stocks) => copy.stocks.extend(stocks.iter().map(|stock| (stock.name, *stock))),
@@ -230,33 +249,9 @@ impl Catalog {
         }
     }
 
-    /// Sends an invalidation, and retries until its ack is no longer needed.
-    fn push(&mut self, frontend: u128, now: MonotonicTime, out: &mut Effects) {
-        let Some(send) = self.exposing.as_ref().and_then(|exposing| exposing.pushes.get(&frontend)) else { return };
-        if !self.ledger.awaits_ack(send) {
-            return;
-        }
-        let Some(to) = self.frontends.get(&frontend) else { return };
-        let call = self.calls.next_id();
-        self.pushes.insert(call, frontend);
-        out.send(*to, Message::Call(call, Request::Invalidate(Rc::new(send.batch.clone()))));
-        out.wake(now.plus(PUSH_TIMEOUT), Timer::CallTimeout(call));
-    }
-
-    fn answered(&mut self, call: CallId, result: Result<Response, CallError>, now: MonotonicTime, out: &mut Effects) {
-        if let (Some(asked_at), Ok(Response::Lease(grant))) = (self.asked.remove(&call), &result) {
-            let duration = Duration::from_micros(grant.duration_micros);
-            return self.ledger.lease_granted(&grant.cluster_id, asked_at, duration, grant.floor, now);
-        }
-        let counts = match result {
-            // Also pass late and repeated acks to the ledger, which must handle them.
-            Ok(Response::Acknowledged(ack)) => self.ledger.acknowledge(ack),
-            _ => false,
-        };
-        if let Some(frontend) = self.pushes.remove(&call)
-            && !counts
-        {
-            out.wake(now.plus(PUSH_PAUSE), Timer::RetryPush(frontend));
+    fn answered(&mut self, call: CallId, result: Result<Response, CallError>, now: MonotonicTime) {
+        if let (Some(asked_at), Ok(Response::Lease(grant))) = (self.asked.remove(&call), result) {
+            self.ledger.lease_granted(asked_at, grant, now);
         }
     }
 
@@ -265,7 +260,7 @@ impl Catalog {
         for replica in 0..REPLICAS {
             let call = self.calls.next_id();
             self.asked.insert(call, now);
-            out.send(Process::Replica(replica), Message::Call(call, Request::Lease(self.ledger.incarnation())));
+            out.send(Process::Replica(replica), Message::Call(call, Request::Lease(self.incarnation)));
         }
         out.wake(now.plus(self.leases.renew_every()), Timer::Renew);
     }

@@ -1,100 +1,85 @@
 //! A frontend: the real gateway and cache. The code around them follows the real `lookup/mod.rs` and `link.rs`.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use bazaar_domain::{
-    ApiError, ErrorKind, MonotonicTime, StockName, api::StockView, config::LeaseConfig, internal::SubscribeRequest,
+    ApiError, ErrorKind, MonotonicTime, ReplicaId, StockName,
+    api::{ServiceAddress, StockView},
+    config::LeaseConfig,
+    internal::{CatalogToFrontend, Fetch, FrontendToCatalog},
 };
 use bazaar_frontend::{
     leader_client::{
         batcher::{self, Input, Output, WorkId},
-        state,
-        state::{Effect as GatewayEffect, Event, Machine, Settings},
+        state::{Effect as GatewayEffect, Event, Machine, Route},
     },
-    lookup::cache::{Cache, Lookup, Sharing, StockResponse, Ticket},
+    lookup::cache::{Cache, Lookup, StockResponse},
 };
-use bazaar_service::CallError;
+use bazaar_service::{CallError, link::directory::Directory};
 
 use crate::{
     counters::Counter,
-    message::{CallId, CallIds, Effects, Message, Process, Reply, Request, Response, StockReply, Timer},
+    message::{CallId, CallIds, Effects, LinkEnd, Message, Process, Reply, Request, Response, Timer},
     plan::{Action, OpId},
     processes::{replica::id_of, slot::StartContext},
     raft::REPLICAS,
+    state::CLUSTER,
 };
 
 /// Smaller than the number of stocks, so that entries are evicted.
 const CACHE_SIZE: usize = 2;
 const TRADE_DEADLINE: Duration = Duration::from_secs(3);
-const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The real frontend asks the leader instead of asking again. That is a read like any other, and fills no cache.
-const LOOKUP_HELD_MAX: Duration = Duration::from_secs(3);
-const LOOKUP_PAUSE: Duration = Duration::from_millis(25);
+/// Short, because simulated replicas do not push their status.
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(150);
+/// Stands for the time until a link that has lost a message closes.
+const SILENCE_MAX: Duration = Duration::from_millis(600);
 
 /// The purpose of a call in flight.
 #[derive(Debug)]
 enum Purpose {
-    Probe(state::ProbeId),
+    Probe(ReplicaId),
     Trades(batcher::CallId),
     Reads(batcher::CallId),
-    Fetch(OpId),
-    Prefetch(Ticket),
-}
-
-#[derive(Debug)]
-struct Fetch {
-    name: StockName,
-    /// `None` if the lookup bypasses the cache.
-    ticket: Option<Ticket>,
-    give_up: MonotonicTime,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct Waiter {
-    op: OpId,
-    sharing: Sharing,
-}
-
-/// A fetch in flight, and the lookups that wait for it.
-#[derive(Debug)]
-struct InFlightFetch {
-    waiters: Vec<Waiter>,
 }
 
 #[derive(Debug)]
 pub struct Frontend {
-    incarnation: u128,
+    incarnation: u64,
     leases: LeaseConfig,
     cache: Cache,
-    fetches: BTreeMap<OpId, Fetch>,
-    flights: BTreeMap<StockName, InFlightFetch>,
+    link: LinkEnd<CatalogToFrontend>,
+    /// When the link last delivered a message.
+    heard_at: MonotonicTime,
+    /// The lookups that wait for the catalog, oldest first.
+    fetches: VecDeque<OpId>,
+    directory: Directory,
     gateway: Machine,
     calls: CallIds,
     purposes: BTreeMap<CallId, Purpose>,
-    /// When each lease request was sent.
-    lease_calls: BTreeMap<CallId, MonotonicTime>,
 }
 
 impl Frontend {
     pub fn start(own: usize, context: StartContext, out: &mut Effects) -> Self {
         let StartContext { incarnation, leases, now } = context;
         out.wake(now, Timer::Renew);
-        let settings = Settings {
-            replicas: (0..REPLICAS).map(id_of).collect(),
-            trade_deadline: TRADE_DEADLINE,
-            health_check_interval: HEALTH_CHECK_INTERVAL,
-        };
+        out.wake(now, Timer::CheckHealth);
+        let mut calls = CallIds::of(Process::Frontend(own), incarnation);
+        let replicas = (0..REPLICAS).map(|replica| ServiceAddress { id: id_of(replica), service: String::new() });
         Self {
-            incarnation: (u128::from(incarnation) << 8) | own as u128,
+            incarnation,
             leases,
             cache: Cache::new(CACHE_SIZE),
-            fetches: BTreeMap::new(),
-            flights: BTreeMap::new(),
-            gateway: Machine::new(settings),
-            calls: CallIds::of(Process::Frontend(own), incarnation),
+            link: LinkEnd::new(calls.next_id(), incarnation),
+            heard_at: now,
+            fetches: VecDeque::new(),
+            directory: Directory::new(replicas, None),
+            gateway: Machine::new(TRADE_DEADLINE),
+            calls,
             purposes: BTreeMap::new(),
-            lease_calls: BTreeMap::new(),
         }
     }
 
@@ -104,7 +89,7 @@ impl Frontend {
 
     pub fn asked(&mut self, op: OpId, action: &Action, now: MonotonicTime, out: &mut Effects) {
         let event = match action {
-            Action::Lookup { stock } => return self.start_lookup(op, *stock, Sharing::default(), now, out),
+            Action::Lookup { stock } => return self.start_lookup(op, *stock, now, out),
             Action::Write(operation) => {
                 Event::Operations(Input::Arrived(vec![(op as WorkId, vec![operation.clone()])]))
             }
@@ -115,14 +100,10 @@ impl Frontend {
 
     pub fn receive(&mut self, from: Process, message: Message, now: MonotonicTime, out: &mut Effects) {
         match message {
-            Message::Call(call, Request::Invalidate(batch)) => {
-                let ack = self.cache.invalidate(self.incarnation, &batch, now);
-                out.answer(from, call, Ok(Response::Acknowledged(ack)));
-                // The real catalog holds a prefetch back until the exposure. Here it can also arrive too early.
-                let Some((ticket, names)) = self.cache.to_prefetch(&batch) else { return };
-                for name in names {
-                    let request = Request::Stock(self.incarnation, name);
-                    self.call(Process::Catalog, request, LOOKUP_TIMEOUT, Purpose::Prefetch(ticket), now, out);
+            Message::ToFrontend(segment, message) => {
+                for message in self.link.receive(segment, message) {
+                    self.heard_at = now;
+                    self.handle(message, now, out);
                 }
             }
             Message::Answer(call, result) => self.answered(call, result, now, out),
@@ -135,7 +116,12 @@ impl Frontend {
             Timer::Tick => self.gateway(Event::Tick, now, out),
             Timer::CallTimeout(call) => self.answered(call, Err(CallError::Timeout), now, out),
             Timer::Renew => self.request_lease(now, out),
-            Timer::RetryFetch(op) => self.fetch(op, now, out),
+            Timer::CheckHealth => {
+                for id in (0..REPLICAS).rev().map(id_of) {
+                    self.call(replica_of(id), Request::Health, SILENCE_MAX, Purpose::Probe(id), now, out);
+                }
+                out.wake(now.plus(HEALTH_CHECK_INTERVAL), Timer::CheckHealth);
+            }
             timer => unreachable!("a frontend does not ask for {timer:?}"),
         }
     }
@@ -156,17 +142,15 @@ impl Frontend {
     }
 
     fn answered(&mut self, call: CallId, result: Result<Response, CallError>, now: MonotonicTime, out: &mut Effects) {
-        if let (Ok(Response::Subscribed(reply)), Some(asked_at)) = (&result, self.lease_calls.get(&call)) {
-            // Also pass late and repeated answers to the cache, which must handle them.
-            self.cache.lease_reply(reply, *asked_at, now);
-        }
         match self.purposes.remove(&call) {
-            Some(Purpose::Probe(probe)) => {
-                let result = result.map(|response| match response {
-                    Response::Health(health) => *health,
-                    response => unreachable!("{response:?} is no health"),
-                });
-                self.gateway(Event::ProbeDone { probe, result }, now, out);
+            Some(Purpose::Probe(id)) => {
+                match result {
+                    Ok(Response::Health(report)) => self.directory.reported(id, &CLUSTER.into(), *report),
+                    Ok(response) => unreachable!("{response:?} is no health"),
+                    Err(error) => self.directory.failed(id, error),
+                }
+                let route = self.directory.leader().map(|(replica, report)| Route { replica, term: report.term });
+                self.gateway(Event::Leader(route.ok_or_else(|| self.directory.why_no_leader())), now, out);
             }
             Some(Purpose::Trades(call)) => {
                 let result = result.map(|response| match response {
@@ -182,13 +166,6 @@ impl Frontend {
                 });
                 self.gateway(Event::Queries(Input::CallDone { call, result }), now, out);
             }
-            Some(Purpose::Fetch(op)) => self.fetched(op, result, now, out),
-            Some(Purpose::Prefetch(ticket)) => {
-                if let Ok(Response::Stock(StockReply { stock: Some(stock), index, cacheable })) = result {
-                    let response = Arc::new(StockResponse::new(StockView::from(&stock), index, None));
-                    self.cache.refill(ticket, &response, cacheable, now);
-                }
-            }
             None => {}
         }
     }
@@ -196,17 +173,26 @@ impl Frontend {
     fn gateway(&mut self, event: Event, now: MonotonicTime, out: &mut Effects) {
         for effect in self.gateway.step(event, now) {
             match effect {
-                GatewayEffect::Probe { probe, replica, timeout } => {
-                    self.call(replica_of(replica), Request::Health, timeout, Purpose::Probe(probe), now, out);
+                GatewayEffect::Operations(Output::Call { call, replica, items, .. }) => {
+                    self.call(
+                        replica_of(replica),
+                        Request::Trades(items),
+                        SILENCE_MAX * 5,
+                        Purpose::Trades(call),
+                        now,
+                        out,
+                    );
                 }
-                GatewayEffect::Operations(Output::Call { call, replica, items, timeout, .. }) => {
-                    self.call(replica_of(replica), Request::Trades(items), timeout, Purpose::Trades(call), now, out);
+                GatewayEffect::Queries(Output::Call { call, replica, items, .. }) => {
+                    self.call(
+                        replica_of(replica),
+                        Request::Reads(items),
+                        SILENCE_MAX * 5,
+                        Purpose::Reads(call),
+                        now,
+                        out,
+                    );
                 }
-                GatewayEffect::Queries(Output::Call { call, replica, items, timeout, .. }) => {
-                    self.call(replica_of(replica), Request::Reads(items), timeout, Purpose::Reads(call), now, out);
-                }
-                // Leaders do not hand over in the simulation.
-                GatewayEffect::AskToLead { .. } => {}
                 GatewayEffect::Operations(Output::Respond { id, result }) => {
                     out.reply(
                         id as OpId,
@@ -216,7 +202,6 @@ impl Frontend {
                 GatewayEffect::Queries(Output::Respond { id, result }) => {
                     out.reply(id as OpId, result.map_or_else(Reply::Failed, |mut all| Reply::Read(all.remove(0))));
                 }
-                GatewayEffect::Leader(_) => unreachable!("nobody asks for the leader"),
             }
         }
         if let Some(at) = self.gateway.next_wake() {
@@ -224,71 +209,56 @@ impl Frontend {
         }
     }
 
-    fn start_lookup(&mut self, op: OpId, name: StockName, sharing: Sharing, now: MonotonicTime, out: &mut Effects) {
-        let give_up = now.plus(LOOKUP_HELD_MAX);
-        let ticket = match self.cache.lookup(&name, now) {
+    fn start_lookup(&mut self, op: OpId, name: StockName, now: MonotonicTime, out: &mut Effects) {
+        let for_cache = match self.cache.lookup(&name, now) {
             Lookup::Hit(answer) => {
                 out.count(Counter::Hit);
                 return out.reply(op, Reply::Stock(Some(answer.stock.clone())));
             }
-            Lookup::Bypass(_) => None,
-            Lookup::Miss(ticket) => {
-                if let Some(flight) = self.flights.get_mut(&name) {
-                    flight.waiters.push(Waiter { op, sharing });
-                    return;
+            Lookup::Bypass => false,
+            Lookup::Miss => true,
+        };
+        self.fetches.push_back(op);
+        self.send(FrontendToCatalog::Fetch(vec![Fetch { name, for_cache }]), out);
+    }
+
+    fn send(&mut self, message: FrontendToCatalog, out: &mut Effects) {
+        out.send(Process::Catalog, Message::ToCatalog(self.link.next_segment(), message));
+    }
+
+    fn handle(&mut self, message: CatalogToFrontend, now: MonotonicTime, out: &mut Effects) {
+        match message {
+            CatalogToFrontend::Renewed { asked_at, lease, .. } => {
+                self.cache.renewed(MonotonicTime::from_origin(asked_at), lease.unwrap_or_default(), now);
+            }
+            CatalogToFrontend::Invalidate(stocks) => {
+                let prefetch = self.cache.invalidate(&stocks);
+                self.send(FrontendToCatalog::Acknowledge { prefetch }, out);
+            }
+            CatalogToFrontend::Fetched(readings) => {
+                let reading = &readings[0];
+                if let Some(stock) = reading.value.filter(|_| reading.cacheable) {
+                    self.cache.fill(Arc::new(StockResponse::new(&stock, None)));
                 }
-                self.flights.insert(name, InFlightFetch { waiters: Vec::new() });
-                Some(ticket)
+                // The real frontend asks the leader instead of failing. That is a read like any other.
+                let stock = reading.serving.check().map(|()| reading.value.as_ref().map(StockView::from));
+                let op = self.fetches.pop_front().expect("the catalog answers each fetch once");
+                out.reply(op, stock.map_or_else(Reply::Failed, Reply::Stock));
             }
-        };
-        self.fetches.insert(op, Fetch { name, ticket, give_up });
-        self.fetch(op, now, out);
-    }
-
-    fn fetch(&mut self, op: OpId, now: MonotonicTime, out: &mut Effects) {
-        let Some(fetch) = self.fetches.get(&op) else { return };
-        let request = Request::Stock(self.incarnation, fetch.name);
-        self.call(Process::Catalog, request, LOOKUP_TIMEOUT, Purpose::Fetch(op), now, out);
-    }
-
-    fn fetched(&mut self, op: OpId, result: Result<Response, CallError>, now: MonotonicTime, out: &mut Effects) {
-        let Some(fetch) = self.fetches.get(&op) else { return };
-        let reply = match result {
-            Ok(Response::Stock(reply)) => Ok(reply),
-            Err(CallError::Api(_)) if now < fetch.give_up => {
-                return out.wake(now.plus(LOOKUP_PAUSE), Timer::RetryFetch(op));
-            }
-            _ => Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog cannot be asked")),
-        };
-        let fetch = self.fetches.remove(&op).expect("it was there just now");
-        let answer = reply.map(|StockReply { stock, index, cacheable }| {
-            let answer = stock.map(|stock| Arc::new(StockResponse::new(StockView::from(&stock), index, None)));
-            if let (Some(answer), Some(ticket)) = (&answer, fetch.ticket) {
-                self.cache.fill(ticket, answer, cacheable, now);
-            }
-            answer.map(|answer| answer.stock.clone())
-        });
-        let reply_to = |answer: &Result<Option<StockView>, ApiError>| match answer {
-            Ok(stock) => Reply::Stock(stock.clone()),
-            Err(error) => Reply::Failed(error.clone()),
-        };
-        out.reply(op, reply_to(&answer));
-        let flight = if fetch.ticket.is_some() { self.flights.remove(&fetch.name) } else { None };
-        for mut waiter in flight.into_iter().flat_map(|flight| flight.waiters) {
-            if waiter.sharing.is_allowed() {
-                out.reply(waiter.op, reply_to(&answer));
-            } else {
-                waiter.sharing.waited();
-                self.start_lookup(waiter.op, fetch.name, waiter.sharing, now, out);
-            }
+            CatalogToFrontend::Prefetched(stocks) => stocks.iter().for_each(|stock| self.cache.refill(stock, None)),
         }
     }
 
     fn request_lease(&mut self, now: MonotonicTime, out: &mut Effects) {
-        let request = SubscribeRequest { frontend: self.incarnation, session: self.cache.session(now) };
-        let call = self.calls.next_id();
-        self.lease_calls.insert(call, now);
-        out.send(Process::Catalog, Message::Call(call, Request::Subscribe(request)));
+        if now.since(self.heard_at) > SILENCE_MAX {
+            self.cache.disconnect();
+            for op in self.fetches.drain(..) {
+                out.reply(op, Reply::Failed(ApiError::new(ErrorKind::CatalogUnavailable, "the link closed")));
+            }
+            self.link = LinkEnd::new(self.calls.next_id(), self.incarnation);
+            self.heard_at = now;
+        }
+        self.send(FrontendToCatalog::Renew { asked_at: now.since_origin(), wants_lease: true }, out);
         out.wake(now.plus(self.leases.renew_every()), Timer::Renew);
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use bazaar_domain::{
     ApiError, Command, CommitStatus, ErrorKind, MonotonicTime, Operation, api,
-    internal::{LeaseGrant, PublishBatch, Submitted},
+    internal::{LeaseGrant, PublishBatch, StatusReport, Submitted},
     query::Query,
 };
 use bazaar_order_raft::{
@@ -31,7 +31,7 @@ use crate::{
     message::{CallId, CallIds, Effects, Message, Process, Request, Response, Timer},
     processes::slot::StartContext,
     raft::{ELECTION_MIN_MICROS, ELECTION_SPREAD_MICROS, Outgoing, Position, Raft, Role},
-    state::{Applied, CLUSTER},
+    state::Applied,
 };
 
 /// The default of the configuration.
@@ -96,7 +96,6 @@ struct Reading {
 
 #[derive(Debug)]
 pub struct Replica {
-    own: usize,
     raft: Raft,
     snapshot: Rc<Applied>,
     state: Applied,
@@ -112,10 +111,11 @@ pub struct Replica {
     publishing: Option<CallId>,
     /// The incarnation of the connected catalog. A lease request opens the connection, and a lost call closes it.
     catalog: Option<u64>,
-    /// Half of the replicas ignore R14. It serves speed, and must not hide a bug in the rules that give safety.
+    /// Half of the replicas ignore R10. It serves speed, and must not hide a bug in the rules that give safety.
     waits_for_acks: bool,
     is_applying: bool,
     calls: CallIds,
+    lease_ttl: Duration,
     publish_timeout: Duration,
     sync_max: Micros,
     pub wall_clock: WallClock,
@@ -130,7 +130,6 @@ impl Replica {
         raft.reset_election_timer(now, election_micros(rng));
         let recent = RecentEntries::starting_at(state.last.index);
         Self {
-            own,
             raft,
             snapshot,
             state,
@@ -147,6 +146,7 @@ impl Replica {
             waits_for_acks: rng.random_bool(0.5),
             is_applying: false,
             calls: CallIds::of(Process::Replica(own), incarnation),
+            lease_ttl: leases.ttl(),
             publish_timeout: leases.granted(leases.ttl()) * 3,
             sync_max,
             wall_clock: WallClock::RIGHT,
@@ -289,24 +289,23 @@ impl Replica {
         out.answer(from, call, result);
     }
 
-    fn health(&self, now: MonotonicTime) -> api::Health {
+    fn health(&self, now: MonotonicTime) -> StatusReport {
         let status = self.status();
         let ready = match status.role {
             api::Role::Leader => self.admit(now).is_ok(),
             api::Role::Follower => status.leader.is_some(),
             _ => false,
         };
-        api::Health {
+        StatusReport {
+            role: status.role,
             leader: status.leader,
             term: status.term,
             ready,
             quorum_ack_age_ms: status.quorum_ack_age_ms(instant(now)),
-            last_log_index: status.last_log_index,
-            committed: Some(self.raft.committed),
-            applied: Some(self.state.last.index),
-            orders: self.state.totals().orders,
-            cluster_id: Some(CLUSTER.into()),
-            ..api::Health::new(id_of(self.own), status.role)
+            cluster_version: bazaar_domain::version::NEWEST,
+            voters: (0..crate::raft::REPLICAS)
+                .map(|own| api::ServiceAddress { id: id_of(own), service: String::new() })
+                .collect(),
         }
     }
 
@@ -315,27 +314,20 @@ impl Replica {
             self.publishing = None;
             self.publish(PublishEvent::Connected(true), now, out);
         }
-        let status = self.admit(now).map_err(|error| ApiError { outcome: None, ..error })?;
+        self.admit(now).map_err(|error| ApiError { outcome: None, ..error })?;
         let refuse = || ApiError::new(ErrorKind::NoLeader, "no lease can be given now");
         let ack = self.raft.quorum_ack().ok_or_else(refuse)?;
         let acknowledged = if self.waits_for_acks { self.publisher.acknowledged_until(now) } else { Some(now) };
         let ack = ack.min(acknowledged.ok_or_else(refuse)?);
         let floor = self.raft.committed.max(self.state.last.index);
-        let granted = self.release.grant(ack, floor, now).ok_or_else(refuse)?;
-        Ok(LeaseGrant {
-            cluster_id: CLUSTER.into(),
-            leader: id_of(self.own),
-            term: status.term,
-            duration_micros: u64::try_from(granted.duration.as_micros()).unwrap_or(u64::MAX),
-            floor: granted.floor,
-            voters: Vec::new(),
-        })
+        self.release.grant(ack.plus(self.lease_ttl), floor, now).ok_or_else(refuse)
     }
 
     fn submit(&mut self, submission: Submission, now: MonotonicTime, out: &mut Effects) {
         let request = self.next_request;
         self.next_request += 1;
-        let (operations, items) = (submission.trades.len(), submission.trades.iter().map(Operation::weight).sum());
+        let operations = submission.trades.len();
+        let items = submission.trades.iter().map(Operation::weight).sum();
         self.submissions.insert(request, submission);
         self.proposer(ProposerEvent::Submit { request, operations, items }, now, out);
     }
@@ -347,7 +339,7 @@ impl Replica {
                     let trades =
                         |request| std::mem::take(&mut self.submissions.get_mut(request).expect("it waits").trades);
                     let command = Command::new(requests.iter().flat_map(trades).collect());
-                    self.propose(proposal, Command { time: Some(self.wall_clock.read(now)), ..command }, now, out);
+                    self.propose(proposal, Command { time: self.wall_clock.read(now), ..command }, now, out);
                 }
                 ProposerEffect::Answer { request, index, decisions } => {
                     let submission = self.submissions.remove(&request).expect("each request is answered once");
@@ -383,7 +375,8 @@ impl Replica {
 
     fn read(&mut self, reads: Vec<Query>, from: Process, call: CallId, now: MonotonicTime, out: &mut Effects) {
         let read_index = self.raft.committed.max(self.raft.own_first);
-        let (term, give_up) = (self.raft.term, now.plus(READ_TIMEOUT));
+        let term = self.raft.term;
+        let give_up = now.plus(READ_TIMEOUT);
         // Only a message that is sent from now on proves that this replica still led when the read arrived.
         let confirmed_by = now.plus(Duration::from_micros(1));
         self.readings.push(Reading { reads, from, call, read_index, confirmed_by, term, give_up });
@@ -448,11 +441,11 @@ impl Replica {
                 match effect {
                     PublishEffect::Exposed(index) => self.release.exposed(index),
                     PublishEffect::AskPosition => {
-                        self.send_to_catalog(Request::Publish(Rc::new(PublishBatch::empty(CLUSTER))), now, out)
+                        self.send_to_catalog(Request::Publish(Rc::new(PublishBatch::empty())), now, out)
                     }
                     PublishEffect::SendAfter { previous } => match self.recent.after(previous, PUBLISH_CHANGES_MAX) {
                         Some(RecentRange { through, changes, .. }) => {
-                            let batch = PublishBatch { cluster_id: CLUSTER.into(), previous, through, changes };
+                            let batch = PublishBatch { previous, through, changes };
                             self.send_to_catalog(Request::Publish(Rc::new(batch)), now, out);
                         }
                         None => events.push(PublishEvent::Missing),
@@ -521,7 +514,7 @@ impl Replica {
         let time = self.wall_clock.read(now);
         if self.state.holds().next_expired(time).is_some() && self.is_ready(now) {
             out.count(Counter::Sweep);
-            self.raft.propose(Command { time: Some(time), ..Command::new(Vec::<Operation>::new()) }, now, outgoing);
+            self.raft.propose(Command { time, ..Command::new(Vec::<Operation>::new()) }, now, outgoing);
         }
     }
 

@@ -24,7 +24,8 @@ impl Script {
             let at = start + self.rng.random_range(0..BASKET_EVERY);
             self.basket(at, count);
             for attempt in 0..self.rng.random_range(0..=3) {
-                let (key, actor) = (key(&format!("b{count}-{attempt}")), Actor::Admin);
+                let key = key(&format!("b{count}-{attempt}"));
+                let actor = Actor::Admin;
                 let id = self.rng.random_range(count.div_ceil(2)..=count);
                 let operation = match self.rng.random_range(0..5) {
                     0 | 1 => Operation::Settle(Settlement { key, id, action: Settle::Confirm, actor, lines: 1 }),

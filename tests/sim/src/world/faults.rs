@@ -5,7 +5,7 @@ use bazaar_service::CallError;
 use crate::{
     clock::{MILLI, Micros, SECOND, WallClock},
     counters::Counter,
-    message::{Message, Process, Request},
+    message::{Message, Process},
     plan::{Fault, FaultKind, Network, Others, PROCESSES, Target},
     processes::{
         replica::Replica,
@@ -53,7 +53,11 @@ impl MessageFault {
                 (from == process && others.contain(to)) || (to == process && others.contain(from))
             }
             Route::LeaseRequests(frontend) => {
-                from == frontend && matches!(message, Message::Call(_, Request::Subscribe(_)))
+                from == frontend
+                    && matches!(
+                        message,
+                        Message::ToCatalog(_, bazaar_domain::internal::FrontendToCatalog::Renew { .. })
+                    )
             }
         }
     }

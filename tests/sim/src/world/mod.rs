@@ -314,7 +314,8 @@ impl<'a> World<'a> {
         let met = |disruption: Disruption| {
             self.message_faults.iter().filter(meeting).find(|fault| fault.disruption == disruption)
         };
-        let (is_cut, is_repeated) = (met(Disruption::Lost).is_some(), met(Disruption::Repeated).is_some());
+        let is_cut = met(Disruption::Lost).is_some();
+        let is_repeated = met(Disruption::Repeated).is_some();
         let held_until = met(Disruption::Held).map_or(self.now, |fault| fault.until);
         let mut delay = held_until - self.now + self.rng.random_range(DELAY_MIN..=network.delay_max);
         if self.chance(network.late_ppm) {

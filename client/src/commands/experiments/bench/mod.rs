@@ -131,7 +131,8 @@ pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
 }
 
 async fn measure(context: &Context, args: &BenchArgs, stocks: Vec<StockName>) -> Result<BenchReport> {
-    let (frontend, progress) = (&context.frontend, terminal::live_line(context.printer.format));
+    let frontend = &context.frontend;
+    let progress = terminal::live_line(context.printer.format);
     let target = Arc::new(Target::resolve(frontend).await?);
     let spec = Arc::new(load_spec(frontend, &target, args, stocks).await?);
     let threads = (args.threads as u64).min(args.connections);

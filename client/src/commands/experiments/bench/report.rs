@@ -114,7 +114,7 @@ impl BenchReport {
     /// Describes the load. A second line warns if the server did not keep up.
     fn load_text(&self) -> Vec<String> {
         let achieved = self.requests_per_s;
-        let (Some(wanted), Some(unanswered)) = (self.wanted_requests_per_s, self.unanswered) else {
+        let Some((wanted, unanswered)) = self.wanted_requests_per_s.zip(self.unanswered) else {
             return vec![format!("closed loop: {achieved:.0} requests/s")];
         };
         let mut lines =

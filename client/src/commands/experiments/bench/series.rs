@@ -42,7 +42,8 @@ pub struct Series {
 
 impl Series {
     pub fn new(threads: u64) -> Self {
-        let (total, measured) = (Tally::default(), Duration::ZERO);
+        let total = Tally::default();
+        let measured = Duration::ZERO;
         Self { threads, incomplete: BTreeMap::new(), total, measured, points: Vec::new() }
     }
 
@@ -66,7 +67,9 @@ impl Series {
     /// A status line with the newest second and the total number of errors.
     pub fn progress(&self, point: &Point, duration_s: u64) -> String {
         let Point { second, rate_per_s, p50_ms, p99_ms, .. } = point;
-        let (p50, p99, errors) = (ms(*p50_ms), ms(*p99_ms), self.total.errors_total());
+        let p50 = ms(*p50_ms);
+        let p99 = ms(*p99_ms);
+        let errors = self.total.errors_total();
         format!("{second}/{duration_s} s: {rate_per_s:.0}/s, p50 {p50} ms, p99 {p99} ms, {errors} errors")
     }
 }

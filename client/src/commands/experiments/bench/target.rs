@@ -2,8 +2,9 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
+use crate::api::connection::Connection;
 use anyhow::{Context, Result, anyhow, ensure};
-use bazaar_service::{client::connection::Connection, security::tls::Connector};
+use bazaar_service::security::tls::Connector;
 use reqwest::Url;
 use tokio::{
     net::{TcpStream, lookup_host},

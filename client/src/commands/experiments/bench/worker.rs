@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bazaar_service::client::connection::Connection;
+use crate::api::connection::Connection;
 use tokio::{
     runtime::{Builder, LocalOptions},
     sync::mpsc,
@@ -83,7 +83,8 @@ impl Worker {
             let elapsed = last.elapsed();
             last += elapsed;
             let part = ThreadSecond { second, elapsed, tally: tally.take() };
-            if self.sender.send(part).await.is_err() {
+            let sent = self.sender.send(part).await;
+            if sent.is_err() {
                 return;
             }
         }
@@ -127,7 +128,8 @@ impl Client {
             Ok(response) => {
                 let latency = start.elapsed();
                 let outcome = self.generator.outcome(response.status, response.body);
-                let (succeeded, keep_alive) = (outcome.error.is_none(), response.keep_alive);
+                let succeeded = outcome.error.is_none();
+                let keep_alive = response.keep_alive;
                 self.tally.borrow_mut().count(outcome, latency);
                 if keep_alive {
                     self.connection = Some(connection);

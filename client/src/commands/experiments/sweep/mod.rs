@@ -97,7 +97,8 @@ async fn measure(
     args: &SweepArgs,
     stocks: Vec<StockName>,
 ) -> Result<SweepReport> {
-    let (mut signals, progress) = (Signals::handle()?, live_line(context.printer.format));
+    let mut signals = Signals::handle()?;
+    let progress = live_line(context.printer.format);
     let plan = |lookups, percent: u8, seed| Plan {
         stocks: stocks.clone(),
         clients: args.clients,

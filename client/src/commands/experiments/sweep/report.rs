@@ -116,7 +116,8 @@ impl Measurements {
             p99_ms: spread(repeats.iter().map(|(_, latency)| latency.p99_ms).collect()),
         };
         let latencies = self.latencies.iter().map(|(request, repeats)| (*request, combine(repeats))).collect();
-        let (hits_percent, run_ms) = (spread(self.hits_percent.clone()), spread(self.run_ms.clone()));
+        let hits_percent = spread(self.hits_percent.clone());
+        let run_ms = spread(self.run_ms.clone());
         Point { probability_percent, cache, hits_percent, run_ms, retries: self.retries, latencies }
     }
 }

@@ -38,7 +38,8 @@ impl Tour<'_> {
              Both requests have the same idempotency key, so the second one buys nothing."
         );
         self.console.chapter("1 of 6: Make a trade", &introduction).await?;
-        let (key, quantity) = (self.key("first")?, QUANTITY.to_string());
+        let key = self.key("first")?;
+        let quantity = QUANTITY.to_string();
         let trade = ["buy", stock.as_str(), quantity.as_str(), "--key", key.as_str()];
         self.bazaar(&["lookup", &stock]).await?;
         self.successful_bazaar(&trade).await?;
@@ -51,13 +52,15 @@ impl Tour<'_> {
         let retry = frontend.trade(&key, &TradeBody::new(self.stock, Side::Buy, quantity)).await;
         let retry = retry.map_err(|failure| explained(frontend, &failure))?;
         let lookup = frontend.lookup(self.stock).await.map_err(|failure| explained(frontend, &failure))?;
-        let (number, retried) = (order.number, retry.data.number);
+        let number = order.number;
+        let retried = retry.data.number;
         self.promise(
             "a retry does not trade twice",
             retry.replayed && retried == number,
             format!("the trade is order {number}, its retry is order {retried}"),
         );
-        let (traded, shown) = (order.stock_version, lookup.stock.version);
+        let traded = order.stock_version;
+        let shown = lookup.stock.version;
         self.promise(
             "lookups include all acknowledged trades",
             shown >= traded,
@@ -83,7 +86,8 @@ impl Tour<'_> {
         }
         let copies = join_all(self.replicas.iter().map(|replica| replica.log(previous, 1))).await;
         let equal = copies.iter().flatten().filter(|copy| copy.first() == Some(&entry)).count();
-        let (index, count) = (entry.index, self.replicas.len());
+        let index = entry.index;
+        let count = self.replicas.len();
         let details = format!("{equal} of {count} replicas have log entry {index}");
         self.console
             .text(&format!("Log entry {index} contains order {number}, and {equal} of {count} replicas have it."));
@@ -107,7 +111,8 @@ impl Tour<'_> {
         clients.wait_for_trades(TRADES_MIN).await?;
         let mut load = clients.stop().await?;
         self.bazaar(&["status"]).await?;
-        let (succeeded, failed) = (load.accepted, load.trade.failed);
+        let succeeded = load.accepted;
+        let failed = load.trade.failed;
         let pause_ms = load.longest_pause(..).map_or(0.0, |(begin, end)| end - begin);
         let reason = load.complaints.first().map(|failure| format!(" ({failure})")).unwrap_or_default();
         self.promise(
@@ -158,7 +163,8 @@ impl Tour<'_> {
             .context("cannot save the orders")?;
         let code = self.bazaar(&["check", "--records", &path.to_string_lossy()]).await;
         let _ = std::fs::remove_file(&path);
-        let (passed, count) = (code? == 0, self.acknowledged.len());
+        let passed = code? == 0;
+        let count = self.acknowledged.len();
         self.promise("no order is lost or duplicated", passed, format!("checked {count} acknowledged orders"));
         self.console.text(&if passed {
             format!("All {count} acknowledged orders exist exactly once.")
@@ -217,7 +223,8 @@ mod tests {
 
     #[test]
     fn a_key_is_found_in_the_log_with_and_without_a_token() {
-        let (key, other) = (IdempotencyKey::new("tour-1-first").unwrap(), IdempotencyKey::new("1-first").unwrap());
+        let key = IdempotencyKey::new("tour-1-first").unwrap();
+        let other = IdempotencyKey::new("1-first").unwrap();
         let till = KeyScope::new("till-1").unwrap();
         for scope in [None, Some(&till)] {
             let logged = json!(key.scoped(scope));

@@ -243,8 +243,8 @@ impl Tour<'_> {
         let deadline = Instant::now() + USER_TIMEOUT;
         while replica.health().await.is_ok() != is_start {
             if Instant::now() >= deadline {
-                let (state, minutes) =
-                    (if is_start { "does not answer" } else { "still answers" }, USER_TIMEOUT.as_secs() / 60);
+                let state = if is_start { "does not answer" } else { "still answers" };
+                let minutes = USER_TIMEOUT.as_secs() / 60;
                 let message =
                     format!("replica {id} {state} after {minutes} minutes; start all replicas, and the tour again");
                 bail!(CliError::new(Exit::Unavailable, message));

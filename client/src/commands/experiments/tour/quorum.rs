@@ -28,7 +28,8 @@ impl Tour<'_> {
         for id in &victims {
             self.kill(*id).await?;
         }
-        let (stock, key) = (self.stock.to_string(), self.key("quorum")?);
+        let stock = self.stock.to_string();
+        let key = self.key("quorum")?;
         let trade = ["buy", stock.as_str(), QUANTITY, "--key", key.as_str()];
         let code = self.bazaar(&trade).await?;
         self.bazaar(&["status"]).await?;
@@ -41,12 +42,17 @@ impl Tour<'_> {
         let (first, rest) = victims.split_first().expect("at least one replica was killed");
         self.restart(*first).await?;
         let deadline = Instant::now() + RETRY_TIMEOUT;
-        while self.bazaar(&trade).await? != 0 && Instant::now() < deadline {
+        loop {
+            let exit_code = self.bazaar(&trade).await?;
+            if exit_code == 0 || Instant::now() >= deadline {
+                break;
+            }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
         let order = self.order_of(&key).await?;
         self.successful_bazaar(&trade).await?;
-        let (number, retried) = (order.number, self.order_of(&key).await?.number);
+        let number = order.number;
+        let retried = self.order_of(&key).await?.number;
         self.promise(
             "a failed trade can be retried safely",
             retried == number,

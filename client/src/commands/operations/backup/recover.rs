@@ -77,7 +77,8 @@ fn missing(recovered: &Recovered) -> String {
     if *complete {
         return "nothing is missing: the logs of a majority of the voters were read intact".into();
     }
-    let (orders, index) = (restored.orders, restored.index);
+    let orders = restored.orders;
+    let index = restored.index;
     let time = last_order_time.map(|time| format!(" ({time})")).unwrap_or_default();
     let mut lines =
         vec![format!("may be missing: orders after number {orders}{time}, and stock changes after log index {index}")];

@@ -122,7 +122,8 @@ async fn receive(
         };
         let is_last = chunk.is_err();
         // The writer stops at the first error, which it returns below.
-        if sender.send(chunk).await.is_err() || is_last {
+        let sent = sender.send(chunk).await;
+        if sent.is_err() || is_last {
             break;
         }
     }

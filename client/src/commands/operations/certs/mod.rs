@@ -199,7 +199,8 @@ impl Issued {
 
 impl Report for Issued {
     fn to_text(&self, _colour: bool) -> String {
-        let (dir, processes) = (self.dir.display(), self.processes.join(", "));
+        let dir = self.dir.display();
+        let processes = self.processes.join(", ");
         if !self.is_new {
             return format!(
                 "replaced the keys and certificates of {processes} in {dir}\n\

@@ -13,7 +13,6 @@ use super::*;
 
 const CONFIG: &str = r#"
 [frontend]
-internal_advertised = "shop.example:8081"
 [[replica]]
 id = 1
 service = "10.0.0.1:1"
@@ -75,7 +74,8 @@ fn a_failed_renewal_changes_nothing_and_links_stay_links() {
     let dir = TempDir::new().unwrap();
     initialised(dir.path()).unwrap();
     let certs = dir.path().join("certs");
-    let (key, elsewhere) = (certs.join("frontend.key"), dir.path().join("elsewhere.key"));
+    let key = certs.join("frontend.key");
+    let elsewhere = dir.path().join("elsewhere.key");
     std::fs::rename(&key, &elsewhere).unwrap();
     std::os::unix::fs::symlink(&elsewhere, &key).unwrap();
     let renewed = || renew(&ClusterConfig::parse(CONFIG).unwrap(), &arguments(dir.path()));

@@ -48,11 +48,13 @@ impl OrderAudit {
         // The orders of a basket share one key. The replicas' audits verify that they are exactly its lines.
         let continues_basket = order.basket.is_some() && order.basket == self.last_basket;
         self.last_basket = order.basket;
-        if !continues_basket && !self.keys.insert(order.key.as_str()) {
+        let is_repeated = !continues_basket && !self.keys.insert(order.key.as_str());
+        if is_repeated {
             keep(&mut self.doubles, || format!("order {} has the key {} of an earlier order", order.number, order.key));
         }
         self.check_version(order);
-        if let Some(record) = self.records.remove(&order.number)
+        let record = self.records.remove(&order.number);
+        if let Some(record) = record
             && let Some(difference) = record.difference(order)
         {
             keep(&mut self.differences, || difference);
@@ -61,7 +63,9 @@ impl OrderAudit {
 
     fn check_version(&mut self, order: &OrderView) {
         // A trade gets its number and its version in the same step, so both grow together. The listing has version 1.
-        let (number, name, version) = (order.number, order.name, order.stock_version);
+        let number = order.number;
+        let name = order.name;
+        let version = order.stock_version;
         let highest = self.highest_versions.entry(name).or_insert(1);
         if version <= *highest {
             keep(&mut self.versions, || {
@@ -134,7 +138,7 @@ mod tests {
             price: Cents::new(100).unwrap(),
             stock_version,
             transaction_number: None,
-            time: None,
+            time: bazaar_domain::Timestamp::from_millis(0),
             reference: None,
             key: IdempotencyKey::new(&format!("k{number}")).unwrap(),
             account: None,

@@ -129,7 +129,8 @@ async fn check(
     }
     // The inventories are read before the orders, so that every order that they include is found.
     let inventories = read_inventories(&reachable).await;
-    let (mut audit, mut conservation) = (OrderAudit::new(records), Conservation::new(&inventories, most));
+    let mut audit = OrderAudit::new(records);
+    let mut conservation = Conservation::new(&inventories, most);
     if let Err(failure) = read_orders(frontend, &mut audit, &mut conservation).await {
         let details =
             format!("cannot read the orders after {} from {}: {failure}", audit.last_number(), frontend.url());
@@ -169,11 +170,7 @@ async fn read_orders(
     audit: &mut OrderAudit,
     conservation: &mut Conservation<'_>,
 ) -> Result<(), Failure> {
-    let newest = match retrying(PAGE_RETRY_BUDGET, || frontend.newest_order()).await.result {
-        // Frontends of earlier versions have no descending pages.
-        Err(failure) if failure.status() == Some(400) => u64::MAX,
-        newest => newest?,
-    };
+    let newest = retrying(PAGE_RETRY_BUDGET, || frontend.newest_order()).await.result?;
     let mut next = Some(0);
     while let Some(after) = next.filter(|after| *after < newest) {
         let page = retrying(PAGE_RETRY_BUDGET, || frontend.orders(after, PAGE_ORDERS_MAX)).await.result?;

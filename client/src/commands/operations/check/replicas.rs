@@ -100,8 +100,6 @@ pub async fn audit_rows(replicas: &[Replica]) -> Vec<Row> {
                     all.extend(problems.iter().map(|problem| format!("replica {id}: {problem}")));
                 }
             }
-            // The programs of earlier versions have neither this route nor anything that it verifies.
-            Err(failure) if failure.status() == Some(404) => {}
             Err(failure) => rows.push(Row::fail("replicas can be audited", format!("replica {id}: {failure}"))),
         }
     }

@@ -67,7 +67,8 @@ impl<'a> Conservation<'a> {
     }
 
     pub fn row(&self) -> Row {
-        let (mut problems, mut stocks) = (Vec::new(), 0);
+        let mut problems = Vec::new();
+        let mut stocks = 0;
         for ((id, inventory), sums) in self.inventories.iter().zip(&self.sums) {
             match inventory {
                 Ok(inventory) => {
@@ -128,26 +129,27 @@ fn newest(inventories: &Inventories) -> BTreeMap<StockName, (ReplicaId, &Invento
 /// Every copy of a stock must equal the newest one. Only if the stock has changed since the `earlier` inventories, a copy
 /// may also have a version in between, because the copies cannot be read at the same instant.
 pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
-    // Programs of cluster version 4 do not show the maximum, so it would differ during an upgrade.
-    let comparable = |stock| StockView { max_quantity: None, ..stock };
-    let shown = |stock: &InventoryStock| (!stock.removed).then(|| comparable(stock.view()));
+    let shown = |stock: &InventoryStock| (!stock.removed).then(|| stock.view());
     let replicas = copies.replicas.iter().map(|(id, inventory)| {
         let views = inventory.as_ref().map(|inventory| inventory.values().filter_map(shown).collect());
         (format!("replica {id}"), views.map_err(Clone::clone))
     });
     let others =
         [("the catalog".to_owned(), copies.catalog.clone()), ("the frontend".to_owned(), copies.frontend.clone())];
-    let (earlier, newest, mut problems) = (newest(earlier), newest(&copies.replicas), Vec::new());
+    let earlier = newest(earlier);
+    let newest = newest(&copies.replicas);
+    let mut problems = Vec::new();
     for (process, stocks) in replicas.chain(others) {
         let mut stocks: BTreeMap<StockName, StockView> = match stocks {
-            Ok(stocks) => stocks.into_iter().map(|stock| (stock.name, comparable(stock))).collect(),
+            Ok(stocks) => stocks.into_iter().map(|stock| (stock.name, stock)).collect(),
             Err(reason) => {
                 problems.push(format!("cannot read the stocks of {process}: {reason}"));
                 continue;
             }
         };
         let difference = newest.iter().find_map(|(name, (id, last))| {
-            let (copy, first) = (stocks.remove(name), earlier.get(name).map(|(_, stock)| *stock));
+            let copy = stocks.remove(name);
+            let first = earlier.get(name).map(|(_, stock)| *stock);
             let between = first.map_or(0, |stock| stock.version) + 1..last.version;
             let is_first = last.version >= between.start && copy == first.and_then(shown);
             if copy == shown(last) || is_first || copy.as_ref().is_some_and(|copy| between.contains(&copy.version)) {
@@ -264,7 +266,7 @@ mod tests {
             for (number, side, quantity, version) in [(1, "buy", 10, 2), (2, "sell", 4, 5), (3, "buy", 1, 6)] {
                 let order = serde_json::json!({
                     "number": number, "name": name(), "type": side, "quantity": quantity, "price": 1,
-                    "stock_version": version, "key": "k",
+                    "stock_version": version, "key": "k", "time": "2026-03-01T09:30:00.123Z",
                 });
                 conservation.take(&serde_json::from_value(order).unwrap());
             }
@@ -275,7 +277,8 @@ mod tests {
 
     #[test]
     fn a_copy_of_a_changing_stock_may_have_any_version_since_the_earlier_read() {
-        let (earlier, now) = (copies(&stock()), copies(&InventoryStock { version: 7, ..stock() }));
+        let earlier = copies(&stock());
+        let now = copies(&InventoryStock { version: 7, ..stock() });
         let agrees = |version, quantity| {
             let catalog = Ok(vec![StockView { version, quantity, ..stock().view() }]);
             agreement(&earlier.replicas, &StockCopies { catalog, ..now.clone() }).passed

@@ -56,7 +56,8 @@ async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfi
 }
 
 async fn wait_joining(cluster: &LocalCluster, id: ReplicaId, config: &ClusterConfig) -> Result<()> {
-    let (name, folder) = (Name::Replica(id), &cluster.folder);
+    let name = Name::Replica(id);
+    let folder = &cluster.folder;
     let deadline = Instant::now() + READY_TIMEOUT;
     while !is_joining(&cluster.context, config, id).await {
         ensure!(folder.running(name)?.is_some(), did_not_start(name, folder));

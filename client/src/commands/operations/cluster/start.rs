@@ -109,7 +109,8 @@ pub(super) async fn start(context: &Context, data: &Path, args: &StartArgs) -> R
 
 async fn report(cluster: &LocalCluster, frontends: u16) -> Result<StartReport> {
     let LocalCluster { context, folder, .. } = cluster;
-    let (config, caller) = (context.cluster()?, context.frontend.caller());
+    let config = context.cluster()?;
+    let caller = context.frontend.caller();
     let mut urls = Vec::new();
     for number in 1..=frontends {
         urls.push(cluster.url_of(Name::Frontend(number), "public", &config).await?);

@@ -59,9 +59,9 @@ pub(super) async fn run(context: &Context, args: &LogArgs) -> Result<()> {
         }
         (replica, health) = next_replica(&candidates, replica).await;
         // Indexes of another cluster belong to other entries.
-        if let Some(now) = health.cluster_id.as_ref().filter(|now| cluster.as_ref() != Some(*now))
-            && let Some(before) = cluster.replace(now.clone())
-        {
+        let Some(now) = &health.cluster_id else { continue };
+        let before = cluster.replace(now.clone());
+        if let Some(before) = before.filter(|before| before != now) {
             terminal::print_note(&format!("cluster {before} was replaced by cluster {now}; showing the new log"));
             after = newest(&health);
         }
@@ -112,7 +112,8 @@ async fn next_replica<'a>(candidates: &'a [Replica], current: &'a Replica) -> (&
 
 fn note_gap(replica: ReplicaId, after: u64, entries: &[EntryView]) {
     if let Some(first) = entries.first().filter(|first| first.index > after + 1) {
-        let (from, to) = (after + 1, first.index - 1);
+        let from = after + 1;
+        let to = first.index - 1;
         terminal::print_note(&format!("skipping entries {from} to {to}, which replica {replica} has purged"));
     }
 }

@@ -101,7 +101,8 @@ fn create(args: &SetupArgs) -> Result<()> {
     let mut seen = BTreeSet::new();
     for host in &args.hosts {
         for name in [&host.address].into_iter().chain(&host.public).collect::<BTreeSet<_>>() {
-            if !seen.insert(name) {
+            let is_new = seen.insert(name);
+            if !is_new {
                 bail!(CliError::new(Exit::Usage, format!("two hosts are called {name}; give each its own address")));
             }
         }

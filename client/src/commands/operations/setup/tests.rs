@@ -63,7 +63,8 @@ fn each_secret_is_private_and_in_one_bundle() {
 fn later_runs_apply_changes_and_keep_all_secrets() {
     let dir = TempDir::new().unwrap();
     run_in(&dir, "a b c").unwrap();
-    let (all, mut before) = (contents(dir.path()), secrets(&dir));
+    let all = contents(dir.path());
+    let mut before = secrets(&dir);
     assert!(run_in(&dir, "a b d").unwrap_err().to_string().contains("already exists"));
     assert_eq!(contents(dir.path()), all);
 

@@ -40,7 +40,8 @@ pub(super) fn rows(
     let is_asked = |report: &FrontendReport| asked.iter().any(|(url, _)| address_of(url) == report.address);
     let others_work = known.iter().any(|report| report.takes_trades && !is_asked(report));
     for (index, (url, response)) in asked.into_iter().enumerate() {
-        let (address, outage) = (address_of(url), response.as_ref().err().and_then(outage));
+        let address = address_of(url);
+        let outage = response.as_ref().err().and_then(outage);
         let mut report = match known.iter().position(|report| report.address == address) {
             Some(position) => known.remove(position),
             // The URL is a load balancer, or another name of a frontend that has its own row.

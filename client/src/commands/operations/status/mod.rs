@@ -298,7 +298,8 @@ pub(crate) async fn collect(
     let frontend_reports: Vec<_> = frontends.iter().map(|row| row.report.clone()).collect();
     let condition = assess(&reports, catalog.as_deref(), &frontend_reports);
     let leader = newest_leader(&reports);
-    let (leader, catalog_link) = (leader.map(|health| health.id), leader.and_then(|health| health.catalog.clone()));
+    let catalog_link = leader.and_then(|health| health.catalog.clone());
+    let leader = leader.map(|health| health.id);
     let ClusterHealth { state, sentence, blocker, leader_last } = condition;
     let replica_outages = reports.iter().zip(replica_outages).filter_map(|(report, outage)| {
         let is_relevant = outage? == Outage::Empty || voters.contains(&report.id);
@@ -414,6 +415,7 @@ mod tests {
         let text = serde_json::json!({
             "id": id, "role": "follower", "leader": 1, "term": 5, "ready": true, "quorum_ack_age_ms": null,
             "last_log_index": 9, "committed": 9, "applied": 9, "orders": orders,
+            "cluster_version": 1, "program_version": 1, "damaged_copies": 0, "uptime_ms": 9000,
         });
         ReplicaReport { id, health: Ok(serde_json::from_value(text).unwrap()), leads_for: None }
     }

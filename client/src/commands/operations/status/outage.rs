@@ -121,7 +121,9 @@ mod tests {
             let outages: Vec<_> = outages.iter().map(|(name, outage)| ((*name).to_owned(), *outage)).collect();
             next_steps(blocker, &outages).join("\n")
         };
-        let (stopped, silent, empty) = (Outage::Stopped, Outage::Silent, Outage::Empty);
+        let stopped = Outage::Stopped;
+        let silent = Outage::Silent;
+        let empty = Outage::Empty;
         assert_eq!(steps(None, &[]), "");
         assert_eq!(
             steps(None, &[("replica-1", stopped), ("replica-2", silent), ("replica-3", empty), ("catalog", stopped)]),

@@ -103,7 +103,8 @@ async fn one_stream(frontend: &Frontend, cursor: &mut Cursor<'_>, was_connected:
             }
         };
         for event in parser.take(&chunk).map_err(Problem::Stream)? {
-            if cursor.take(&event).map_err(Problem::Stream)? {
+            let is_new = cursor.take(&event).map_err(Problem::Stream)?;
+            if is_new {
                 return Ok(End::Done);
             }
         }
@@ -140,7 +141,6 @@ struct Cursor<'a> {
 impl Cursor<'_> {
     /// Prints the order of an event. Returns whether that was the last one to print.
     fn take(&mut self, event: &Event) -> Result<bool, String> {
-        // Frontends of earlier versions name the cluster only in some ids.
         if let Some(Ok(Position { cluster: Some(cluster), .. })) = event.id.as_deref().map(str::parse) {
             self.position.cluster = Some(cluster);
         }

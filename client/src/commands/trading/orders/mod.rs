@@ -102,7 +102,7 @@ fn orders_table(orders: &[OrderView], colour: bool) -> String {
         let OrderView { number, time, name, side, quantity, price, stock_version, key, reference, .. } = order;
         let mut row = vec![
             number.to_string(),
-            time.map_or_else(String::new, |time| time.to_string()),
+            time.to_string(),
             name.to_string(),
             side.to_string(),
             quantity.to_string(),
@@ -171,7 +171,8 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
         None => context.frontend.cluster_id().await,
     };
     let frontend = context.frontend.of_cluster(cluster_id.as_deref().map(Into::into));
-    let (after, limit) = (args.after.as_ref().map(|after| after.number), args.limit.unwrap_or(LIMIT_DEFAULT) as usize);
+    let after = args.after.as_ref().map(|after| after.number);
+    let limit = args.limit.unwrap_or(LIMIT_DEFAULT) as usize;
     let orders = frontend.find_orders(args.stock, args.account.as_ref(), after, limit).await;
     let orders = orders.map_err(|failure| explained(&context.frontend, &failure))?;
     context.printer.print(&OrdersReport { orders, cluster_id, args });

@@ -150,7 +150,8 @@ fn parse_column(text: &str) -> Result<(String, String), String> {
 }
 
 pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
-    let (file, shown) = (&args.file, args.file.display());
+    let file = &args.file;
+    let shown = args.file.display();
     let bytes = if file == Path::new("-") { io::stdin().lock().bytes().collect() } else { fs::read(file) };
     let bytes = bytes.with_context(|| format!("cannot read {shown}"))?;
     let purpose = if args.update { Purpose::Update } else { Purpose::Add };
@@ -162,7 +163,8 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
     notes.iter().for_each(|note| print_note(note));
     stocks.sort_unstable_by_key(|row| row.name);
 
-    let (caller, catalog) = (context.frontend.caller(), context.cluster()?.catalog.service);
+    let caller = context.frontend.caller();
+    let catalog = context.cluster()?.catalog.service;
     let existing =
         context.printer.wait_for("the stocks", catalog_stocks(caller, &catalog, ReadConsistency::Strong)).await;
     let (existing, cluster) = existing.map_err(|failure| catalog_error(&caller.url(&catalog, ""), &failure))?;
@@ -197,7 +199,8 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
 impl ImportReport {
     /// Returns the change that a row needs, if any, and records it. Fails if the change would be rejected.
     fn plan(&mut self, row: &Row, existing: Option<&StockView>, purpose: Purpose) -> Result<Option<Listing>> {
-        let (key, name) = (fresh_key(), row.name);
+        let key = fresh_key();
+        let name = row.name;
         let Some(stock) = existing else {
             name.check_listable()?;
             let change = row.to_list().context("a new stock needs a price and a quantity")?;

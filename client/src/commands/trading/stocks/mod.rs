@@ -227,8 +227,10 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
         Some(StocksCommand::List { prefix }) => return list(context, prefix).await,
         Some(StocksCommand::Import(args)) => return import::run(context, &args).await,
         Some(StocksCommand::Add { name, price, quantity, rules, key }) => {
-            let (max, max_each) = (rules.max_quantity.flatten(), rules.max_per_account.flatten());
-            (name, ListingChange::list(price, quantity, max, rules.sellers.unwrap_or_default(), max_each), key)
+            let max_quantity = rules.max_quantity.flatten();
+            let sellers = rules.sellers.unwrap_or_default();
+            let max_per_account = rules.max_per_account.flatten();
+            (name, ListingChange::List { price, quantity, max_quantity, sellers, max_per_account }, key)
         }
         Some(StocksCommand::Lower { name, quantity, update }) => {
             conditional(name, Update { quantity: Some(QuantityChange::Lower(quantity)), ..Update::default() }, update)
@@ -244,13 +246,14 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
     };
     let keyed = Change::new(key);
     let listing = Listing { key: keyed.key.clone(), name, change };
-    let (caller, catalog) = (context.frontend.caller(), context.cluster()?.catalog.service);
+    let caller = context.frontend.caller();
+    let catalog = context.cluster()?.catalog.service;
     let url = caller.url(&catalog, "");
     let request = change_stock(caller, &catalog, &listing, cluster.as_deref());
     let explain = |url: &str, failure: &Failure| catalog_error(url, failure).to_string();
     let changed = keyed.send(context.printer, &mut Signals::handle()?, &url, request, explain).await?;
     let done = match listing.change {
-        ListingChange::List { price, quantity, .. } | ListingChange::ListWithRules { price, quantity, .. } => {
+        ListingChange::List { price, quantity, .. } => {
             format!("added {name}: {quantity} at {price}")
         }
         ListingChange::Reprice { price } => format!("repriced {name} to {price}"),
@@ -261,7 +264,8 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
         }
         ListingChange::Update(_) => format!("updated {name} to version {}", changed.stock_version),
     };
-    let (stock_version, replayed) = (changed.stock_version, changed.replayed);
+    let stock_version = changed.stock_version;
+    let replayed = changed.replayed;
     context.printer.print(&ChangeReport { done, name, stock_version, key: listing.key, replayed });
     keyed.check_printed()
 }

@@ -21,7 +21,8 @@ pub(super) fn entries(
     }
     let names = FIELDS.map(|field| renamed.iter().find(|(of, _)| of == field).map_or(field, |(_, name)| name));
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let (mut rest, mut line) = (text.as_str(), 1);
+    let mut rest = text.as_str();
+    let mut line = 1;
     // Excel's `sep=;` can be skipped, because the header shows the delimiter. A header can also begin with '#', as the
     // name of a column with row numbers.
     while let Some((first, others)) = rest.split_once('\n') {
@@ -32,7 +33,8 @@ pub(super) fn entries(
         if is_header || !(is_blank || is_comment(first) || first.trim_start_matches('"').starts_with("sep=")) {
             break;
         }
-        (rest, line) = (others, line + 1);
+        rest = others;
+        line += 1;
     }
     let reader = |delimiter| {
         ReaderBuilder::new().delimiter(delimiter).has_headers(false).flexible(true).from_reader(rest.as_bytes())
@@ -44,13 +46,17 @@ pub(super) fn entries(
     });
     let mut reader = reader(delimiter.expect("there are delimiters"));
 
-    let (mut entries, mut header, mut row, mut start) = (Vec::new(), None, StringRecord::new(), 0);
+    let mut entries = Vec::new();
+    let mut header = None;
+    let mut row = StringRecord::new();
+    let mut start = 0;
     while reader.read_record(&mut row).map_err(|error| ConfigError(error.to_string()))? {
         // The reader skips empty lines, so they are counted here.
         let consumed = &rest[start..reader.position().byte() as usize];
         let source = consumed.trim_start_matches('\n');
         let at = line + consumed.len() - source.len();
-        (start, line) = (start + consumed.len(), line + consumed.matches('\n').count());
+        start += consumed.len();
+        line += consumed.matches('\n').count();
         if !is_quoted_correctly(source, &row) {
             let reason = "a value begins with a quote, but does not end with one; write a quote in a value as \"\"";
             return Err(ConfigError(format!("line {at}: {reason}")));
@@ -120,7 +126,8 @@ impl Header {
             |cell: &String| matches!(cell.as_str(), "max" | "maximum") || (cell.contains("max") && cell.contains('q'));
         let has_stray_maximum =
             cells.iter().any(|cell| resembles_maximum(cell) && !names.map(simplified).contains(cell));
-        let (mut fields, mut missing) = (Vec::new(), Vec::new());
+        let mut fields = Vec::new();
+        let mut missing = Vec::new();
         for (field, name) in FIELDS.into_iter().zip(names) {
             let columns: Vec<usize> = (0..cells.len()).filter(|column| cells[*column] == simplified(name)).collect();
             let is_optional = !purpose.required_fields().contains(&field);

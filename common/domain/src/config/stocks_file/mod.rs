@@ -32,7 +32,8 @@ const QUOTED_CHARS_MAX: usize = 40;
 pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
     let import = import_stocks(text.as_bytes(), &[], Purpose::Add)?;
     if !import.notes.is_empty() {
-        let (fields, notes) = (FIELDS.join(", "), import.notes.join("; "));
+        let fields = FIELDS.join(", ");
+        let notes = import.notes.join("; ");
         return Err(ConfigError(format!("expected only plain numbers and the columns {fields} ({notes})")));
     }
     let listing = |row: &Row| Listing {
@@ -73,7 +74,9 @@ impl Row {
         let Update { price, quantity, max_quantity, sellers, max_per_account, .. } = self.values;
         let QuantityChange::Set(quantity) = quantity? else { return None };
         let sellers = sellers.unwrap_or_default();
-        Some(ListingChange::list(price?, quantity, max_quantity.flatten(), sellers, max_per_account.flatten()))
+        let max_quantity = max_quantity.flatten();
+        let max_per_account = max_per_account.flatten();
+        Some(ListingChange::List { price: price?, quantity, max_quantity, sellers, max_per_account })
     }
 }
 
@@ -116,7 +119,8 @@ pub fn import_stocks(file: &[u8], renamed: &[(String, String)], purpose: Purpose
         }
         (notes, entries)
     };
-    let (mut stocks, mut lines) = (Vec::with_capacity(entries.len()), HashMap::new());
+    let mut stocks = Vec::with_capacity(entries.len());
+    let mut lines = HashMap::new();
     for entry in &entries {
         let Some(row) = entry.row(purpose, &mut faults) else { continue };
         if let Some(earlier) = lines.insert(row.name, entry.line) {
@@ -263,7 +267,7 @@ fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<Entry>, ConfigErr
     let line = |position: usize| ends.partition_point(|end| *end < position) + 1;
     let mut entries = Vec::new();
     for (key, value) in document.get_ref() {
-        let ("stock", Some(stocks)) = (&**key.get_ref(), value.get_ref().as_array()) else {
+        let Some(stocks) = value.get_ref().as_array().filter(|_| key.get_ref() == "stock") else {
             faults.add(line(key.span().start), format!("expected [[stock]], got {:?}", key.get_ref()));
             continue;
         };

@@ -11,7 +11,9 @@ const SEPARATORS: [char; 7] = [',', '.', '\'', '’', ' ', '\u{a0}', '\u{202f}']
 /// Rewrites prices and quantities as plain numbers, and returns notes for the user. Anything that is not a number stays
 /// as it is, and fails the validation later.
 pub(super) fn normalize(entries: &mut [Entry], faults: &mut Faults) -> Vec<String> {
-    let (mut marks, mut currencies, mut ambiguous) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+    let mut marks = BTreeSet::new();
+    let mut currencies = BTreeSet::new();
+    let mut ambiguous = Vec::new();
     for field in entries.iter_mut().flat_map(|entry| &mut entry.fields) {
         let mut text = field.value.as_str();
         if field.name == "name" {
@@ -23,7 +25,8 @@ pub(super) fn normalize(entries: &mut [Entry], faults: &mut Faults) -> Vec<Strin
         }
         if field.name == "price" {
             for sign in text.matches(CURRENCY_SIGNS) {
-                if currencies.insert(sign.to_owned()) && currencies.len() > 1 {
+                let is_new = currencies.insert(sign.to_owned());
+                if is_new && currencies.len() > 1 {
                     faults.add(field.line, format!("all prices must have the same currency, got {}", quoted(text)));
                 }
             }

@@ -4,12 +4,13 @@ use std::{fmt, str::FromStr};
 
 use bazaar_domain::ReplicaId;
 use rustls::pki_types::CertificateDer;
+use serde::{Deserialize, Serialize};
 use webpki::EndEntityCert;
 
 /// Certificates name processes in this domain. The names need no DNS entries.
 const DOMAIN: &str = ".bazaar.internal";
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Identity {
     /// All frontends have the same identity.
     Frontend,

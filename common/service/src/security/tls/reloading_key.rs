@@ -60,7 +60,8 @@ impl Files {
 
     fn parse(&self, [chain, key]: &[Vec<u8>; 2]) -> Result<Arc<CertifiedKey>> {
         let Self { certificate, key: key_file, .. } = self;
-        let (chain, private) = (pem::certificates(certificate, chain)?, pem::key(key_file, key)?);
+        let chain = pem::certificates(certificate, chain)?;
+        let private = pem::key(key_file, key)?;
         let not_after =
             expiry::not_after(&chain[0]).with_context(|| format!("invalid certificate in {certificate}"))?;
         self.require_identity(&chain[0])?;

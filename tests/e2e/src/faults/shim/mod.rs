@@ -39,7 +39,8 @@ impl Shim {
     pub fn compile(folder: &Path) -> Result<Option<Self>> {
         let folder = folder.join("shim");
         fs::create_dir_all(&folder)?;
-        let (source, library) = (folder.join("shim.c"), folder.join("shim.so"));
+        let source = folder.join("shim.c");
+        let library = folder.join("shim.so");
         fs::write(&source, SOURCE)?;
         let flags = ["-Wall", "-Werror", "-O1", "-shared", "-fPIC", "-o"];
         match Command::new("cc").args(flags).args([&library, &source]).arg("-ldl").output() {

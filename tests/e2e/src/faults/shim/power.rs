@@ -73,7 +73,8 @@ pub(super) fn cut(records: &str, data: &Path, with_names: bool, rng: &mut StdRng
     let mut seen = HashSet::new();
     for path in files(data)? {
         let metadata = path.metadata()?;
-        let (file, written) = (identity(&metadata), metadata.len());
+        let file = identity(&metadata);
+        let written = metadata.len();
         let synced = synced.sizes.get(&file).copied().unwrap_or(0).min(written);
         // Files of a checkpoint are hard links and appear twice.
         if !seen.insert(file) {
@@ -101,7 +102,8 @@ pub(super) fn records_of(data: &Path) -> Result<String> {
     if !metadata.is_dir() {
         return Ok(format!("{} {}\n", identity(&metadata), metadata.len()));
     }
-    let (mut names, mut below) = (String::new(), String::new());
+    let mut names = String::new();
+    let mut below = String::new();
     for entry in fs::read_dir(data)? {
         let entry = entry?;
         write!(names, "{}/{}/", identity(&entry.metadata()?), entry.file_name().to_string_lossy())?;
@@ -114,7 +116,8 @@ impl Synced {
     /// Parses the records. Later ones replace earlier ones. After a failed sync nothing more of that file counts, since it
     /// would have a gap.
     fn parse(records: &str) -> Result<Self> {
-        let (mut synced, mut failed) = (Self::default(), HashSet::new());
+        let mut synced = Self::default();
+        let mut failed = HashSet::new();
         for line in records.lines() {
             let invalid = || format!("invalid sync record: {line}");
             let (file, what) = line.split_once(' ').with_context(invalid)?;
@@ -133,7 +136,8 @@ impl Synced {
         let nothing = BTreeMap::new();
         let synced = self.folders.get(&identity(&folder.metadata()?)).unwrap_or(&nothing);
         for entry in fs::read_dir(folder)?.collect::<Result<Vec<_>, _>>()? {
-            let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+            let path = entry.path();
+            let name = entry.file_name().to_string_lossy().into_owned();
             let file = identity(&entry.metadata()?);
             let is_folder = entry.file_type()?.is_dir();
             // The name may have belonged to another file before. That one does not come back.

@@ -140,7 +140,8 @@ async fn answers(address: &str, bytes: &[u8]) -> Result<String> {
     // The service may close the connection before it has read everything.
     let _ = stream.write_all(bytes).await;
     let _ = stream.shutdown().await;
-    let (mut all, mut part) = (Vec::new(), [0; 4_096]);
+    let mut all = Vec::new();
+    let mut part = [0; 4_096];
     while let Ok(count @ 1..) =
         timeout(ANSWER_TIMEOUT, stream.read(&mut part)).await.context("the connection was not closed")?
     {
@@ -153,7 +154,8 @@ async fn answers(address: &str, bytes: &[u8]) -> Result<String> {
 async fn randomly_mutated_requests_trade_only_what_was_acknowledged() -> Result<()> {
     let cluster = Cluster::start().await?;
     let leader = cluster.leader().await?;
-    let (mut rng, mut acknowledged) = (StdRng::seed_from_u64(11), BTreeSet::new());
+    let mut rng = StdRng::seed_from_u64(11);
+    let mut acknowledged = BTreeSet::new();
     for (turn, name) in (0..).zip([Name::Frontend(1), Name::Replica(leader)]) {
         for number in turn * MUTATED_REQUESTS..(turn + 1) * MUTATED_REQUESTS {
             let bytes = mutated(&mut rng, number);
@@ -188,7 +190,8 @@ async fn unknown_query_parameters_are_rejected_by_all_routes() -> Result<()> {
         for (method, path, _) in document.operations() {
             let url = format!("{listener}{path}?colour=red");
             let answer = cluster.client().request(method.to_uppercase().parse()?, &url).send().await?;
-            let (status, body) = (answer.status(), answer.text().await?);
+            let status = answer.status();
+            let body = answer.text().await?;
             ensure!(
                 status == 400 && body.contains("unknown query parameter 'colour'"),
                 "{method} {url}: {status} {body}"
@@ -257,7 +260,8 @@ async fn errors_of_a_batch_name_the_wrong_value() -> Result<()> {
     let url = format!("{}/orders", cluster.url_of(Name::Replica(cluster.leader().await?)));
     let order = json!({"key": "k", "name": "S1", "type": "buy", "quantity": 1.5});
     let answer = cluster.client().post(&url).json(&json!({ "orders": [order] })).send().await?;
-    let (status, body) = (answer.status(), answer.text().await?);
+    let status = answer.status();
+    let body = answer.text().await?;
     ensure!(status == 400 && body.contains("1.5"), "{status} {body}");
     let order = json!({"key": "k", "name": "S1", "type": "buy", "quantity": 1});
     for (header, value) in [("idempotency-key", ""), ("if-match", "\"1\"")] {

@@ -134,7 +134,8 @@ async fn the_documented_client_survives_the_death_of_any_process() -> Result<()>
     let progress = |word: &str| numbers(&trader.output(), word).len();
     for name in cluster.names() {
         cluster.kill(name);
-        let (traded, followed) = (progress("traded"), progress("followed"));
+        let traded = progress("traded");
+        let followed = progress("followed");
         wait_until(format!("the client trades and follows without {name}"), || async {
             (progress("traded") >= traded + TRADES && progress("followed") >= followed + TRADES).then_some(())
         })
@@ -145,7 +146,8 @@ async fn the_documented_client_survives_the_death_of_any_process() -> Result<()>
     fs::write(cluster.folder().join("stop"), "")?;
     let orders = wait_until("the client has stopped and followed everything", || async {
         let orders = all_orders(&cluster).await.ok()?;
-        let (traded, followed) = (progress("traded"), progress("followed"));
+        let traded = progress("traded");
+        let followed = progress("followed");
         (traded + 1 == orders.len() && followed == orders.len()).then_some(orders)
     })
     .await
@@ -162,7 +164,8 @@ async fn a_generated_client_is_small_and_trades() -> Result<()> {
     let Some(python) = python() else { return Ok(()) };
     let cluster = Cluster::start().await?;
     let path = |name: &str| cluster.folder().join(name);
-    let (environment, generated) = (path("python"), path("generated"));
+    let environment = path("python");
+    let generated = path("generated");
     let environment_text = environment.to_str().context("the path is not UTF-8")?;
     let python_in = environment.join("bin/python");
     // On Debian, this needs the package python3-venv.

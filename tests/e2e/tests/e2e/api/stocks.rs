@@ -20,12 +20,13 @@ async fn cluster_with(names: impl Iterator<Item = String>) -> Result<Cluster> {
 async fn every_kind_of_name_works_in_every_route() -> Result<()> {
     let longest = "^".repeat(63) + "Z";
     let names = ["$A&b=c+d:e@f", "-x", "/ES", "A//B/", "A/B/..", "BANK CHARGES", "BRK/A", &longest];
-    // An existing file can have a name that is no longer listed.
-    let mut cluster = cluster_with(names.into_iter().chain([".."]).map(Into::into)).await?;
-    let (public, catalog) = (cluster.url(), cluster.url_of(Name::Catalog));
+    let mut cluster = cluster_with(names.into_iter().map(Into::into)).await?;
+    let public = cluster.url();
+    let catalog = cluster.url_of(Name::Catalog);
     let internal = &cluster.http_urls(Name::Frontend(1))[1];
     for name in names {
-        let (client, encoded) = (cluster.client(), url_encoded(name));
+        let client = cluster.client();
+        let encoded = url_encoded(name);
         let form = client.post(format!("{public}/order")).header("content-type", "application/x-www-form-urlencoded");
         for request in [
             form.body(format!("name={encoded}&quantity=1&order_type=buy")),

@@ -14,7 +14,9 @@ async fn trade(cluster: &Cluster, part: &str) -> Result<()> {
     let url = format!("{}/orders", cluster.url());
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
-        let (http, url, part) = (cluster.client().clone(), url.clone(), part.to_owned());
+        let http = cluster.client().clone();
+        let url = url.clone();
+        let part = part.to_owned();
         clients.spawn(async move {
             for number in 0..TRADES {
                 let body = serde_json::json!({"name": format!("S{client}"), "type": "sell", "quantity": 1});
@@ -63,7 +65,8 @@ impl Followed {
 
 /// Reads a number of orders from a stream.
 async fn follow(mut response: reqwest::Response, orders: u64) -> Result<Vec<Value>> {
-    let (mut text, mut seen) = (String::new(), Vec::new());
+    let mut text = String::new();
+    let mut seen = Vec::new();
     while (seen.len() as u64) < orders {
         let piece = timeout(WAIT_MAX, response.chunk()).await.context("the stream sent nothing")??;
         text += std::str::from_utf8(&piece.context("the stream ended")?)?;

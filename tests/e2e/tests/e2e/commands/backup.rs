@@ -7,7 +7,9 @@ use bazaar_tests::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS, wait_success},
     process::binary,
-    project, wait_until,
+    project,
+    wait::WAIT_MAX,
+    wait_until,
 };
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -76,7 +78,7 @@ async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<
     let before = old.trade(OLD_KEY, "S1", "buy", 3).await?;
     ensure!(before.0 == 200, "{before:?}");
     let mut load =
-        old.start_bazaar("load", &["workload", "--requests", "8000", "--clients", "8", "--prob", "1", "--seed", "1"])?;
+        old.start_bazaar("load", &["workload", "--requests", "10000000", "--clients", "8", "--prob", "1"])?;
     wait_until("replica 1 has more than 300 orders", || async {
         let (_, health) = old.get(&format!("{}/health", old.url_of(Name::Replica(1)))).await.ok()?;
         (health["data"]["orders"].as_u64()? > 300).then_some(())
@@ -98,7 +100,9 @@ async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<
             "replica {id} did not remove the checkpoint of the backup"
         );
     }
-    wait_success(load).await?;
+    load.signal("INT")?;
+    load.wait(WAIT_MAX).await?;
+    ensure!(load.output().contains("all orders so far are correct"), "{}", load.output());
     old.check(None).await?;
     let orders = taken["orders"].as_u64().context("no orders")?;
     ensure!(orders > 300, "{taken}");
@@ -114,7 +118,8 @@ async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<
     }
     for number in [1, orders] {
         let path = format!("/orders/{number}");
-        let (was, is) = (old.get(&(old.url() + &path)).await?, new.get(&(new.url() + &path)).await?);
+        let was = old.get(&(old.url() + &path)).await?;
+        let is = new.get(&(new.url() + &path)).await?;
         ensure!(was == is && is.0 == 200, "{was:?} became {is:?}");
     }
     ensure!(new.trade(OLD_KEY, "S1", "buy", 3).await? == before, "a key from before the backup got another answer");
@@ -174,14 +179,11 @@ async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
     cluster.wait_all_ready().await?;
     trade(&cluster, "sell", &["new-1", "new-2", "new-3"]).await?;
 
-    let keys = open.until("new-3").await?;
-    ensure!(keys == ["reset", "kept-1", "kept-2", "new-1", "new-2", "new-3"], "{keys:?}");
+    ensure!(open.until("new-3").await.is_err(), "a stream of the old cluster has continued");
     // The new cluster has an order with this number too.
     let again = client.get(format!("{orders}/stream")).header("Last-Event-ID", "5@test-cluster");
-    ensure!(
-        Followed::of(again).await?.until("new-3").await? == keys,
-        "a stream resumed with an event id of the old cluster differs"
-    );
+    let keys = Followed::of(again).await?.until("new-3").await?;
+    ensure!(keys == ["reset", "kept-1", "kept-2", "new-1", "new-2", "new-3"], "{keys:?}");
     wait_until("all orders are shown", || async { shown.output().contains("new-3").then_some(()) }).await?;
     shown.signal("INT")?;
     wait_success(shown).await?;
@@ -304,7 +306,8 @@ async fn a_deposed_leader_and_replicas_without_a_quorum_give_no_backup() -> Resu
     let taken = report(&cluster, "backup", &["backup", text(&cluster.folder().join("orders.backup"))?]).await?;
     ensure!(taken["orders"] == 1, "{taken}");
 
-    let (killed, alone) = (deposed % 3 + 1, (deposed + 1) % 3 + 1);
+    let killed = deposed % 3 + 1;
+    let alone = (deposed + 1) % 3 + 1;
     cluster.kill(Name::Replica(killed));
     refuses_backup(&cluster, alone).await
 }
@@ -388,7 +391,8 @@ async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_answer
 
     let mut new = Cluster::start_with_tls(1, &tokens).await?;
     new.kill_all()?;
-    let ([one, two, _], data) = (REPLICAS.map(|id| old.data(Name::Replica(id))), new.folder().join("restored"));
+    let [one, two, _] = REPLICAS.map(|id| old.data(Name::Replica(id)));
+    let data = new.folder().join("restored");
     let said = new.run_bazaar("recover", &["recover", text(&one)?, text(&two)?, "--data", text(&data)?]).await?;
     ensure!(said.contains("recovered 2 orders") && said.contains("nothing is missing"), "{said}");
     for name in REPLICAS.map(Name::Replica) {

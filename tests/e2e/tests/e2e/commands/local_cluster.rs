@@ -199,7 +199,8 @@ fn simultaneous_starts_or_restarts_leave_one_process_of_each_kind() -> Result<()
 #[test]
 fn commands_that_cannot_succeed_stop_no_process() -> Result<()> {
     let cluster = Local::start()?;
-    let (pids, config) = (cluster.pids()?, cluster.prepared.config());
+    let pids = cluster.pids()?;
+    let config = cluster.prepared.config();
     let mut variable = cluster.command(&["restart", "frontend"]);
     variable.env("BAZAAR_FRONTEND_CACHE_SIZE", "many");
     let error = fails(variable)?;
@@ -256,9 +257,8 @@ fn clusters_are_found_through_symlinks_and_old_pid_files_but_not_by_other_users(
     let running = processes.iter().filter(|process| process["state"] == "running").count();
     ensure!(running == PROCESSES, "{shown}");
 
-    // Older versions wrote only the process id.
-    let (record, pid) = (cluster.data().join("run/replica-1.process"), cluster.pid("replica-1")?);
-    fs::remove_file(&record)?;
+    let record = cluster.data().join("run/replica-1.process");
+    let pid = cluster.pid("replica-1")?;
     let killed = cluster.succeeds(&["kill", "1"])?;
     ensure!(killed.trim() == format!("killed replica-1 (pid {pid})"), "{killed}");
     // Now the record names the process of this test.
@@ -297,7 +297,7 @@ fn a_failed_start_names_the_reason_and_leaves_no_process() -> Result<()> {
     // A valid format marker, but no database: only the catalog itself can notice that.
     let catalog = cluster.data().join("catalog");
     fs::create_dir_all(&catalog)?;
-    fs::write(catalog.join("BAZAAR"), "catalog format 1\n")?;
+    fs::write(catalog.join("BAZAAR"), "catalog format 3\n")?;
     fs::write(catalog.join("copy"), "")?;
     let error = cluster.fails(&["start"])?;
     ensure!(error.contains("catalog did not start: ") && error.contains("copy"), "{error}");

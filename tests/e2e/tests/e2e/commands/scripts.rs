@@ -57,7 +57,8 @@ fn the_cluster_script_uses_the_checkouts_folders_and_keeps_the_working_directory
         echo "$root""#;
     let folder = target.path().canonicalize()?;
     let output = bash(lines, &[&folder.to_string_lossy()], &[])?;
-    let (folder, root) = (folder.display(), output.lines().last().unwrap_or_default());
+    let folder = folder.display();
+    let root = output.lines().last().unwrap_or_default();
     let started = format!("{folder} {root}/config/cluster.toml {root}/data cluster start --config own.toml");
     let killed = format!("{folder} other.toml {root}/data cluster kill leader");
     ensure!(output.lines().eq([started.as_str(), &killed, root]), "{output}");

@@ -71,7 +71,8 @@ async fn in_another_kind_of_cluster_the_user_kills_and_starts_the_replicas() -> 
     let skipped = cluster.run_bazaar("skipped", &["tour", "--yes"]).await?;
     ensure!(skipped.contains("== 3 to 5 of 6: skipped") && !skipped.contains("FAIL"), "{skipped}");
 
-    let (program, config) = (binary("bazaar"), cluster.config());
+    let program = binary("bazaar");
+    let config = cluster.config();
     let line = format!("'{}' tour --url {} --config '{}'", program.display(), cluster.url(), config.display());
     let mut script = Command::new("script");
     script.args(["--quiet", "--return", "--flush", "--command", &line, "/dev/null"]).current_dir(cluster.folder());

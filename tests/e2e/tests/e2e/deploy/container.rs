@@ -162,8 +162,8 @@ impl Drop for Container {
 /// Converts a volume to `SOURCE=TARGET`. Creates missing folders, like a container engine.
 fn bind_mount(volume: &str) -> Result<String> {
     let mut parts = volume.split(':');
-    let (source, target) =
-        (parts.next().context("the volume has no source")?, parts.next().context("the volume has no target")?);
+    let source = parts.next().context("the volume has no source")?;
+    let target = parts.next().context("the volume has no target")?;
     let source = project().join(source);
     if !source.exists() {
         fs::create_dir_all(&source)?;

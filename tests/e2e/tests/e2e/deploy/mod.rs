@@ -178,8 +178,8 @@ async fn a_replica_without_its_volume_starts_and_does_not_vote() -> Result<()> {
     // A follower loses its volume. The others continue.
     let leader = project.leader().await?;
     let mut others = ["order-1", "order-2", "order-3"].into_iter().filter(|name| *name != leader);
-    let (wiped, other) =
-        (others.next().context("there is no follower")?, others.next().context("there is only one follower")?);
+    let wiped = others.next().context("there is no follower")?;
+    let other = others.next().context("there is only one follower")?;
     project.kill(wiped).await?;
     fs::remove_dir_all(project.folder.path().join("data").join(wiped))?;
     let second = project.bought("second").await?;

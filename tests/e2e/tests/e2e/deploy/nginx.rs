@@ -41,7 +41,8 @@ async fn behind_nginx_no_answer_is_stale_and_events_arrive_at_once() -> Result<(
         println!("skipped: {NGINX} not found");
         return Ok(());
     }
-    let (cluster, ports) = (Cluster::start().await?, Ports::take()?);
+    let cluster = Cluster::start().await?;
+    let ports = Ports::take()?;
     let address = format!("127.0.0.1:{}", ports.get(0));
     let guide =
         replace(&guide()?, "server 127.0.0.1:8080;", &format!("server {};", cluster.url().replace("http://", "")))?;

@@ -81,12 +81,15 @@ async fn the_directory_of_another_cluster_is_refused() -> Result<()> {
         other.launch_wrapped(named, name, false)?;
     }
     other.wait_all_ready().await?;
-    let (ours, theirs) = (trade(&one, "50").await?, trade(&other, "50").await?);
+    let ours = trade(&one, "50").await?;
+    let theirs = trade(&other, "50").await?;
     let id = one.follower().await?;
     let name = Name::Replica(id);
     one.kill(name);
     other.kill(name);
-    let (here, there, aside) = (one.data(name), other.data(name), one.folder().join("aside"));
+    let here = one.data(name);
+    let there = other.data(name);
+    let aside = one.folder().join("aside");
     for (from, to) in [(&here, &aside), (&there, &here), (&aside, &there)] {
         copy_folder(from, to)?;
         fs::remove_dir_all(from)?;
@@ -139,7 +142,7 @@ async fn a_replica_with_data_of_an_earlier_cluster_is_rejected() -> Result<()> {
     ensure!(found["data"]["role"] != "leader" && found["data"]["cluster_id"] == "test-cluster", "{found}");
     wait_until("the other replicas reject it", || async {
         let log = cluster.process(name).ok()?.output();
-        log.contains("wrong cluster: this is 'test-cluster', not 'begun-anew'").then_some(())
+        log.contains("belongs to cluster begun-anew, not to test-cluster").then_some(())
     })
     .await?;
     cluster.kill(name);
@@ -181,8 +184,8 @@ async fn a_wiped_voter_cannot_lose_an_acknowledged_order() -> Result<()> {
     cluster.wait_all_ready().await?;
     let leader = cluster.leader().await?;
     let mut followers = REPLICAS.into_iter().filter(|id| *id != leader);
-    let (wiped, without) =
-        (followers.next().context("there is no follower")?, followers.next().context("there is only one follower")?);
+    let wiped = followers.next().context("there is no follower")?;
+    let without = followers.next().context("there is only one follower")?;
     cluster.kill(Name::Replica(without));
     let (status, order) = cluster.trade("acknowledged", "S1", "buy", 7).await?;
     ensure!(status == 200, "two replicas are a quorum, but rejected a trade: {order}");

@@ -66,7 +66,8 @@ struct Table {
 impl Table {
     async fn prepare() -> Result<Self> {
         let mut cluster = Cluster::start_with_tls(1, "").await?;
-        let (victim, data) = (Name::Replica(VICTIM), cluster.data(Name::Replica(VICTIM)));
+        let victim = Name::Replica(VICTIM);
+        let data = cluster.data(Name::Replica(VICTIM));
         let older = ["same-run", "earlier-run"].map(|name| data.with_extension(name));
         cluster.transfer(LEADER).await?;
         trade(&cluster, "100").await?;
@@ -95,7 +96,8 @@ impl Table {
     /// Leaves out damage that would change nothing, such as an older copy of a file that is never modified.
     fn cells(&self) -> Result<Vec<Cell>> {
         use Damage::*;
-        let (intact, numbers) = (self.intact(), Regex::new("[0-9]+")?);
+        let intact = self.intact();
+        let numbers = Regex::new("[0-9]+")?;
         let mut all = files(&intact)?;
         // The largest file of each kind is inserted last.
         all.sort_by_key(|file| file.metadata().map_or(0, |file| file.len()));
@@ -135,7 +137,8 @@ impl Table {
         let target = self.cluster.data(Name::Replica(VICTIM)).join(path);
         let remove = || if target.is_dir() { fs::remove_dir_all(&target) } else { fs::remove_file(&target) };
         let mut bytes = fs::read(&target).unwrap_or_default();
-        let (record, length) = (middle_record(path, &bytes), bytes.len());
+        let record = middle_record(path, &bytes);
+        let length = bytes.len();
         match damage {
             Damage::HeaderBit => bytes[record] ^= 1,
             // The record then seems to extend beyond the end of the file, like a torn write.
@@ -202,7 +205,8 @@ fn directories(cluster: &Cluster) -> Vec<PathBuf> {
 /// of four bytes, a length of two, a type of one, and its data.
 fn middle_record(path: &Path, bytes: &[u8]) -> usize {
     let name = path.to_string_lossy();
-    let (mut record, mut next) = (0, 0);
+    let mut record = 0;
+    let mut next = 0;
     while (name.ends_with(".log") || name.contains("MANIFEST")) && next < bytes.len() / 2 {
         record = next;
         next += 7 + usize::from(u16::from_le_bytes([bytes[record + 4], bytes[record + 5]]));
@@ -212,7 +216,8 @@ fn middle_record(path: &Path, bytes: &[u8]) -> usize {
 
 async fn run_cells(is_chosen: impl Fn(usize, &Cell) -> bool) -> Result<()> {
     let mut table = Table::prepare().await?;
-    let (mut counts, mut failures) = (BTreeMap::new(), Vec::new());
+    let mut counts = BTreeMap::new();
+    let mut failures = Vec::new();
     for (number, cell) in table.cells()?.iter().enumerate() {
         if !is_chosen(number, cell) {
             continue;

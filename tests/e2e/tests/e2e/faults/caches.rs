@@ -41,7 +41,7 @@ impl Fixture {
 
     /// Restarts the catalog and waits until lookups succeed.
     async fn restart_catalog(&mut self) -> Result<()> {
-        // The leader suspends a catalog that crashes repeatedly (R15), but its successor does not know about that.
+        // The leader suspends a catalog that crashes repeatedly (R10), but its successor does not know about that.
         self.cluster.transfer(self.cluster.follower().await?).await?;
         self.traffic.fail_fast(self.cluster.restart(Name::Catalog)).await?;
         self.traffic.wait_trades_and_lookups().await
@@ -184,7 +184,8 @@ async fn without_a_quorum_only_stale_reads_succeed() -> Result<()> {
     ensure!(status == StatusCode::OK && consistency.as_deref() == Some("stale"));
 
     cluster.kill(FIRST);
-    let (binary_arguments, log) = (cluster.arguments(FIRST, false).1, cluster.folder().join("stale-ok.log"));
+    let binary_arguments = cluster.arguments(FIRST, false).1;
+    let log = cluster.folder().join("stale-ok.log");
     let lenient = bazaar_tests::process::Process::start_wrapped(
         &["env", "BAZAAR_FRONTEND_READ_CONSISTENCY=stale-ok"],
         "bazaar-frontend",
@@ -229,11 +230,11 @@ async fn a_wrong_copy_in_the_catalog_is_corrected_before_the_next_trade_is_ackno
 
 /// Changes all quantities, and the version of S2, in the catalog's database.
 fn falsify_copy(copy: &Path) -> Result<()> {
-    let (store, mut kept) = RocksStore::open(copy)?;
+    let (store, kept) = RocksStore::open(copy)?;
+    let (cluster, mut kept) = kept.context("the catalog has no copy")?;
     kept.stocks.values_mut().for_each(|stock| stock.quantity -= 5);
     kept.stocks.get_mut(&"S2".parse()?).context("S2 is not in the catalog")?.version += 7;
-    let cluster_id = kept.cluster_id.context("the catalog has no cluster id")?;
-    store.write(&Change { cluster_id, through: kept.applied, update: StockUpdate::All(kept.stocks) })?;
+    store.write(&cluster, &Change { through: kept.applied, update: StockUpdate::All(kept.stocks) })?;
     Ok(())
 }
 
@@ -243,7 +244,8 @@ async fn changes_of_a_stock_reach_every_cache_before_they_are_acknowledged() -> 
     let admin = format!("{}/admin/stocks", cluster.url_of(Name::Catalog));
     let change = async |body: Value| -> Result<Value> {
         let answer = cluster.client().post(&admin).json(&body).send().await?;
-        let (status, body) = (answer.status(), answer.json::<Value>().await?);
+        let status = answer.status();
+        let body = answer.json::<Value>().await?;
         ensure!(status == StatusCode::OK, "{status} {body}");
         Ok(body["data"].clone())
     };

@@ -28,7 +28,8 @@ async fn a_leader_whose_clock_jumps_by_a_year_changes_no_deadline() -> Result<()
     cluster.launch_all().await?;
     for jump in [YEAR_S, -YEAR_S] {
         let leader = cluster.leader().await?;
-        let (wrong, name) = (leader % 3 + 1, Name::Replica(leader % 3 + 1));
+        let wrong = leader % 3 + 1;
+        let name = Name::Replica(leader % 3 + 1);
         let before = hold(&cluster, 3_600).await?;
         // It also starts with that clock, so it has never known a better time.
         cluster.kill(name);

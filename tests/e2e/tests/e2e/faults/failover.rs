@@ -120,11 +120,13 @@ async fn reconnects_to_a_dead_replica_are_limited_and_logged() -> Result<()> {
     };
     recorded(&cluster, leader, is_loss).await?;
     // Now they are turned away, as by a replica that waits to be taken in.
-    let (listener, began) = (TcpListener::bind(address).await?, Instant::now());
-    for _ in 0..20 {
+    let listener = TcpListener::bind(address).await?;
+    let began = Instant::now();
+    // Two replicas dial two links each, at most ten times a second.
+    for _ in 0..60 {
         timeout(WAIT_MAX, listener.accept()).await.context("the leader does not reconnect")??;
     }
-    ensure!(began.elapsed() > Duration::from_secs(1), "20 connections within {:?}", began.elapsed());
+    ensure!(began.elapsed() > Duration::from_secs(1), "60 connections within {:?}", began.elapsed());
     drop(listener);
     cluster.restart(Name::Replica(away)).await?;
     let is_return =
@@ -143,8 +145,8 @@ async fn a_leader_that_no_frontend_can_reach_hands_over() -> Result<()> {
     // The other replicas can reach it, but clients look for it at another address.
     let elsewhere = format!("BAZAAR_ORDER_SERVICE={}", cluster.reached_at(Name::Replica(5), false)?);
     cluster.launch_wrapped(&["env", &elsewhere], Name::Replica(hidden), false)?;
-    let (transfer, health) =
-        (format!("{}/admin/transfer", cluster.admin_url(leader)), format!("{}/health", cluster.admin_url(hidden)));
+    let transfer = format!("{}/admin/transfer", cluster.admin_url(leader));
+    let health = format!("{}/health", cluster.admin_url(hidden));
     wait_until(format!("replica {hidden} leads"), || async {
         let to = serde_json::json!({ "to": hidden });
         cluster.client().post(&transfer).json(&to).send().await.ok();

@@ -96,7 +96,9 @@ async fn the_catalog_lists_a_lost_frontend_and_forgets_a_stopped_one() -> Result
 #[tokio::test]
 async fn replicas_reject_a_second_catalog() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (config, data, log) = (cluster.config(), cluster.folder().join("second"), cluster.folder().join("second.log"));
+    let config = cluster.config();
+    let data = cluster.folder().join("second");
+    let log = cluster.folder().join("second.log");
     let arguments =
         ["--config", &config.to_string_lossy(), "--data", &data.to_string_lossy(), "--service", "127.0.0.1:0"]
             .map(String::from);

@@ -299,7 +299,8 @@ async fn a_leader_is_not_replaced_while_one_frontend_reaches_it() -> Result<()> 
     let Some(mut fixture) = Fixture::start(2, PATIENT).await? else { return Ok(()) };
     let second = fixture.add_second_frontend(AllowedFailures::Refused);
     second.wait_trades().await?;
-    let ((leader, _), terms) = (fixture.leader_and_followers().await?, fixture.terms().await?);
+    let (leader, _) = fixture.leader_and_followers().await?;
+    let terms = fixture.terms().await?;
     fixture.partition(&[SECOND_FRONTEND], &[Name::Replica(leader)])?;
     let log = fixture.cluster.data(SECOND_FRONTEND).with_extension("log");
     let asks = wait_until("the frontend asks a follower to lead", || async {

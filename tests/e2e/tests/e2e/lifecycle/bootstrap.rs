@@ -66,14 +66,16 @@ async fn bootstrap_status(cluster: &Cluster, id: u64) -> Result<Value> {
 async fn bootstrap_plan(cluster: &Cluster, cluster_id: &str) -> Result<Value> {
     let config = fs::read_to_string(cluster.config())?;
     let peers: Vec<&str> = config.lines().filter_map(|line| line.strip_prefix("peers = ")).collect();
-    let mut founders = vec![];
+    let mut members = vec![];
     for (id, peers) in REPLICAS.into_iter().zip(peers) {
         let address = |url: String| url.trim_start_matches("http://").to_owned();
-        let (service, admin) = (address(cluster.url_of(Name::Replica(id))), address(cluster.admin_url(id)));
-        let (life, peers) = (bootstrap_status(cluster, id).await?["life"].clone(), peers.trim_matches('"'));
-        founders.push(json!({ "id": id, "life": life, "service": service, "peers": peers, "admin": admin }));
+        let service = address(cluster.url_of(Name::Replica(id)));
+        let admin = address(cluster.admin_url(id));
+        let life = bootstrap_status(cluster, id).await?["incarnation"].clone();
+        let peers = peers.trim_matches('"');
+        members.push(json!({ "id": id, "incarnation": life, "service": service, "peers": peers, "admin": admin }));
     }
-    Ok(json!({ "cluster_id": cluster_id, "founders": founders }))
+    Ok(json!({ "cluster_id": cluster_id, "members": members }))
 }
 
 /// Sends one replica a step of a plan.

@@ -72,7 +72,7 @@ async fn a_wiped_replica_is_replaced_under_load_and_votes_again() -> Result<()> 
     cluster.wait_ready(Name::Replica(wiped)).await?;
     let members = members(&cluster).await?;
     ensure!(voters(&members) == REPLICAS, "{members:?}");
-    let life = members.iter().find(|member| member["id"] == wiped).map(|member| member["life"].clone());
+    let life = members.iter().find(|member| member["id"] == wiped).map(|member| member["incarnation"].clone());
     ensure!(life.is_some_and(|life| life != 0), "the replaced replica should have another identity: {members:?}");
     // With another replica down, there is a quorum only if the new one votes.
     let other = REPLICAS.into_iter().find(|other| *other != wiped).context("there is no other replica")?;

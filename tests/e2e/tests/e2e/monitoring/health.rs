@@ -27,7 +27,8 @@ async fn a_new_cluster_elects_another_leader_if_the_highest_id_stays_away() -> R
 #[tokio::test]
 async fn a_follower_that_gets_heartbeats_but_no_entries_is_not_a_spare() -> Result<()> {
     let Some(cluster) = Cluster::start_on_network(1, "").await? else { return Ok(()) };
-    let (id, network) = (cluster.follower().await?, cluster.network()?);
+    let id = cluster.follower().await?;
+    let network = cluster.network()?;
     if !network.can_filter() {
         return Ok(());
     }
@@ -54,7 +55,8 @@ async fn a_follower_that_gets_heartbeats_but_no_entries_is_not_a_spare() -> Resu
 #[tokio::test]
 async fn links_that_only_a_failover_needs_are_checked() -> Result<()> {
     let Some(cluster) = Cluster::start_on_network(1, "").await? else { return Ok(()) };
-    let (network, follower) = (cluster.network()?, Cluster::host(Name::Replica(1)));
+    let network = cluster.network()?;
+    let follower = Cluster::host(Name::Replica(1));
     if !network.can_filter() {
         return Ok(());
     }
@@ -102,21 +104,24 @@ async fn the_status_finds_frontends_and_misses_only_those_that_did_not_shut_down
 #[tokio::test]
 async fn the_status_names_a_frontend_that_loses_large_packets_from_a_follower() -> Result<()> {
     let Some(cluster) = Cluster::start_on_network(2, "").await? else { return Ok(()) };
-    let (network, follower, second) = (cluster.network()?, cluster.follower().await?, Name::Frontend(2));
+    let network = cluster.network()?;
+    let follower = cluster.follower().await?;
+    let second = Name::Frontend(2);
     if !network.can_filter() {
         return Ok(());
     }
     let rule = format!("ip saddr {} meta length gt 1400 drop", network.address(Cluster::host(Name::Replica(follower))));
     network.filter(Cluster::host(second), &format!("chain input {{ type filter hook input priority 0; {rule}; }}"))?;
     let address = cluster.url_of(second).replace("http://", "");
-    cluster.wait_status(&format!("frontend {address}: keeps losing contact with replica {follower}")).await.map(drop)
+    cluster.wait_status(&format!("frontend {address}: cannot reach replica {follower}")).await.map(drop)
 }
 
 #[tokio::test]
 async fn an_idle_frontend_learns_of_a_new_leader_without_a_health_check() -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
     cluster.launch_all_with_env(&["BAZAAR_FRONTEND_HEALTH_CHECK_INTERVAL_MS=3600000"]).await?;
-    let (next, url) = (cluster.follower().await?, format!("{}/leader", cluster.url()));
+    let next = cluster.follower().await?;
+    let url = format!("{}/leader", cluster.url());
     cluster.transfer(next).await?;
     wait_until("the frontend knows the new leader", || async {
         cluster.get(&url).await.ok().filter(|(_, body)| body["data"]["leader"] == next).map(drop)
@@ -126,7 +131,8 @@ async fn an_idle_frontend_learns_of_a_new_leader_without_a_health_check() -> Res
 
 #[tokio::test]
 async fn with_a_foreign_certificate_or_none_the_status_says_not_permitted() -> Result<()> {
-    let (cluster, mut other) = (Cluster::start_with_tls(1, "").await?, Cluster::prepare("")?);
+    let cluster = Cluster::start_with_tls(1, "").await?;
+    let mut other = Cluster::prepare("")?;
     other.enable_tls()?;
     for file in ["operator.pem", "operator.key"] {
         std::fs::copy(other.certificate(file), cluster.certificate(file))?;

@@ -30,7 +30,8 @@ async fn wait_for_buttons(page: &Browser, css: &str, actions: &str) -> Result<()
 #[tokio::test]
 async fn nobody_pays_more_than_the_page_showed() -> Result<()> {
     let Some(fixture) = Fixture::start("").await? else { return Ok(()) };
-    let (page, cluster) = (&fixture.browser, &fixture.cluster);
+    let page = &fixture.browser;
+    let cluster = &fixture.cluster;
     page.wait_for_text("#stocks", "S9").await?;
     page.eval(FREEZE_STOCKS).await?;
     page.wait_for("no request for stocks is on its way", "window.isFrozen").await?;
@@ -68,8 +69,10 @@ async fn nobody_pays_more_than_the_page_showed() -> Result<()> {
 #[tokio::test]
 async fn an_account_finds_holds_confirms_and_returns_a_ticket() -> Result<()> {
     let Some(fixture) = Fixture::start("").await? else { return Ok(()) };
-    let (page, cluster) = (&fixture.browser, &fixture.cluster);
-    let (name, account) = (format!("{:W<64}", "T&lt+/"), "<i>a/b?\"&#");
+    let page = &fixture.browser;
+    let cluster = &fixture.cluster;
+    let name = format!("{:W<64}", "T&lt+/");
+    let account = "<i>a/b?\"&#";
     let listing =
         json!({ "action": "list", "name": name, "price": 5, "quantity": 9, "sellers": "owners", "max_per_account": 2 });
     post(cluster, "boss", "/admin/stocks", listing).await?;

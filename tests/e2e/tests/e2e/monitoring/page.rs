@@ -250,7 +250,8 @@ async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
     let folder = TempDir::new()?;
     let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
     let Some(mut fixture) = Fixture::open(cluster).await? else { return Ok(()) };
-    let (page, url) = (&fixture.browser, format!("{}/ui", fixture.cluster.url()));
+    let page = &fixture.browser;
+    let url = format!("{}/ui", fixture.cluster.url());
     let says = async |text: &str| {
         page.wait_for(text, &format!("document.querySelector('#trade-result').innerText.includes('{text}')")).await
     };

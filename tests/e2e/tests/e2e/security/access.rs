@@ -11,8 +11,16 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::codec;
-use bazaar_service::security::tls::{Connector, Stream};
+use bazaar_domain::ErrorKind;
+use bazaar_order_raft::{
+    network::messages::{Lane, PeerHello},
+    raft::types::RaftId,
+};
+use bazaar_service::{
+    CallError,
+    link::Dialer,
+    security::tls::{Connector, Identity, Stream},
+};
 use bazaar_tests::{Cluster, Name, cluster::REPLICAS, process::binary, project, wait::WAIT_MAX};
 use regex::Regex;
 use reqwest::Method;
@@ -69,9 +77,9 @@ const REPLICA_SERVICE: &[Rule] = &[
     (PROBES, CLUSTER, None),
     (&["GET /health", "GET /ping"], CLUSTER, None),
     (&["GET /orders", "GET /orders/{number}"], &[Frontend, Operator], None),
-    (&["POST /orders", "POST /queries", "POST /lead", "POST /heartbeat", "GET /leadership"], &[Frontend], None),
-    (&["POST /operations"], &[Frontend, Catalog], None),
-    (&["GET /link"], &[Catalog], None),
+    (&["POST /orders"], &[Frontend], None),
+    (&["GET /link"], &[Frontend, Catalog], None),
+    (&["GET /link/catalog"], &[Catalog], None),
 ];
 const REPLICA_ADMIN: &[Rule] = &[
     (PROBES, CLUSTER, None),
@@ -83,7 +91,10 @@ const REPLICA_ADMIN: &[Rule] = &[
     (&["POST /admin/members", "POST /admin/bootstrap"], &[Operator], Some(Admin)),
     (&["POST /admin/join", "POST /admin/rejoin", "GET /admin/read-index"], REPLICA, None),
 ];
-const JOINING_SERVICE: &[Rule] = &[(&["GET /livez", "GET /readyz", "GET /health", "GET /metrics"], CLUSTER, None)];
+const JOINING_SERVICE: &[Rule] = &[
+    (&["GET /livez", "GET /readyz", "GET /health", "GET /metrics"], CLUSTER, None),
+    (&["GET /link", "GET /link/catalog", "GET /link/peer"], CLUSTER, None),
+];
 const JOINING_ADMIN: &[Rule] = &[
     JOINING_SERVICE[0],
     (&["GET /admin/bootstrap"], &[Operator], None),
@@ -267,7 +278,7 @@ async fn find_routes(cluster: &Cluster, url: &str, source: &str) -> Result<BTree
         &Regex::new(r#"(?:\.route\(\s*|, path = )"([^"]*)""#)?,
         &mut paths,
     )?;
-    add_paths(&project().join("common/domain/src"), &Regex::new(r#"_PATH: &str = "([^"]*)""#)?, &mut paths)?;
+    add_paths(&project().join("common/domain/src"), &Regex::new(r#"PATH: &str = "([^"]*)""#)?, &mut paths)?;
     let mut routes = BTreeSet::new();
     for path in paths {
         let answer = cluster.client().request(Method::TRACE, format!("{url}{path}")).send().await?;
@@ -363,28 +374,22 @@ impl Table {
         Ok(())
     }
 
-    /// Each caller claims to be replica 2. A peer listener reads no call before it has accepted the hello, so the hellos
-    /// of its two channels stand for all calls.
+    /// Each caller claims to be replica 2. A peer listener reads no call before it has accepted the hello.
     async fn try_peer_listener(&mut self, cluster: &Cluster, id: u64) -> Result<()> {
         let address = cluster.reached_at(Name::Replica(id), true)?.to_string();
-        for channel in [0_u8, 1] {
-            self.routes += 1;
-            let hello =
-                codec::encode(&("test-cluster", (2_u64, 0_u64), (id, 0_u64), channel, bazaar_domain::version::NEWEST));
-            let frame = [&u32::try_from(hello.len())?.to_be_bytes()[..], &hello].concat();
-            for (certificate, connector) in self.connectors.clone() {
-                // The length and the version are followed by the variant of the reply.
-                let found = match exchange(&connector, &address, &frame).await?.get(5) {
-                    None => Verdict::Disconnected,
-                    Some(0) => Verdict::Served,
-                    Some(_) => Verdict::Forbidden,
-                };
-                let expected = match id {
-                    JOINING => Verdict::Disconnected,
-                    _ => self.settings.expected((&[], &[Replica2], None), certificate, 0, Way::Direct),
-                };
-                self.record(&format!("peers of replica {id}, channel {channel}, {certificate:?}"), found, expected);
-            }
+        let hello = PeerHello { from: RaftId::initial(2), to: RaftId::initial(id), lane: Lane::Bulk };
+        self.routes += 1;
+        for (certificate, connector) in self.connectors.clone() {
+            let mut dialer = Dialer::new(connector, Identity::Replica(2), Identity::Replica(id), address.clone());
+            let is_served = match dialer.dial(hello, Some("test-cluster")).await {
+                Ok(_) => true,
+                Err(CallError::Api(error)) if error.kind == ErrorKind::Overloaded => bail!(error),
+                Err(_) => false,
+            };
+            let expected = self.settings.expected((&[], &[Replica2], None), certificate, 0, Way::Direct);
+            let verdict = |is_served| if is_served { Verdict::Served } else { Verdict::Forbidden };
+            let expected = verdict(expected == Verdict::Served && id != JOINING);
+            self.record(&format!("peers of replica {id}, {certificate:?}"), verdict(is_served), expected);
         }
         Ok(())
     }

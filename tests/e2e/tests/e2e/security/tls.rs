@@ -5,10 +5,12 @@ use std::{process::Command, time::Duration};
 use anyhow::{Context, Result, ensure};
 use bazaar_domain::{
     ErrorKind, Listing, ListingChange, Operation, Quantity, Side, Trade,
-    internal::{OPERATIONS_PATH, Submitted},
+    internal::{ClientHello, ToReplica},
 };
 use bazaar_service::{
     CallError,
+    link::Dialer,
+    security::tls::Identity,
     security::{auth::tokens::hash, tls::Connector},
 };
 use bazaar_tests::{Cluster, Name, cluster::wait_success, process::binary, wait_until};
@@ -90,7 +92,7 @@ async fn connections_without_the_right_certificate_are_rejected() -> Result<()> 
     ensure!(transfer.status() == 403, "{}", transfer.status());
     let read = frontend.get(format!("{}/admin/raft", cluster.admin_url(1))).send().await?;
     ensure!(read.status() == 200, "{}", read.status());
-    let link = frontend.get(format!("{}/link?incarnation=1", cluster.url_of(Name::Replica(1)))).send().await?;
+    let link = frontend.get(format!("{}/link/catalog", cluster.url_of(Name::Replica(1)))).send().await?;
     ensure!(link.status() == 403, "{}", link.status());
     // Clients need no certificate, but must know the authority.
     let without = bazaar_service::security::tls::http_client().build()?;
@@ -143,7 +145,8 @@ async fn requests_need_a_token_in_addition_to_a_certificate() -> Result<()> {
         request.bearer_auth(token).json(&body).send().await
     };
     for (token, status) in [("nobody", 401), ("till", 403), ("boss", 200)] {
-        let (listed, handed) = (list(token).await?.status(), transfer(token).await?.status());
+        let listed = list(token).await?.status();
+        let handed = transfer(token).await?.status();
         ensure!(listed == status && handed == status, "{token}: {listed} {handed}");
     }
     let add = ["stocks", "add", "Newer", "--price", "1.50", "--quantity", "3", "--token", "boss"];
@@ -177,11 +180,7 @@ async fn plain_http_is_rejected_on_every_listener() -> Result<()> {
         let read =
             timeout(CLOSED_MAX, stream.read_to_string(&mut answer)).await.context("the connection was not closed")?;
         let is_rejected = answer.starts_with("HTTP/1.1 400 ") && answer.contains("use https");
-        // The Raft listener does not speak HTTP and closes the connection.
-        ensure!(
-            is_rejected || (answer.is_empty() && address == inner_addresses(&cluster)?[1]),
-            "{address}: {read:?} {answer}"
-        );
+        ensure!(is_rejected, "{address}: {read:?} {answer}");
     }
     Ok(())
 }
@@ -192,15 +191,25 @@ async fn a_frontend_cannot_change_listings_and_the_catalog_cannot_trade() -> Res
     let name = "S1".parse()?;
     let trade = Operation::from(Trade::new("trade".parse()?, name, Side::Buy, Quantity::new(1)?));
     let removal = Operation::from(Listing { key: "remove".parse()?, name, change: ListingChange::Remove });
-    let url = cluster.url_of(Name::Replica(cluster.leader().await?)) + OPERATIONS_PATH;
-    for (sender, own, foreign) in [("frontend", &trade, &removal), ("catalog", &removal, &trade)] {
-        let files = (cluster.certificate(&format!("{sender}.pem")), cluster.certificate(&format!("{sender}.key")));
-        let caller = Connector::load(cluster.certificate("authority.pem"), Some(files))?.caller();
-        for operations in [vec![foreign], vec![own, foreign]] {
-            let result = caller.post::<_, Submitted>(&url, &operations, CLOSED_MAX, None).await;
-            let is_forbidden = matches!(&result, Err(CallError::Api(error)) if error.kind == ErrorKind::Forbidden);
-            ensure!(is_forbidden, "{sender}: {result:?}");
+    let leader = cluster.leader().await?;
+    let address = address(&cluster.url_of(Name::Replica(leader)));
+    for (sender, own, foreign) in [(Identity::Frontend, &trade, &removal), (Identity::Catalog, &removal, &trade)] {
+        let name = if sender == Identity::Frontend { "frontend" } else { "catalog" };
+        let files = (cluster.certificate(&format!("{name}.pem")), cluster.certificate(&format!("{name}.key")));
+        let connector = Connector::load(cluster.certificate("authority.pem"), Some(files))?;
+        let dial = async |claimed| {
+            let mut dialer = Dialer::new(connector.clone(), claimed, Identity::Replica(leader), address.clone());
+            dialer.dial(ClientHello { wants_status: false }, None).await
+        };
+        let link = dial(sender).await?;
+        for operations in [vec![foreign.clone()], vec![own.clone(), foreign.clone()]] {
+            let result = link.call(|caller| ToReplica::Submit(operations, caller), None).await?;
+            let error = bazaar_domain::ApiError::from(result.err().context("the operation was accepted")?);
+            ensure!(error.kind == ErrorKind::Forbidden, "{sender}: {error}");
         }
+        let other = if sender == Identity::Frontend { Identity::Catalog } else { Identity::Frontend };
+        let error = dial(other).await.err();
+        ensure!(matches!(&error, Some(CallError::Api(error)) if error.kind == ErrorKind::Forbidden), "{error:?}");
     }
     ensure!(cluster.stock("S1").await?["version"] == 1);
     Ok(())

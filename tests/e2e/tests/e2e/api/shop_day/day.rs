@@ -75,7 +75,8 @@ pub(super) struct Day {
 impl Day {
     /// Parses CSV without quotes. A stock gets the highest price of its lines.
     pub(super) fn parse(csv: &str) -> Result<Self> {
-        let (mut day, mut rows) = (Self::default(), csv.lines());
+        let mut day = Self::default();
+        let mut rows = csv.lines();
         ensure!(rows.next() == Some(HEADER), "the first line must be '{HEADER}'");
         for row in rows {
             day.add(row).with_context(|| format!("invalid line '{row}'"))?;
@@ -87,7 +88,8 @@ impl Day {
         let [id, name, quantity, price, account] = row.split(',').collect::<Vec<_>>()[..] else {
             bail!("expected five columns")
         };
-        let (name, quantity) = (name.to_owned(), quantity.parse::<i64>()?);
+        let name = name.to_owned();
+        let quantity = quantity.parse::<i64>()?;
         let kind = match quantity {
             0.. => Kind::Sale,
             _ if id.starts_with('C') => Kind::Return,
@@ -117,7 +119,8 @@ impl Day {
 
 /// A day as CSV: most invoices have about 15 lines, two have 600, and some stocks are much more popular than others.
 pub(super) fn generate() -> Result<String> {
-    let (mut random, mut csv) = (StdRng::seed_from_u64(1), format!("{HEADER}\n"));
+    let mut random = StdRng::seed_from_u64(1);
+    let mut csv = format!("{HEADER}\n");
     for number in 0..140 {
         let customer = format!("a{}", random.random_range(0..60));
         let (prefix, sign, lines, account) = match number {
@@ -128,7 +131,8 @@ pub(super) fn generate() -> Result<String> {
         };
         for _ in 0..lines {
             let rank_max = random.random_range(1..1_500);
-            let (stock, quantity) = (random.random_range(0..rank_max), sign * random.random_range(1..25));
+            let stock = random.random_range(0..rank_max);
+            let quantity = sign * random.random_range(1..25);
             writeln!(csv, "{prefix}{number},P{stock},{quantity},{}.95,{account}", stock % 10)?;
         }
     }

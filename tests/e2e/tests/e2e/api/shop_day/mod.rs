@@ -110,7 +110,8 @@ impl Shop {
 
     /// Reads all pages of a list, which is at the JSON pointer `list` in each page.
     async fn read_all(&self, path: &str, list: &str) -> Result<Vec<Value>> {
-        let (mut all, mut after) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut after = None;
         loop {
             let request = self.client.get(format!("{}{path}?limit=500", self.frontend)).query(&[("after", after)]);
             let mut page: Value = request.send().await?.json().await?;
@@ -224,7 +225,8 @@ async fn no_invoice_is_half_filled_while_leaders_are_killed() -> Result<()> {
     cluster.write_stocks(day.stocks.iter().map(|(name, stock)| (name, stock.price, stock.listed().unsigned_abs())))?;
     cluster.enable_tls_and_tokens()?;
     cluster.launch_all().await?;
-    let (frontend, catalog) = (cluster.url(), cluster.url_of(Name::Catalog));
+    let frontend = cluster.url();
+    let catalog = cluster.url_of(Name::Catalog);
     let mut shop = Shop { client: cluster.client().clone(), frontend, catalog, returnable: BTreeMap::new() };
 
     let mut sent = Vec::new();
@@ -244,7 +246,8 @@ async fn no_invoice_is_half_filled_while_leaders_are_killed() -> Result<()> {
             of_kind.partition(|(_, outcome)| matches!(outcome, Outcome::Filled(_)));
         for (word, invoices) in [("filled", filled), ("rejected", rejected)] {
             let lines = || invoices.iter().map(|(invoice, _)| invoice.lines.len());
-            let (total, longest) = (lines().sum::<usize>(), lines().max().unwrap_or(0));
+            let total = lines().sum::<usize>();
+            let longest = lines().max().unwrap_or(0);
             println!("{kind:?}: {} {word}, with {total} lines; the longest has {longest}", invoices.len());
             ensure!(kind != Kind::Sale || total > 0, "no sale was {word}, so this day proves nothing");
         }
@@ -252,7 +255,8 @@ async fn no_invoice_is_half_filled_while_leaders_are_killed() -> Result<()> {
     check_quantities(&shop, &day, &sent).await?;
 
     // The longest invoices nearly always lack something. After a delivery of their lines, they must be filled too.
-    let (mut deliveries, mut repeated) = (Vec::new(), Vec::new());
+    let mut deliveries = Vec::new();
+    let mut repeated = Vec::new();
     for (sale, outcome) in &sent {
         if let (Kind::Sale, Outcome::Rejected(_)) = (sale.kind, outcome) {
             let id = format!("for-{}", sale.id);

@@ -2,12 +2,11 @@
 
 use std::{io, mem::MaybeUninit};
 
+use bazaar_service::security::tls::Stream;
 use bytes::Buf;
 use futures::FutureExt;
 use httparse::ParserConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-
-use crate::security::tls::Stream;
 
 const HEADERS_MAX: usize = 64;
 /// Enough for a full batch with the longest error messages.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{order::Order, records::Record, version};
+use crate::{codec, order::Order};
 
 /// Fits a digest and an order with a key of usual length.
 const CHAINED_BYTES: usize = 256;
@@ -14,10 +14,10 @@ const CHAINED_BYTES: usize = 256;
 pub struct Digest([u8; 32]);
 
 impl Digest {
-    /// The digest after one more order of the newest cluster version.
+    /// The digest after one more order.
     #[must_use]
     pub fn extended(&self, order: &Order) -> Self {
-        self.extended_by_record(&order.to_record(version::NEWEST))
+        self.extended_by_record(&codec::encode(order))
     }
 
     /// The digest after one more order, given as it is stored.

@@ -1,0 +1,112 @@
+//! What the catalog knows about the cache at the other end of each frontend's link (R7, R8).
+//!
+//! A frontend handles the catalog's messages in order, and empties its cache when the link closes. So an invalidation
+//! has taken effect before any lease or value that was sent after it, whether it was acknowledged or not. Only the leases
+//! that were sent *before* it can still allow the old value, and a change waits for just those.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bazaar_domain::{MonotonicTime, StockName, internal::InvalidatedStocks};
+
+use super::StockUpdate;
+
+/// Identifies a link, and with it a cache.
+pub type CacheId = u64;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(super) struct RemoteCache {
+    /// When all its leases have ended, with the margin for clock drift.
+    pub(super) lease_end: MonotonicTime,
+    /// The stocks that it was sent since their last invalidation. Only they need another one.
+    pub(super) stocks: BTreeSet<StockName>,
+    /// The invalidations that it has not acknowledged.
+    unacknowledged: u64,
+    /// The pending change waits for its acknowledgements until then.
+    awaited_until: MonotonicTime,
+    /// The stocks whose new values it wants.
+    pub(super) prefetch: Vec<StockName>,
+    is_closed: bool,
+}
+
+/// The map is ordered, so that every run of a simulation has the same order of effects.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Caches {
+    pub(super) by_id: BTreeMap<CacheId, RemoteCache>,
+    last_id: CacheId,
+}
+
+impl Caches {
+    pub(super) fn open(&mut self) -> CacheId {
+        self.last_id += 1;
+        self.by_id.insert(self.last_id, RemoteCache::default());
+        self.last_id
+    }
+
+    /// # Panics
+    /// If the link was closed.
+    pub(super) fn get(&mut self, id: CacheId) -> &mut RemoteCache {
+        self.by_id.get_mut(&id).filter(|cache| !cache.is_closed).expect("a closed link sends no messages")
+    }
+
+    /// The frontend may not have noticed, so its cache counts until its lease has ended.
+    pub(super) fn close(&mut self, id: CacheId) {
+        if let Some(cache) = self.by_id.get_mut(&id) {
+            cache.is_closed = true;
+            cache.prefetch.clear();
+        }
+    }
+
+    /// Returns an invalidation for each cache that may have one of the stocks, and begins to wait for them.
+    pub(super) fn invalidate(&mut self, update: &StockUpdate) -> Vec<(CacheId, InvalidatedStocks)> {
+        let mut invalidations = Vec::new();
+        for (id, cache) in self.by_id.iter_mut().filter(|(_, cache)| !cache.stocks.is_empty()) {
+            let stocks = match update {
+                // Any stock may differ in a new inventory, or be missing from it.
+                StockUpdate::All(_) => {
+                    cache.stocks.clear();
+                    InvalidatedStocks::All
+                }
+                StockUpdate::Changed(stocks) => {
+                    let mut names: Vec<StockName> = stocks.iter().map(|stock| stock.name).collect();
+                    names.retain(|name| cache.stocks.remove(name));
+                    if names.is_empty() {
+                        continue;
+                    }
+                    InvalidatedStocks::Named(names)
+                }
+            };
+            cache.unacknowledged += 1;
+            // Later renewals do not extend the wait, so a frontend can delay a change by one lease at most.
+            cache.awaited_until = cache.lease_end;
+            invalidations.push((*id, stocks));
+        }
+        invalidations
+    }
+
+    pub(super) fn acknowledge(&mut self, id: CacheId) {
+        let cache = self.get(id);
+        cache.unacknowledged = cache.unacknowledged.saturating_sub(1);
+        // Acknowledgements come in order, and the invalidation of the pending change was the last one.
+        if cache.unacknowledged == 0 {
+            cache.awaited_until = MonotonicTime::ZERO;
+        }
+    }
+
+    /// The caches that may still return a value from before the pending change, each with the end of that time.
+    pub(super) fn awaited(&self, now: MonotonicTime) -> impl Iterator<Item = (CacheId, MonotonicTime)> {
+        self.by_id.iter().map(|(id, cache)| (*id, cache.awaited_until)).filter(move |(_, until)| *until > now)
+    }
+
+    /// Removes what has no effect after `now`.
+    pub(super) fn forget_past(&mut self, now: MonotonicTime) {
+        self.by_id.retain(|_, cache| !cache.is_closed || cache.lease_end > now);
+        for cache in self.by_id.values_mut() {
+            assert!(cache.awaited_until <= cache.lease_end, "a change waits only for a lease that was granted");
+            for time in [&mut cache.lease_end, &mut cache.awaited_until] {
+                if *time <= now {
+                    *time = MonotonicTime::ZERO;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! What a link learns from its pings. Without I/O.
+
+use std::{
+    collections::VecDeque,
+    time::{Duration, Instant},
+};
+
+pub(super) const PING_EVERY: Duration = Duration::from_millis(200);
+/// A link is silent if no byte has arrived during this many pings. TCP repairs a single loss sooner. Counting pings
+/// instead of time does not blame the other side for a pause of this process.
+const SILENT_PINGS: u32 = 4;
+/// A link that falls silent twice within this time is unstable.
+const UNSTABLE_WINDOW: Duration = Duration::from_secs(15);
+/// A link closes after this time without a byte. TLS delivers records of 16 KiB, which take two seconds at 64 kbit/s.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+/// The round trip is the shortest of this many samples, so that a busy moment does not look like distance.
+const ROUND_TRIP_SAMPLES: usize = 6;
+
+#[derive(Debug)]
+pub(super) struct Pulse {
+    heard_at: Instant,
+    pings_since_heard: u32,
+    /// When the link last fell silent, and the time before that.
+    fell_silent: [Option<Instant>; 2],
+    round_trips: VecDeque<Duration>,
+    pub(super) partly_received_at: Option<Instant>,
+}
+
+impl Pulse {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            heard_at: now,
+            pings_since_heard: 0,
+            fell_silent: [None; 2],
+            round_trips: VecDeque::new(),
+            partly_received_at: None,
+        }
+    }
+
+    pub(super) fn heard(&mut self, now: Instant) {
+        self.heard_at = now;
+        self.pings_since_heard = 0;
+    }
+
+    pub(super) fn pinged(&mut self, now: Instant) {
+        self.pings_since_heard += 1;
+        if self.pings_since_heard == SILENT_PINGS {
+            self.fell_silent = [Some(now), self.fell_silent[0]];
+        }
+    }
+
+    pub(super) fn measured(&mut self, round_trip: Duration) {
+        self.round_trips.push_front(round_trip);
+        self.round_trips.truncate(ROUND_TRIP_SAMPLES);
+    }
+
+    pub(super) fn round_trip(&self) -> Option<Duration> {
+        self.round_trips.iter().min().copied()
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.pings_since_heard >= SILENT_PINGS
+    }
+
+    pub(super) fn is_unstable(&self, now: Instant) -> bool {
+        self.fell_silent[1].is_some_and(|at| now - at < UNSTABLE_WINDOW)
+    }
+
+    pub(super) fn is_dead(&self, now: Instant) -> bool {
+        now - self.heard_at > SILENCE_MAX
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fall_silent(pulse: &mut Pulse, now: Instant) {
+        for _ in 0..SILENT_PINGS {
+            assert!(!pulse.is_silent());
+            pulse.pinged(now);
+        }
+        assert!(pulse.is_silent());
+    }
+
+    #[test]
+    fn only_repeated_silence_makes_a_link_unstable() {
+        let start = Instant::now();
+        let mut pulse = Pulse::new(start);
+        fall_silent(&mut pulse, start);
+        pulse.pinged(start);
+        assert!(!pulse.is_unstable(start));
+        pulse.heard(start);
+        fall_silent(&mut pulse, start);
+        assert!(pulse.is_unstable(start));
+        assert!(!pulse.is_unstable(start + UNSTABLE_WINDOW));
+    }
+
+    #[test]
+    fn the_round_trip_ignores_a_busy_moment_and_follows_a_lasting_change() {
+        let mut pulse = Pulse::new(Instant::now());
+        let millis = Duration::from_millis;
+        pulse.measured(millis(1));
+        for _ in 1..ROUND_TRIP_SAMPLES {
+            pulse.measured(millis(80));
+            assert_eq!(pulse.round_trip(), Some(millis(1)));
+        }
+        pulse.measured(millis(80));
+        assert_eq!(pulse.round_trip(), Some(millis(80)));
+    }
+}

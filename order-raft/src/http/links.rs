@@ -1,0 +1,150 @@
+//! Accepts the links of frontends and the catalog, and executes their calls.
+
+use std::{net::SocketAddr, sync::Arc, time::Instant};
+
+use axum::{
+    extract::{Request, State},
+    response::Response,
+    routing::get,
+};
+use bazaar_domain::{
+    ApiError, CommitStatus, ErrorKind, Operation,
+    api::frontends::LinkState,
+    internal::{CatalogHello, ClientHello, Protocol, Refusal, StatusReport, Submitted, ToReplica},
+    limits::READS_ORDERS_MAX,
+    query::{Query, QueryResult},
+};
+use bazaar_service::{
+    ApiFailure, Tls,
+    link::{Hello, Link, LinkSender},
+    process::open_files,
+    security::tls::Identity,
+    server::fair::{Client, Pool},
+};
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio_util::sync::CancellationToken;
+use utoipa_axum::router::OpenApiRouter;
+
+use super::service::submit;
+use crate::node::Node;
+
+/// Each frontend needs two.
+const LINKS_MAX: usize = 2_048;
+/// Most concurrent calls per link. A frontend has far fewer, because it puts its requests into batches.
+const CALLS_IN_FLIGHT_MAX: usize = 1_024;
+
+struct Links {
+    node: Arc<Node>,
+    slots: Pool,
+    closing: CancellationToken,
+}
+
+/// The links end at `closing`.
+pub(super) fn routes(node: Arc<Node>, tls: &Tls, closing: CancellationToken) -> OpenApiRouter {
+    let clients = OpenApiRouter::default().route(ClientHello::PATH, get(accept_client));
+    let clients = tls.only(|who| matches!(who, Identity::Frontend | Identity::Catalog), clients);
+    let catalog = OpenApiRouter::default().route(CatalogHello::PATH, get(accept_catalog));
+    let catalog = tls.only(|who| who == Identity::Catalog, catalog);
+    let slots = Pool::new(open_files::percent(25).min(LINKS_MAX));
+    clients.merge(catalog).with_state(Arc::new(Links { node, slots, closing }))
+}
+
+async fn accept_catalog(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
+    let node = &links.node;
+    let hello = Hello::<CatalogHello>::of(&request, Identity::Replica(node.id()), node.cluster_id())?;
+    let (response, link) = hello.accept(node.cluster_id());
+    node.catalog().connect(hello.details.incarnation, link)?;
+    Ok(response)
+}
+
+async fn accept_client(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
+    let node = Arc::clone(&links.node);
+    let hello = Hello::<ClientHello>::of(&request, Identity::Replica(node.id()), node.cluster_id())?;
+    let Some(slot) = links.slots.try_take_one(&Client::current()) else {
+        return Err(ApiFailure::new(ErrorKind::Overloaded, "too many frontends are connected"));
+    };
+    let (response, link) = hello.accept(node.cluster_id());
+    let client = LinkedClient { node, who: hello.from, link: link.sender() };
+    tokio::spawn(links.closing.clone().run_until_cancelled_owned(async move {
+        client.serve(link, hello.details).await;
+        drop(slot);
+    }));
+    Ok(response)
+}
+
+/// A frontend or the catalog, at the other end of one link.
+struct LinkedClient {
+    node: Arc<Node>,
+    who: Identity,
+    link: LinkSender<StatusReport>,
+}
+
+impl LinkedClient {
+    async fn serve(&self, mut link: Link<StatusReport, ToReplica>, hello: ClientHello) {
+        let mut calls = FuturesUnordered::new();
+        let mut status = self.node.watch_report();
+        status.mark_changed();
+        let mut public = None;
+        let last_state = loop {
+            let received = tokio::select! {
+                biased;
+                Ok(()) = status.changed(), if hello.wants_status => {
+                    self.link.send(&self.node.report(), None);
+                    continue;
+                }
+                Some(()) = calls.next() => continue,
+                received = link.receive(), if calls.len() < CALLS_IN_FLIGHT_MAX => received,
+            };
+            let Some((message, cause)) = received else { break LinkState::Silent };
+            if self.who == Identity::Frontend {
+                self.node.heard_frontend();
+            }
+            match message {
+                ToReplica::CheckHealth { frontend } => {
+                    public = frontend.or(public);
+                    self.note(public, if self.link.is_unstable() { LinkState::Unstable } else { LinkState::Up });
+                    self.link.offer(&self.node.report());
+                }
+                ToReplica::Lead => self.node.offer_to_lead(),
+                ToReplica::Leave => break LinkState::Stopped,
+                ToReplica::Submit(..) | ToReplica::Read(..) => calls.push(cause.scope(self.execute(message))),
+            }
+        };
+        self.note(public, last_state);
+    }
+
+    fn note(&self, public: Option<SocketAddr>, state: LinkState) {
+        if let Some(address) = public {
+            self.node.roster().note(address, state, self.link.round_trip(), Instant::now());
+        }
+    }
+
+    async fn execute(&self, call: ToReplica) {
+        match call {
+            ToReplica::Submit(operations, caller) => {
+                self.link.reply(caller, &self.submit(operations).await.map_err(Refusal::from));
+            }
+            ToReplica::Read(queries, caller) => {
+                self.link.reply(caller, &self.read(&queries).await.map_err(Refusal::from));
+            }
+            ToReplica::CheckHealth { .. } | ToReplica::Lead | ToReplica::Leave => unreachable!("these are not calls"),
+        }
+    }
+
+    /// The one way in which frontends and the catalog change the replicated state.
+    async fn submit(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
+        // Frontends face the internet. Whoever breaks into one must not be able to change prices.
+        if operations.iter().any(|operation| operation.is_administrative() != (self.who == Identity::Catalog)) {
+            let message = format!("{} may not submit this operation", self.who);
+            return Err(ApiError::new(ErrorKind::Forbidden, message).with_outcome(CommitStatus::NotApplied));
+        }
+        submit(&self.node, operations).await
+    }
+
+    async fn read(&self, queries: &[Query]) -> Result<Vec<QueryResult>, ApiError> {
+        if queries.iter().map(Query::items_max).fold(0, usize::saturating_add) > READS_ORDERS_MAX {
+            return Err(ApiError::invalid(format!("ask for at most {READS_ORDERS_MAX} orders at a time")));
+        }
+        self.node.read(queries).await
+    }
+}

@@ -1,0 +1,106 @@
+//! The messages between replicas.
+
+use std::time::Duration;
+
+use bazaar_domain::{
+    Timestamp,
+    internal::{Protocol, ReplyTo},
+    version::ClusterVersion,
+};
+use bazaar_service::link::FRAME_BYTES_MAX;
+use bytes::Bytes;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    raft::types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
+    snapshot_dir::SnapshotFile,
+    state_machine::Summary,
+};
+
+/// Which of the two links to a peer. They are separate, so that no vote or heartbeat waits behind a long transfer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Lane {
+    Control,
+    Bulk,
+}
+
+/// Opens a link between two replicas. It adds their incarnations to the hello.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerHello {
+    pub from: RaftId,
+    pub to: RaftId,
+    pub lane: Lane,
+}
+
+impl Protocol for PeerHello {
+    const PATH: &str = "/link/peer";
+    const UP_BYTES_MAX: usize = FRAME_BYTES_MAX;
+    type Up = ToPeer;
+    type Down = PeerStatus;
+}
+
+/// The error says why the peer could not execute the call.
+pub type Caller<T> = ReplyTo<Result<T, String>>;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum ToPeer {
+    /// Entries or a heartbeat. If it is acknowledged, leases may last until `lease` after it was sent (R1).
+    Append {
+        request: AppendEntriesRequest<TypeConfig>,
+        lease: Duration,
+        caller: Caller<Appended>,
+    },
+    Vote(VoteRequest<TypeConfig>, Caller<VoteResponse<TypeConfig>>),
+    PreVote(VoteRequest<TypeConfig>, Caller<VoteResponse<TypeConfig>>),
+    TransferLeader(TransferLeaderRequest<TypeConfig>, Caller<TransferLeaderResponse<TypeConfig>>),
+    SnapshotBegin(Box<SnapshotOffer>, Caller<()>),
+    /// The next bytes of the files, in the order of the offer. A chunk belongs to one file.
+    SnapshotChunk(Bytes, Caller<()>),
+    SnapshotEnd(Caller<SnapshotResponse<TypeConfig>>),
+    /// Tells the leader that a frontend reaches the sender but not the leader.
+    OfferToLead,
+    /// Tells a follower that it lacks this entry, although it has acknowledged it to the sender.
+    Forgotten(LogId),
+    /// The sender wants to leave for a repair, and asks whether it can count on the peer.
+    Stays(Caller<bool>),
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Appended {
+    pub response: AppendEntriesResponse<TypeConfig>,
+    /// For how long leases from before the sender's term can still rest on the follower (R4).
+    pub earlier_leases: Duration,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SnapshotOffer {
+    pub vote: Vote,
+    pub meta: SnapshotMeta,
+    pub files: Vec<SnapshotFile>,
+}
+
+/// What a replica says about itself.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PeerStatus {
+    /// The time of its machine.
+    pub time: Timestamp,
+    /// The newest cluster version that its program can apply.
+    pub program_version: ClusterVersion,
+    pub summary: Summary,
+    /// The time in which it reaches a quorum.
+    pub quorum_round_trip: Option<Duration>,
+    pub lost_leader: Option<LostLeader>,
+}
+
+/// A voter no longer hears the leader that it follows. This is not a vote and promises nothing (ADR 0007).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostLeader {
+    /// Names the leader and its term.
+    pub vote: Vote,
+    /// The end of the voter's log.
+    pub last_log_id: Option<LogId>,
+}

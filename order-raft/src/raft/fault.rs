@@ -1,0 +1,160 @@
+//! Why a replica cannot use its data. What it does next depends on the [`FaultKind`] alone, never on a message.
+//!
+//! Only the text of an error passes through openraft. So a store records its fault before it returns it to Raft.
+
+use std::{fmt, io};
+
+use bazaar_domain::codec::DecodeError;
+use rocksdb::ErrorKind;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FaultKind {
+    /// Files are damaged, missing or an old copy. The replica needs a new copy of the data.
+    Damaged,
+    /// The files are intact, but contradict those of the majority. An operator must decide.
+    Diverged,
+    /// A newer program has written the data.
+    Incompatible,
+    /// The disk or a quota is full.
+    NoSpace,
+    /// Any other error of the system. It says nothing about the data.
+    Io,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub struct Fault {
+    pub kind: FaultKind,
+    /// What has failed, for operators.
+    pub message: String,
+}
+
+impl Fault {
+    pub fn new(kind: FaultKind, message: impl fmt::Display) -> Self {
+        Self { kind, message: message.to_string() }
+    }
+
+    pub fn damaged(message: impl fmt::Display) -> Self {
+        Self::new(FaultKind::Damaged, message)
+    }
+
+    /// Puts what the replica was doing before the message.
+    #[must_use]
+    pub fn during(self, action: impl fmt::Display) -> Self {
+        Self::new(self.kind, format_args!("{action}: {}", self.message))
+    }
+
+    /// The fault among the causes of an error, with the messages of the errors around it.
+    pub fn within(error: &anyhow::Error) -> Option<Self> {
+        let mut message = String::new();
+        for cause in error.chain() {
+            let wrapped = cause.downcast_ref::<io::Error>().and_then(|error| error.get_ref()?.downcast_ref());
+            if let Some(fault) = cause.downcast_ref::<Self>().or(wrapped) {
+                return Some(Self::new(fault.kind, message + &fault.message));
+            }
+            message += &format!("{cause}: ");
+        }
+        None
+    }
+
+    /// Whether the replica must not use its data again.
+    pub fn is_untrusted(&self) -> bool {
+        matches!(self.kind, FaultKind::Damaged | FaultKind::Diverged)
+    }
+
+    /// Whether RocksDB only reports that an earlier operation on the file failed. That operation's fault has the cause.
+    /// This only chooses between two messages.
+    pub(crate) fn is_repetition(&self) -> bool {
+        self.kind == FaultKind::Io && self.message.contains("Seen error")
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)?;
+        match self.kind {
+            FaultKind::NoSpace => f.write_str("; make room on the disk and start the replica again"),
+            FaultKind::Io => f.write_str("; check the disk and start the replica again"),
+            FaultKind::Damaged | FaultKind::Diverged | FaultKind::Incompatible => Ok(()),
+        }
+    }
+}
+
+impl From<Fault> for io::Error {
+    fn from(fault: Fault) -> Self {
+        Self::other(fault)
+    }
+}
+
+impl From<io::Error> for Fault {
+    fn from(error: io::Error) -> Self {
+        use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+        match error.downcast::<Self>() {
+            Ok(fault) => fault,
+            Err(error) if matches!(error.kind(), StorageFull | FileTooLarge | QuotaExceeded) => {
+                Self::new(FaultKind::NoSpace, error)
+            }
+            Err(error) => Self::new(FaultKind::Io, error),
+        }
+    }
+}
+
+impl From<&DecodeError> for Fault {
+    fn from(error: &DecodeError) -> Self {
+        let is_newer = matches!(error, DecodeError::Version { .. });
+        Self::new(if is_newer { FaultKind::Incompatible } else { FaultKind::Damaged }, error)
+    }
+}
+
+impl From<&rocksdb::Error> for Fault {
+    /// The C API of RocksDB returns a status as text: its code, its subcode, details that include paths, and the system's
+    /// error. This decodes both ends, and never looks at the details.
+    fn from(error: &rocksdb::Error) -> Self {
+        let text: &str = error.as_ref();
+        let is_full =
+            ["No space left on device", "File too large", "Disk quota exceeded"].iter().any(|end| text.ends_with(end));
+        let kind = match error.kind() {
+            _ if is_full => FaultKind::NoSpace,
+            ErrorKind::Corruption | ErrorKind::NotFound | ErrorKind::NotSupported | ErrorKind::InvalidArgument => {
+                FaultKind::Damaged
+            }
+            ErrorKind::IOError if text.starts_with("IO error: No such file or directory:") => FaultKind::Damaged,
+            _ => FaultKind::Io,
+        };
+        Self::new(kind, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::Context;
+    use rocksdb::DB;
+
+    use super::*;
+
+    #[test]
+    fn damaged_and_missing_files_are_damage() {
+        let folder = tempfile::tempdir().unwrap();
+        drop(DB::open_default(folder.path()).unwrap());
+        for current in ["nonsense", "MANIFEST-000099\n"] {
+            std::fs::write(folder.path().join("CURRENT"), current).unwrap();
+            let fault = Fault::from(&DB::open_default(folder.path()).unwrap_err());
+            assert_eq!(fault.kind, FaultKind::Damaged, "{fault}");
+        }
+    }
+
+    #[test]
+    fn the_name_of_a_folder_does_not_turn_an_error_into_damage() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("No such file or directory: Corruption: file is too short");
+        std::fs::write(&file, "").unwrap();
+        let fault = Fault::from(&DB::open_default(file.join("inside")).unwrap_err());
+        assert_eq!(fault.kind, FaultKind::Io, "{fault}");
+    }
+
+    #[test]
+    fn a_fault_keeps_its_kind_inside_other_errors_and_a_text_has_none() {
+        let wrapped = Err::<(), _>(io::Error::from(Fault::damaged("a bit"))).context("cannot read").unwrap_err();
+        assert_eq!(Fault::within(&wrapped), Some(Fault::damaged("cannot read: a bit")));
+        assert_eq!(Fault::within(&anyhow::anyhow!("{wrapped:#}")), None);
+    }
+}
