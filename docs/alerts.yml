@@ -19,13 +19,13 @@ groups:
           summary: More than one replica reports itself as the leader
           description: One of them is cut off from the others, or belongs to another cluster. It rejects trades. Repair the network of the one with the lower term.
           runbook_url: docs/operations.md#when-something-breaks
-      - alert: QuorumSilent
-        expr: max(bazaar_order_quorum_ack_age_seconds) > 2
-        for: 10s
+      - alert: NoQuorum
+        expr: sum(bazaar_order_is_leader) > 0 and sum(bazaar_order_is_leader * bazaar_order_ready) == 0
+        for: 15s
         labels: { severity: page }
         annotations:
-          summary: The leader has not heard from a majority for {{ $value | humanizeDuration }}
-          description: It rejects trades. Check the followers and the network between the replicas.
+          summary: A replica leads, but no majority stores its trades
+          description: Trades fail. Run `bazaar status`, and check the followers, their disks and the network between the replicas.
           runbook_url: docs/operations.md#when-something-breaks
       - alert: ReplicaMissing
         expr: up{job="bazaar-replica"} == 0
@@ -41,7 +41,7 @@ groups:
         labels: { severity: page }
         annotations:
           summary: Replica {{ $labels.instance }} has damaged data and cannot begin its repair
-          description: It does not vote. Run `bazaar status` to see what it waits for.
+          description: Run `bazaar status` to see whether it still votes, and what it waits for.
           runbook_url: docs/operations.md#when-something-breaks
       - alert: ReplicaRepaired
         expr: bazaar_order_damaged_copies > 0

@@ -9,7 +9,7 @@ tests:
       - { series: 'bazaar_order_is_leader{instance="r1"}', values: '1x40' }
       - { series: 'bazaar_order_is_leader{instance="r2"}', values: '0x40' }
       - { series: 'bazaar_order_term{instance="r1"}', values: '4x40' }
-      - { series: 'bazaar_order_quorum_ack_age_seconds{instance="r1"}', values: '0.02x40' }
+      - { series: 'bazaar_order_ready{instance="r1"}', values: '1x40' }
       - { series: 'bazaar_order_follower_lag_seconds{instance="r1",replica="2"}', values: '0x40' }
       - { series: 'bazaar_order_divergences_total{instance="r1"}', values: '0x40' }
       - { series: 'bazaar_catalog_serving{instance="c"}', values: '1x40' }
@@ -18,7 +18,7 @@ tests:
     alert_rule_test:
       - { eval_time: 10m, alertname: NoLeader, exp_alerts: [] }
       - { eval_time: 10m, alertname: TwoLeaders, exp_alerts: [] }
-      - { eval_time: 10m, alertname: QuorumSilent, exp_alerts: [] }
+      - { eval_time: 10m, alertname: NoQuorum, exp_alerts: [] }
       - { eval_time: 10m, alertname: ReplicaMissing, exp_alerts: [] }
       - { eval_time: 10m, alertname: FollowerBehind, exp_alerts: [] }
       - { eval_time: 10m, alertname: ElectionsTooOften, exp_alerts: [] }
@@ -53,12 +53,15 @@ tests:
         eval_time: 3m
         exp_samples: [{ labels: 'ALERTS{alertname="FollowerBehind",alertstate="firing",instance="r1",replica="2",severity="warn"}', value: 1 }]
 
-  - name: the leader loses contact with the majority
+  - name: no majority stores what the leader sends
     interval: 15s
     input_series:
-      - { series: 'bazaar_order_quorum_ack_age_seconds{instance="r1"}', values: '0.1 15 30 45 60' }
+      - { series: 'bazaar_order_is_leader{instance="r1"}', values: '1x4' }
+      - { series: 'bazaar_order_ready{instance="r1"}', values: '1 0x3' }
+      - { series: 'bazaar_order_is_leader{instance="r2"}', values: '0x4' }
+      - { series: 'bazaar_order_ready{instance="r2"}', values: '1x4' }
     promql_expr_test:
-      - expr: 'count(ALERTS{alertname="QuorumSilent",alertstate="firing"})'
+      - expr: 'count(ALERTS{alertname="NoQuorum",alertstate="firing"})'
         eval_time: 45s
         exp_samples: [{ labels: '{}', value: 1 }]
 

@@ -31,11 +31,18 @@ pub(crate) async fn submit(
     let retrying = async {
         loop {
             let leader = replicas.directory().leader().map(|(id, _)| id);
+            let mut directory = replicas.watch();
+            // A leader that is cut off from its followers keeps its link open, and never replies.
+            let replaced = directory.wait_for(|now| now.leader().is_some_and(|(id, _)| Some(id) != leader));
             if let Some(link) = leader.and_then(|id| replicas.link(id)) {
                 let before = std::mem::replace(&mut maybe_applied, true);
                 let call =
                     link.call(|to| ToReplica::Submit(operations.clone(), to), RequestContext::current().as_ref());
-                match call.await.map(|reply| reply.map_err(ApiError::from)) {
+                let reply = tokio::select! {
+                    reply = call => reply,
+                    true = async { replaced.await.is_ok() } => continue,
+                };
+                match reply.map(|reply| reply.map_err(ApiError::from)) {
                     Ok(Ok(submitted)) => return Ok(submitted),
                     // This refusal says nothing about an earlier attempt whose response was lost.
                     Ok(Err(error)) if !is_temporary(&error) => {

@@ -1,12 +1,6 @@
 """Data that is not HTTP/1.1."""
 
-# The first frame of a replica of another cluster: a length, then a record (order-raft/src/network/frame.rs).
-FOREIGN_HELLO = b"\x00\x00\x00\x0c\x01\x05other\x01\x00\x02\x00\x00"
-
 PREAMBLES = [
-    FOREIGN_HELLO,
-    FOREIGN_HELLO[:9],
-    FOREIGN_HELLO * 3,
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\x00\x00\x00\x04\x00\x00\x00\x00\x00",
     bytes.fromhex("16030100c8010000c40303") + b"a" * 190,
     b"SSH-2.0-OpenSSH_9.2\r\n",

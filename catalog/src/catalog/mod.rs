@@ -113,7 +113,10 @@ impl Catalog {
 
     /// Call this once per renewal interval.
     pub(crate) fn tick(&self) {
-        self.frontends.lock().tick(self.clock.now());
+        self.update(|ledger, frontends, now| {
+            frontends.tick(now);
+            ledger.tick(now);
+        });
     }
 
     /// The frontends that are connected or were lost recently.

@@ -101,6 +101,11 @@ impl Ledger {
         self.caches.close(cache);
     }
 
+    /// Forgets closed links whose leases have ended.
+    pub fn tick(&mut self, now: MonotonicTime) {
+        self.caches.forget_past(now);
+    }
+
     /// The frontend has emptied its cache and stops.
     pub fn leave(&mut self, cache: CacheId) {
         self.caches.by_id.remove(&cache);

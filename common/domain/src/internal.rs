@@ -91,6 +91,8 @@ pub struct StatusReport {
     pub term: u64,
     /// Whether a leader accepts trades, or a follower keeps up with its leader.
     pub ready: bool,
+    /// It leads, but no quorum has stored its entries for seconds. It still answers reads, and trades wait.
+    pub is_stalled: bool,
     /// On the leader: the age of the newest message that a quorum has acknowledged.
     pub quorum_ack_age_ms: Option<u64>,
     pub cluster_version: ClusterVersion,

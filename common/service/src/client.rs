@@ -93,6 +93,11 @@ impl Caller {
     ) -> Result<A, CallError> {
         call(self.client.post(url).json(body).timeout(timeout)).await
     }
+
+    /// Returns a successful response before its body has arrived. Only the connection has a time limit.
+    pub async fn post_for_stream(&self, url: &str, body: &impl Serialize) -> Result<reqwest::Response, CallError> {
+        send(self.client.post(url).json(body)).await
+    }
 }
 
 impl Tls {
@@ -121,15 +126,19 @@ impl Default for Caller {
 }
 
 async fn call<A: DeserializeOwned>(request: reqwest::RequestBuilder) -> Result<A, CallError> {
+    let body = send(request).await?.bytes().await?;
+    serde_json::from_slice(&body).map_err(|error| CallError::Broken(error.to_string()))
+}
+
+async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, CallError> {
     // After two processes have swapped their addresses, a connection can lead to the wrong one. If a caller that polls
     // kept it open, the name would never be resolved again.
     let response = request.header(header::CONNECTION, "close").send().await?;
     let status = response.status();
-    let body = response.bytes().await?;
     if !status.is_success() {
-        return Err(CallError::of_response(status.as_u16(), &body));
+        return Err(CallError::of_response(status.as_u16(), &response.bytes().await?));
     }
-    serde_json::from_slice(&body).map_err(|error| CallError::Broken(error.to_string()))
+    Ok(response)
 }
 
 impl CallError {

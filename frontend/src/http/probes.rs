@@ -108,10 +108,16 @@ pub(crate) async fn readyz(
         return app.replicas.check(id).await.map(|()| "ready\n");
     }
     let started = Instant::now();
-    while let Err(error) = app.gateway.leader().await {
-        if !app.was_ready.load(Ordering::Relaxed) || started.elapsed() >= LEADER_PATIENCE {
-            return Err(error.into());
+    let LeaderView { leader, ready, .. } = loop {
+        match app.gateway.leader().await {
+            Ok(view) => break view,
+            Err(_) if app.was_ready.load(Ordering::Relaxed) && started.elapsed() < LEADER_PATIENCE => {}
+            Err(error) => return Err(error.into()),
         }
+    };
+    if !ready {
+        let text = format!("replica {leader} leads, but no quorum stores new trades");
+        return Err(ApiFailure::new(ErrorKind::NoQuorum, text));
     }
     if !app.was_ready.load(Ordering::Relaxed) {
         check_lookups(&app, &id).await?;

@@ -144,7 +144,7 @@ impl Gateway {
             leader,
             address: directory.address(leader).unwrap_or_default().to_owned(),
             term: report.term,
-            ready: true,
+            ready: !report.is_stalled,
             quorum_ack_age_ms: report.quorum_ack_age_ms,
             cluster_id: directory.cluster().map(ToString::to_string),
         })

@@ -455,6 +455,7 @@ impl World {
             leader: self.leader,
             term: 5,
             ready: self.leader.is_some(),
+            is_stalled: false,
             quorum_ack_age_ms: Some(12),
             cluster_version: self.cluster_version,
             voters: self.replicas.clone(),

@@ -2,6 +2,7 @@
 //! the backups.
 
 pub mod recover;
+pub(crate) mod replacement;
 pub mod restore;
 #[cfg(test)]
 mod tests;

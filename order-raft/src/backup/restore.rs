@@ -57,7 +57,7 @@ pub fn restore(backup: &Path, data: &Path, config: &ClusterConfig) -> Result<Res
 }
 
 /// Checks that the files match the manifest, including the digest over all orders.
-fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Result<()> {
+pub(super) fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Result<()> {
     ensure!(
         manifest.data_format == DATA_FORMAT,
         "its data format is {}, but this version needs format {DATA_FORMAT}",
@@ -110,7 +110,8 @@ fn make_replica(
     let owner = LogOwner { cluster_id: cluster_id.to_owned(), id: RaftId::initial(replica) };
     // Failures are also returned as errors.
     let mut log = LogStore::open(&data.path().join(LOG_FOLDER), |_fault| {})?;
-    block_on(log.bootstrap_behind(last_applied, &owner)).context("cannot write its Raft log")?;
+    block_on(log.continue_after(last_applied, owner.id)).context("cannot write its Raft log")?;
+    block_on(log.claim(&owner)).context("cannot write its Raft log")?;
     block_on(log.close()).context("cannot write its Raft log")?;
     Identity::create_restored(data.path(), replica, cluster_id.to_owned())?;
     Ok(())

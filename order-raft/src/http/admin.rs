@@ -60,6 +60,13 @@ pub struct Admin {
     pub data: PathBuf,
 }
 
+impl Admin {
+    pub(super) fn source(&self) -> backup::Source {
+        let cluster_id = self.node.cluster_id().to_owned();
+        backup::Source { state: Arc::clone(&self.state), cluster_id, replica: self.node.id() }
+    }
+}
+
 type Shared = State<Arc<Admin>>;
 
 pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
@@ -87,6 +94,7 @@ pub fn routes(admin: Admin, tls: &Tls, auth: &Auth) -> Routes {
         .routes(routes!(read_index));
     let replicas = tls.only(|who| matches!(who, Identity::Replica(_)), replicas);
     let routes = changes.merge(dashboard).merge(operator).merge(replicas).with_state(Arc::clone(&admin));
+    let routes = routes.merge(backup::state_route(Some(admin.source()), tls).into());
     let routes = routes.merge(health_routes(Arc::clone(&admin.node)));
     let routes = routes.merge(liveness_and_metrics(move || gauges::update(&admin)));
     let about = "The state of this replica, snapshots, backups, leadership transfers and membership changes. The state \

@@ -1,4 +1,4 @@
-//! Serves `GET /admin/backup`, while the replica continues to apply entries.
+//! Sends the state to an operator as a backup, or to a damaged replica, while this one continues to apply entries.
 
 use std::{
     io::{self, Read},
@@ -8,15 +8,19 @@ use std::{
 
 use anyhow::{Context, Result};
 use axum::{
+    Router,
     body::Body,
     extract::State,
     http::header,
     response::{IntoResponse, Response},
+    routing::post,
 };
-use bazaar_domain::ErrorKind;
+use bazaar_domain::{ErrorKind, ReplicaId};
 use bazaar_service::{
-    ApiFailure,
+    ApiFailure, Json, Tls,
     backup::{Archive, Manifest},
+    offload,
+    security::tls::Identity,
 };
 use bytes::Bytes;
 use futures::stream;
@@ -24,17 +28,19 @@ use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use utoipa::ToSchema;
 
 use crate::{
+    backup::replacement::{STATE_PATH, StateRequest},
     http::{LEADER_ERRORS, admin::Admin},
-    node::Node,
     raft::data_dir::DATA_FORMAT,
     snapshot_dir::SnapshotDir,
     state_machine::{
+        self,
         snapshot::TemporaryCheckpoint,
         store::{Position, StateDb},
     },
 };
 
 const MEDIA_TYPE: &str = "application/vnd.bazaar.backup";
+const REQUEST_BYTES_MAX: usize = 1024;
 const CHUNK_BYTES: u64 = 256 * 1024;
 /// Chunks that are read ahead.
 const CHUNKS_WAITING_MAX: usize = 4;
@@ -43,6 +49,14 @@ const CHUNKS_WAITING_MAX: usize = 4;
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Chunk = io::Result<Bytes>;
+
+/// A state, and whose it is.
+#[derive(Clone)]
+pub(crate) struct Source {
+    pub(crate) state: Arc<state_machine::State>,
+    pub(crate) cluster_id: String,
+    pub(crate) replica: ReplicaId,
+}
 
 struct Outgoing {
     archive: Archive<SnapshotDir>,
@@ -66,7 +80,48 @@ struct BackupFile(String);
 )]
 pub(crate) async fn backup(State(admin): State<Arc<Admin>>) -> Result<Response, ApiFailure> {
     admin.node.catch_up().await?;
-    let prepared = spawn_blocking(move || prepare(&admin)).await;
+    respond(admin.source()).await
+}
+
+/// The route from which a damaged replica fetches a state. It works without Raft. `None` if the state cannot be opened.
+pub(crate) fn state_route(source: Option<Source>, tls: &Tls) -> Router {
+    let route = Router::new().route(STATE_PATH, post(lend)).with_state(source);
+    tls.only(|who| matches!(who, Identity::Replica(_)), route)
+}
+
+/// The caller repeats its request, so these checks come before the state is read.
+async fn lend(
+    State(source): State<Option<Source>>,
+    Json(request): Json<StateRequest, REQUEST_BYTES_MAX>,
+) -> Result<Response, ApiFailure> {
+    let Some(source) = source.filter(|source| source.state.old_damage().is_none()) else {
+        return Err(ApiFailure::new(ErrorKind::Overloaded, "its state is damaged too"));
+    };
+    if request.cluster_id != source.cluster_id {
+        return Err(ApiFailure::new(ErrorKind::WrongCluster, format!("it belongs to cluster {}", source.cluster_id)));
+    }
+    if source.state.applied_index() < request.through {
+        return Err(ApiFailure::new(ErrorKind::Overloaded, "its state is too old"));
+    }
+    let state = Arc::clone(&source.state);
+    let size = move || match state.file_bytes()? {
+        // That does not count what is still in memory.
+        bytes if bytes <= request.bytes_max => state.save().and_then(|()| state.file_bytes()),
+        bytes => Ok(bytes),
+    };
+    let bytes = offload(size).await.map_err(|fault| failed(&fault.into()))?;
+    if bytes > request.bytes_max {
+        let text = format!(
+            "its state has {} MB; make more room on the disk of the damaged replica",
+            bytes.div_ceil(1_000_000)
+        );
+        return Err(ApiFailure::new(ErrorKind::Overloaded, text));
+    }
+    respond(source).await
+}
+
+async fn respond(source: Source) -> Result<Response, ApiFailure> {
+    let prepared = spawn_blocking(move || prepare(&source)).await;
     let outgoing = prepared.unwrap_or_else(|error| Err(failed(&error.into())))?;
     let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
     tokio::spawn(send(outgoing, sender));
@@ -77,24 +132,24 @@ pub(crate) async fn backup(State(admin): State<Arc<Admin>>) -> Result<Response, 
 }
 
 /// Creates a checkpoint and computes the checksums of its files. Blocks.
-fn prepare(admin: &Admin) -> Result<Outgoing, ApiFailure> {
-    let checkpoint = admin.state.temporary_checkpoint().map_err(|error| failed(&error))?;
+fn prepare(source: &Source) -> Result<Outgoing, ApiFailure> {
+    let checkpoint = source.state.temporary_checkpoint().map_err(|error| failed(&error))?;
     let checkpoint = checkpoint.ok_or_else(|| {
         ApiFailure::new(ErrorKind::Overloaded, "another backup of this replica is in progress; try again later")
     })?;
     // The checksums of the archive would vouch for a damaged file, and only the restore would fail.
     if let Err(damage) = StateDb::verify(&checkpoint.dir.path) {
-        admin.state.note_old_damage(damage.clone());
+        source.state.note_old_damage(damage.clone());
         return Err(failed(&damage.into()));
     }
-    let manifest = manifest_of(&admin.node, &checkpoint.dir).map_err(|error| failed(&error))?;
+    let manifest = manifest_of(source, &checkpoint.dir).map_err(|error| failed(&error))?;
     tracing::info!(index = manifest.index, orders = manifest.orders, "sending a backup");
     let archive = Archive::new(&manifest, checkpoint.dir.clone()).map_err(|error| failed(&error.into()))?;
     Ok(Outgoing { archive, checkpoint })
 }
 
 /// Reads position and totals from the checkpoint, because the replica may have applied more entries since.
-fn manifest_of(node: &Node, checkpoint: &SnapshotDir) -> Result<Manifest> {
+fn manifest_of(source: &Source, checkpoint: &SnapshotDir) -> Result<Manifest> {
     let db = StateDb::open_read_only(&checkpoint.path)?;
     let Position { last_applied, .. } = db.position()?;
     let totals = db.totals()?;
@@ -102,8 +157,8 @@ fn manifest_of(node: &Node, checkpoint: &SnapshotDir) -> Result<Manifest> {
     let last_applied = last_applied.context("the checkpoint has no log position")?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(Manifest {
-        cluster_id: node.cluster_id().to_owned(),
-        replica: node.id(),
+        cluster_id: source.cluster_id.clone(),
+        replica: source.replica,
         term: last_applied.leader_id.term,
         index: last_applied.index,
         orders: totals.orders,

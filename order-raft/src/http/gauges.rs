@@ -39,7 +39,7 @@ fn update_status(admin: &Admin) {
     SNAPSHOT_INDEX.gauge().set(status.snapshot.map_or(0, |id| id.index) as f64);
     VOTERS.gauge().set(status.voters.len() as f64);
     DAMAGED_COPIES.gauge().set(health.damaged_copies as f64);
-    DAMAGED.gauge().set(f64::from(admin.state.old_damage().is_some()));
+    DAMAGED.gauge().set(f64::from(admin.node.is_damaged()));
     PROBLEMS.gauge().set(health.problems.len() as f64);
     OPEN_HOLDS.gauge().set(admin.state.open_holds() as f64);
     ORDERS.gauge().set(health.orders as f64);

@@ -1,7 +1,7 @@
 //! The routes of the service listener and the admin listener.
 
 pub mod admin;
-mod backup;
+pub(crate) mod backup;
 mod gauges;
 mod links;
 pub mod service;

@@ -98,20 +98,21 @@ async fn health(State(node): Shared) -> JsonResponse<Data<Health>> {
     JsonResponse(Data { data: node.health() })
 }
 
-/// Whether this replica leads with a quorum or hears from the leader
+/// Whether this replica leads and can commit, or keeps up with the leader
 #[utoipa::path(
     get, path = "/readyz", operation_id = "readyz", tag = "probes",
     responses((
         status = 200, description = "It is ready.", body = inline(Ready), content_type = TEXT, example = "ready\n",
     )),
-    extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
+    extensions(("x-errors" = json!([ErrorKind::NoLeader, ErrorKind::NoQuorum]))),
 )]
 async fn ready(State(node): Shared) -> Response {
     if node.health().ready {
         return (StatusCode::OK, "ready\n").into_response();
     }
     // A leader reports why it is not ready. Other replicas report why they do not follow one.
-    let reason = if node.status().role == Role::Leader { node.admit().err() } else { None };
+    let stalled = || node.why_no_commit().map(|why| ApiError::new(ErrorKind::NoQuorum, why));
+    let reason = if node.status().role == Role::Leader { node.admit().err().or_else(stalled) } else { None };
     let reason = reason.map(|error| ApiError { outcome: None, ..error });
     let why = || node.why_not_following().unwrap_or_else(|| node.why_no_leader());
     ApiFailure(reason.unwrap_or_else(|| ApiError::new(ErrorKind::NoLeader, why()))).into_response()

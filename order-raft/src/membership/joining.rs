@@ -54,7 +54,7 @@ pub(crate) async fn ask_leader(caller: &Caller, config: &ClusterConfig, request:
                     ErrorKind::NotLeader | ErrorKind::NoLeader | ErrorKind::NoQuorum | ErrorKind::NotFound
                 ) =>
             {
-                obstacle = format!("the repair waits for the leader: {}", error.message);
+                obstacle = format!("the repair waits, because the leader says: {}", error.message);
             }
             Err(_) => {}
         }

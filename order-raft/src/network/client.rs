@@ -16,7 +16,7 @@ use bazaar_service::{
 };
 use futures::{Stream, StreamExt, stream};
 use openraft::{
-    RaftNetworkFactory, StorageError,
+    RaftNetworkFactory,
     base::{BoxFuture, BoxStream},
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption, RaftNetworkV2},
@@ -24,7 +24,7 @@ use openraft::{
         AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
         VoteRequest, VoteResponse,
     },
-    type_config::{TypeConfigExt, alias::SnapshotOf},
+    type_config::alias::SnapshotOf,
 };
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -297,17 +297,16 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let check = Arc::clone(check);
         let path = snapshot.snapshot.path.clone();
         let checked = tokio::task::spawn_blocking(move || check(&path)).await;
-        if let Ok(Err(damage)) = checked {
-            // This stops the replica. Another one then leads and sends its own snapshot.
-            let damage = TypeConfig::err_from_string(damage);
-            return Err(StorageError::read_snapshot(Some(snapshot.meta.signature()), damage).into());
-        }
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
         let began = Instant::now();
-        let sent = tokio::select! {
-            biased;
-            closed = &mut cancel => return Err(closed.into()),
-            sent = snapshot_send::send(&link, vote, snapshot.meta, snapshot.snapshot) => sent,
+        let sent = match checked {
+            // Raft tries again. By then there is a new checkpoint, or this replica has handed over.
+            Ok(Err(damage)) => Err(PeerError::Failed(damage)),
+            _ => tokio::select! {
+                biased;
+                closed = &mut cancel => return Err(closed.into()),
+                sent = snapshot_send::send(&link, vote, snapshot.meta, snapshot.snapshot) => sent,
+            },
         };
         drop(sending);
         // The peer has rejected the snapshot, or the files cannot be read here. Tell the operator once, and do not read

@@ -91,6 +91,8 @@ pub struct PeerStatus {
     /// The newest cluster version that its program can apply.
     pub program_version: ClusterVersion,
     pub summary: Summary,
+    /// It cannot read some of its old data, so it should not lead.
+    pub is_damaged: bool,
     /// The time in which it reaches a quorum.
     pub quorum_round_trip: Option<Duration>,
     pub lost_leader: Option<LostLeader>,

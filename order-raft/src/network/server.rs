@@ -124,6 +124,8 @@ pub struct PeerServerConfig<P> {
     pub audit: Arc<Audit>,
     /// Called when another replica offers to lead.
     pub on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
+    /// Called when the leader shows that the log has lost an entry. It must end the replica.
+    pub on_forgotten: Box<dyn Fn(Fault) + Send + Sync>,
     /// The folder for received snapshots. It must be on the file system of the state that they replace.
     pub incoming: PathBuf,
     pub on_snapshot: OnSnapshot,
@@ -135,6 +137,7 @@ struct Server<P> {
     peers: Arc<Peers>,
     audit: Arc<Audit>,
     on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
+    on_forgotten: Box<dyn Fn(Fault) + Send + Sync>,
     incoming: IncomingRoot,
     on_snapshot: OnSnapshot,
     /// Why this replica rejects the snapshots of a peer.
@@ -145,7 +148,7 @@ struct Server<P> {
 
 /// Serves the other replicas until `shutdown`.
 pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConfig<P>, shutdown: CancellationToken) {
-    let PeerServerConfig { peer, peers, audit, on_offer, incoming, on_snapshot } = config;
+    let PeerServerConfig { peer, peers, audit, on_offer, on_forgotten, incoming, on_snapshot } = config;
     let incoming = IncomingRoot::new(incoming);
     clear(incoming.clone()).await;
     let links = TaskTracker::new();
@@ -154,6 +157,7 @@ pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConf
         peers,
         audit,
         on_offer,
+        on_forgotten,
         incoming,
         on_snapshot,
         refusals: Problems::default(),
@@ -239,6 +243,7 @@ impl<P: RaftPeer> Server<P> {
             time: Timestamp::of(SystemTime::now()),
             program_version: version::NEWEST,
             summary: self.audit.state.summary(),
+            is_damaged: self.audit.damage().is_some(),
             quorum_round_trip: *self.peers.quorum_round_trip.lock(),
             lost_leader: *self.peers.lost_leader.borrow(),
         }
@@ -284,7 +289,7 @@ impl<P: RaftPeer> Server<P> {
     /// The leader may have counted this replica for a commit. Without the entry, it could elect a leader that lacks it
     /// too, which breaks Leader Completeness (Raft paper, section 5.4.3). So it stops voting and is repaired (ADR 0014).
     fn forgotten(&self, entry: LogId, leader: RaftId) {
-        self.audit.state.fail(Fault::damaged(format!(
+        (self.on_forgotten)(Fault::damaged(format!(
             "its log lacks entry {}, which it has acknowledged to replica {}: the data directory is an old copy, or the \
              disk has lost writes",
             entry.index, leader.replica

@@ -5,29 +5,25 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bazaar_domain::api::ReplicaProblem;
 use bazaar_service::offload;
-use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Node;
 use crate::raft::fault::{Fault, FaultKind};
 use crate::{
-    membership::is_quorum,
     metrics,
-    network::messages::{Lane, ToPeer},
+    network::messages::Lane,
     raft::types::{RaftId, StoredMembership},
     state_machine::{Summary, audit, audit::STALL_MAX, store::FAMILIES},
 };
 
 const COMPARE_EVERY: Duration = Duration::from_millis(500);
-/// Two damaged replicas would otherwise pass the leadership back and forth without end.
-const HANDOVERS_MAX: u32 = 5;
 /// Pause between two scrubs. The first one begins at the start, because files are often damaged during an outage.
 const SCRUB_EVERY: Duration = Duration::from_secs(6 * 3_600);
 /// A scrub reads about 1 MiB after each of these pauses, so that trades hardly notice it.
@@ -37,61 +33,17 @@ const SCRUB_PAUSE: Duration = Duration::from_millis(50);
 pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
     let scrubbing = async {
         loop {
-            match scrub(&node).await {
-                Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
-                // Raft does not need this data now, so the replica keeps its vote. `watch_voters` decides when it can
-                // leave.
-                Err(fault) if fault.is_untrusted() => node.state.note_old_damage(fault),
-                // Other errors, such as too many open files, say nothing about the data.
-                Err(error) => tracing::error!(%error, "cannot verify the stored data"),
-            }
+            scrub(&node).await;
             sleep(SCRUB_EVERY).await;
         }
     };
-    shutdown.run_until_cancelled(async { tokio::join!(watch_voters(&node), scrubbing) }).await;
-}
-
-async fn watch_voters(node: &Node) {
-    let mut has_reported = false;
-    let mut handovers = 0;
-    loop {
-        compare_with_voters(node).await;
-        // A replica with old damage leaves if the others that stay are a quorum. It stops saying that it stays before it
-        // asks, so two replicas never both leave counting on each other.
-        let damage = node.state.old_damage();
-        node.audit.is_leaving.store(damage.is_some(), Ordering::SeqCst);
-        let are_others_a_quorum = damage.is_some() && do_others_stay(node).await;
-        match damage {
-            // The cluster can commit without this replica. Failing the state restarts it into the repair.
-            Some(damage) if are_others_a_quorum => return node.state.fail(damage),
-            // Leaving now would stop the cluster, and the repair itself needs a quorum of the others.
-            Some(damage) if !has_reported => {
-                has_reported = true;
-                tracing::error!("{damage}, but keeps its vote until the others are a quorum");
-            }
-            // Another replica may be able to read what this one cannot. A failure is recorded as an event.
-            Some(_) if node.admit().is_ok() && handovers < HANDOVERS_MAX => {
-                handovers += 1;
-                let _ = node.hand_over("it has damaged data").await;
-            }
-            _ => {}
+    let comparing = async {
+        loop {
+            compare_with_voters(&node).await;
+            sleep(COMPARE_EVERY).await;
         }
-        node.audit.is_leaving.store(false, Ordering::SeqCst);
-        // Each replica has its own pace, so that two that want to leave do not block each other again.
-        sleep(COMPARE_EVERY + Duration::from_millis(node.id() % 10 * 10)).await;
-    }
-}
-
-/// Whether the other voters that promise to stay are a quorum.
-async fn do_others_stay(node: &Node) -> bool {
-    let membership = node.membership();
-    let ask = async |id: RaftId| {
-        let link = node.peers.get(id).link(Lane::Control)?;
-        let reply = timeout(COMPARE_EVERY, link.call(ToPeer::Stays, None)).await;
-        matches!(reply, Ok(Ok(Ok(true)))).then_some(id)
     };
-    let staying = join_all(membership.voter_ids().map(ask)).await;
-    is_quorum(&membership, &staying.into_iter().flatten().collect())
+    shutdown.run_until_cancelled(async { tokio::join!(comparing, scrubbing) }).await;
 }
 
 async fn compare_with_voters(node: &Node) {
@@ -103,7 +55,7 @@ async fn compare_with_voters(node: &Node) {
         let Some(summary) = node.peers.get(id).status().map(|status| status.summary) else { continue };
         // No leader sends entries to a replaced incarnation, so Raft would never tell it that it was removed.
         if is_replaced(node.raft_id, &node.state.summary().position.membership, &summary.position.membership) {
-            node.state.fail(Fault::damaged("its data directory is an old copy, from before it was replaced"));
+            node.log.fail(Fault::damaged("its data directory is an old copy, from before it was replaced"));
         }
         // The store has recorded a failed read.
         let _ = compare(node, id, summary).await;
@@ -161,7 +113,22 @@ fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership)
 
 /// Reads the whole log and state, which verifies their checksums. Otherwise a follower would find damage only when it
 /// leads, and then no quorum may be left to repair it.
-async fn scrub(node: &Node) -> Result<(), Fault> {
+async fn scrub(node: &Node) {
+    // Raft does not need this data now, so the replica goes on. `repair.rs` decides when it can leave.
+    let log = scrub_log(node).await.inspect_err(|fault| {
+        if fault.is_untrusted() {
+            node.audit.old_log_damage.get_or_init(|| fault.clone());
+        }
+    });
+    // The state records its own damage.
+    let state = scrub_state(node).await;
+    match log.and(state) {
+        Ok(()) => tracing::info!("read all stored orders and log entries; their checksums are correct"),
+        Err(error) => tracing::error!(%error, "cannot read all stored data"),
+    }
+}
+
+async fn scrub_log(node: &Node) -> Result<(), Fault> {
     // Stop at the current end, or the scrub would follow a growing log forever.
     let end = node.log.positions().last.map(|id| id.index);
     let mut next = Some(0);
@@ -172,6 +139,10 @@ async fn scrub(node: &Node) -> Result<(), Fault> {
         let log = node.log.clone();
         next = offload(move || log.scrub(start)).await?;
     }
+    Ok(())
+}
+
+async fn scrub_state(node: &Node) -> Result<(), Fault> {
     for family in FAMILIES {
         let mut next = Some(Vec::new());
         while let Some(key) = next {
@@ -184,13 +155,22 @@ async fn scrub(node: &Node) -> Result<(), Fault> {
 }
 
 impl Node {
+    /// Whether this replica cannot read some of its old data.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.audit.damage().is_some()
+    }
+
     /// Why replicas, including this one, cannot be relied on right now.
     pub(super) fn problems(&self) -> Vec<ReplicaProblem> {
         let own = self.id();
         let mut problems = Vec::new();
         let mut add = |id, problem| problems.push(ReplicaProblem { id, problem });
-        if self.state.old_damage().is_some() {
-            add(own, format!("replica {own} has damaged data, and votes until the others can repair it"));
+        if self.is_damaged() {
+            let obstacle = self.audit.repair_obstacle.get(&()).map(|why| format!(": {why}")).unwrap_or_default();
+            add(own, format!("replica {own} has damaged data, and votes until it is repaired{obstacle}"));
+        }
+        if let Some(problem) = self.state.snapshot_problem() {
+            add(own, format!("replica {own} cannot create a snapshot: {problem}"));
         }
         if self.log.unsynced_for() > STALL_MAX {
             add(own, format!("the disk of replica {own} does not complete writes"));

@@ -55,6 +55,7 @@ async fn run_ticks(node: &Node) -> ! {
             // before it changes the membership.
             if node.admit().is_ok() {
                 node.finish_joint_membership().await;
+                hand_over_to_intact(node, &report).await;
                 hand_over_to_preferred(node, &report, &mut preference).await;
                 hand_over_to_reachable(node, &report).await;
                 hand_over_to_closer(node, &report, &mut placement).await;
@@ -72,6 +73,18 @@ async fn run_ticks(node: &Node) -> ! {
         }
     }
     unreachable!("2^64 ticks take longer than any process runs")
+}
+
+/// A damaged leader cannot answer some reads, nor send a snapshot.
+async fn hand_over_to_intact(node: &Node, report: &RaftMetrics) {
+    if !node.is_damaged() {
+        return;
+    }
+    let others = report.membership_config.voter_ids().filter(|id| *id != report.id);
+    if let Some(to) = others.filter(|id| can_lead(node, report, *id)).max() {
+        // A failure is recorded as an event, and a later tick tries again.
+        let _ = node.hand_over_to(to, "it has damaged data").await;
+    }
 }
 
 async fn hand_over_to_preferred(node: &Node, report: &RaftMetrics, preference: &mut Preference) {
@@ -115,6 +128,10 @@ async fn hand_over_to_closer(node: &Node, report: &RaftMetrics, placement: &mut 
 /// needs them. Otherwise a slow follower would need the next snapshot whenever it has received one. The limit on the
 /// size of the log still applies.
 async fn purge_log(node: &Node, report: &RaftMetrics) {
+    // A damaged snapshot replaces no entries, and the state of another replica must reach the log.
+    if node.state.old_damage().is_some() {
+        return;
+    }
     let through = report.snapshot.and_then(|last| last.index.checked_sub(node.config.raft.log_kept_entries));
     let Some(through) = through.filter(|through| Some(*through) > report.purged.map(|id| id.index)) else { return };
     let is_catching_up = |id: RaftId| {
@@ -226,6 +243,7 @@ fn preferred(node: &Node, report: &RaftMetrics) -> Option<RaftId> {
 fn can_lead(node: &Node, report: &RaftMetrics, id: RaftId) -> bool {
     lag_entries(report, id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX)
         && node.answered_recently(report, id)
+        && !node.peers.get(id).status().is_some_and(|status| status.is_damaged)
         && !node.frontends.is_avoided(id, Instant::now())
 }
 

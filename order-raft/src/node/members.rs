@@ -24,7 +24,7 @@ use tokio::net::TcpStream;
 
 use super::{Node, handover::lag_entries};
 use crate::{
-    membership::joining,
+    membership::{is_quorum, joining},
     raft::{
         problems::Problems,
         types::{Member, RaftId, RaftMetrics, TypeConfig},
@@ -91,12 +91,29 @@ impl Node {
         let matched = report.replication.as_ref()?.get(&member)?.map(|id| id.index);
         let followers = self.followers.lock();
         if followers.lacks_for(matched, Instant::now()) > STALL_MAX {
-            Some(format!("replica {} has not stored what the leader sent it", member.replica))
+            let refusal = self.peers.refusal(member);
+            refusal.or_else(|| Some(format!("replica {} has not stored what the leader sent it", member.replica)))
         } else if followers.is_silent(member) && !self.answered_recently(report, member) {
             Some(format!("replica {} does not answer the leader in time", member.replica))
         } else {
             None
         }
+    }
+
+    /// Why an entry of this leader would not be committed now. A quorum that answers heartbeats is not enough: it must
+    /// also store entries.
+    pub(crate) fn why_no_commit(&self) -> Option<String> {
+        let report = self.raft_metrics();
+        let mut working = BTreeSet::new();
+        let mut reasons = Vec::new();
+        for voter in report.membership_config.voter_ids() {
+            match self.why_stalled(&report, voter) {
+                Some(reason) => reasons.push(reason),
+                None => working.extend([voter]),
+            }
+        }
+        let commits = is_quorum(&report.membership_config, &working);
+        if commits { None } else { Some(format!("no quorum stores new trades: {}", reasons.join(", "))) }
     }
 
     /// The leader's part in the repair of another replica, see `startup/repair.rs`.
@@ -128,6 +145,7 @@ impl Node {
     /// The last step of a repair: asks the leader for the place of this replica's earlier incarnation, until it has it.
     pub(super) async fn rejoin(&self) {
         let obstacles = Problems::default();
+        let mut has_asked = false;
         // The applied membership, because a new leader can still undo a later one.
         while !self.state.summary().position.membership.voter_ids().any(|voter| voter == self.raft_id) {
             let asked = joining::ask_leader(&self.caller, &self.config, RejoinRequest::Replace(self.id())).await;
@@ -135,7 +153,11 @@ impl Node {
             if let Some(obstacle) = new_obstacle {
                 tracing::info!("{obstacle}");
             }
+            has_asked = true;
             tokio::time::sleep(joining::ASK_EVERY).await;
+        }
+        if has_asked {
+            tracing::info!("the repair is complete, and this replica votes again");
         }
     }
 

@@ -9,6 +9,7 @@ mod handover;
 mod maintenance;
 mod members;
 mod monitor;
+mod repair;
 pub(crate) mod start;
 
 use std::{
@@ -137,6 +138,7 @@ impl Node {
             leader: status.leader,
             term: status.term,
             ready: self.is_ready(status.role),
+            is_stalled: self.is_stalled(status.role),
             quorum_ack_age_ms: status.quorum_ack_age_ms(Instant::now()),
             cluster_version: self.state.cluster_version(),
             voters: status.voters,
@@ -161,6 +163,10 @@ impl Node {
             Role::Follower | Role::Learner => self.why_not_following().is_none(),
             Role::Candidate | Role::Joining => false,
         }
+    }
+
+    fn is_stalled(&self, role: Role) -> bool {
+        role == Role::Leader && self.why_no_commit().is_some()
     }
 
     /// Starts a snapshot.
@@ -355,7 +361,7 @@ impl Node {
             role: status.role,
             leader: status.leader,
             term: status.term,
-            ready: self.is_ready(status.role),
+            ready: self.is_ready(status.role) && !self.is_stalled(status.role),
             quorum_ack_age_ms: status.quorum_ack_age_ms(now),
             last_log_index: status.last_log_index,
             committed: status.committed.map(|id| id.index),

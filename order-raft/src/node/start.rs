@@ -14,7 +14,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{Node, auditor, handover::Handover, maintenance, monitor};
+use super::{Node, auditor, handover::Handover, maintenance, monitor, repair};
 use crate::{
     catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
     leadership::{detector::Detector, frontends::Frontends},
@@ -26,7 +26,6 @@ use crate::{
         State,
         adapter::{OrderRaft, StateMachine},
         audit::Audit,
-        store::StateDb,
     },
 };
 
@@ -70,9 +69,7 @@ pub(crate) async fn start(
     let on_snapshot = note_snapshots(Arc::clone(&events));
     let peers = Peers::new(raft_id, cluster_id.clone(), &config, clock);
     let checked = Arc::clone(&state);
-    let check = Arc::new(move |path: &Path| {
-        StateDb::verify(path).inspect_err(|fault| checked.fail(fault.clone())).map_err(|fault| fault.to_string())
-    });
+    let check = Arc::new(move |path: &Path| checked.check_checkpoint(path).map_err(|fault| fault.to_string()));
     let network = PeerNetwork::new(Arc::clone(&peers), tls.connector(), check, Arc::clone(&on_snapshot));
     // In a new cluster, the election timer stays off until `rejoin_or_elect` has given the highest id its chance.
     let raft_config = Arc::new(Config { enable_elect: !is_new, ..raft_config(&config, &cluster_id) }.validate()?);
@@ -133,14 +130,17 @@ pub(crate) async fn start(
     tasks.spawn(maintenance::run(Arc::clone(&node), work.clone()));
     tasks.spawn(monitor::run(Arc::clone(&node), network, work.clone()));
     tasks.spawn(auditor::run(Arc::clone(&node), work.clone()));
+    tasks.spawn(repair::run(Arc::clone(&node), work.clone()));
     // Not among the tasks, because it ends while the replica runs.
     tokio::spawn(work.clone().run_until_cancelled_owned(rejoin_or_elect(Arc::clone(&node), is_new)));
     tasks.spawn(publish.run(links, work.clone()));
+    let log = node.log.clone();
     let peer_server = PeerServerConfig {
         peer: raft.clone(),
         peers: Arc::clone(&peers),
         audit: Arc::clone(&node.audit),
         on_offer: Box::new(move |from| frontends.offered(from)),
+        on_forgotten: Box::new(move |fault| log.fail(fault)),
         incoming: data.join("incoming"),
         on_snapshot,
     };

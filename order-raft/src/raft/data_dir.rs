@@ -8,7 +8,8 @@
 //! | `state/`, `snapshots/` | the applied state, and checkpoints of it |
 //! | `incoming/`, `lent/` | snapshots that are being received, and the checkpoint of a backup in progress |
 //! | `events.jsonl` | the newest events |
-//! | `DAMAGED` or `DIVERGED`, `damaged-N/` | why the data must not be used, and the files that repairs have set aside |
+//! | `DAMAGED`, `DAMAGED_STATE`, `DIVERGED` | why the log, the state, or both must not be used |
+//! | `replacement/`, `damaged-N/` | the state of another replica for a repair, and the files that repairs have set aside |
 
 use std::{
     fs, io,
@@ -29,29 +30,57 @@ pub const DATA_FORMAT: u32 = 3;
 pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// The directory of the Raft log. It is created after the identity.
 pub(crate) const LOG_FOLDER: &str = "raft";
-/// While this file exists, the replica does not use its data. It contains the reason.
+/// The state of another replica. The folder has this name only while it is complete, verified and durable.
+pub(crate) const REPLACEMENT_FOLDER: &str = "replacement";
+/// While this file exists, the replica does not use its log. It contains the reason, as it does in a folder `damaged-N`.
 pub(crate) const REASON_FILE: &str = "DAMAGED";
 /// The same for a replica whose orders differ from those of the others.
 const DIVERGED_FILE: &str = "DIVERGED";
 /// A replica with this many folders `damaged-N` waits for an operator. Otherwise a failing disk would cause repairs
 /// without end, and fill up with copies.
-pub(crate) const REPAIRS_MAX: usize = 3;
+const REPAIRS_MAX: usize = 3;
+
+/// The halves of a data directory. A repair replaces the damaged one and keeps the other (ADR 0014).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Part {
+    /// What the replica has promised: its entries and its vote, and the identity under which it did so.
+    Log,
+    /// The orders and their checkpoints. They follow from committed entries, so any replica's are as good as its own.
+    State,
+}
+
+impl Part {
+    /// Events belong to neither part, nor do files that an operator has put into the directory.
+    pub(crate) fn files(self) -> &'static [&'static str] {
+        match self {
+            Self::Log => &[IDENTITY_FILE, LOG_FOLDER, SYNC_MARK_FILE],
+            Self::State => &["snapshots", "state"],
+        }
+    }
+
+    pub(crate) fn reason_file(self) -> &'static str {
+        match self {
+            Self::Log => REASON_FILE,
+            Self::State => "DAMAGED_STATE",
+        }
+    }
+}
 
 /// Whether the directory has the files of a replica, but no marker that says so.
 pub(crate) fn has_lost_marker(data: &Path) -> bool {
     [IDENTITY_FILE, SYNC_MARK_FILE].iter().all(|file| data.join(file).exists()) && !has_marker(data, DATA_KIND)
 }
 
-/// Records why the next start must not trust this directory.
-pub(crate) fn record_fault(data: &Path, fault: &Fault) -> io::Result<()> {
+/// Records why the next start must not trust a part of this directory.
+pub(crate) fn record_fault(data: &Path, part: Part, fault: &Fault) -> io::Result<()> {
     assert!(fault.is_untrusted(), "a full disk does not cost a replica its data");
-    let name = if fault.kind == FaultKind::Diverged { DIVERGED_FILE } else { REASON_FILE };
+    let name = if fault.kind == FaultKind::Diverged { DIVERGED_FILE } else { part.reason_file() };
     write_durably(&data.join(name), fault.message.as_bytes())
 }
 
-/// Why an earlier run stopped trusting this directory, if it did.
-pub(crate) fn recorded_fault(data: &Path) -> Result<Option<Fault>> {
-    for (name, kind) in [(DIVERGED_FILE, FaultKind::Diverged), (REASON_FILE, FaultKind::Damaged)] {
+/// Why an earlier run stopped trusting a part of this directory, if it did.
+pub(crate) fn recorded_fault(data: &Path, part: Part) -> Result<Option<Fault>> {
+    for (name, kind) in [(DIVERGED_FILE, FaultKind::Diverged), (part.reason_file(), FaultKind::Damaged)] {
         let file = data.join(name);
         match fs::read(&file) {
             Ok(message) => return Ok(Some(Fault::new(kind, String::from_utf8_lossy(&message)))),
@@ -67,8 +96,19 @@ pub(crate) fn copy_folders(data: &Path) -> impl Iterator<Item = PathBuf> {
     (1..=REPAIRS_MAX).map(move |number| data.join(format!("damaged-{number}")))
 }
 
+/// The folder for the next repair, which may be that of an interrupted one.
+pub(crate) fn free_copy_folder(data: &Path) -> Result<PathBuf> {
+    copy_folders(data).find(|folder| !is_complete(folder)).with_context(|| {
+        format!(
+            "it was repaired {REPAIRS_MAX} times already; check the disk, then remove the folders damaged-* from {} to \
+             allow another repair",
+            data.display()
+        )
+    })
+}
+
 /// Whether a repair has finished with this folder. It moves the file with the reason last.
-pub(crate) fn is_complete(copy: &Path) -> bool {
+fn is_complete(copy: &Path) -> bool {
     copy.join(REASON_FILE).exists()
 }
 

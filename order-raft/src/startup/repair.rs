@@ -1,17 +1,26 @@
-//! What a replica does with a data directory that it cannot trust (ADR 0014).
+//! What a replica does when it cannot use a part of its data directory (ADR 0014).
 //!
-//! 1. It does not run Raft, so it neither votes nor serves. Its listeners only say why.
-//! 2. It asks the other replicas until a leader confirms that they have a quorum without it. That leader has every
-//!    acknowledged order. Until then the files stay in place, because `bazaar recover` may need them.
-//! 3. It moves the files into a folder `damaged-N`, and takes a new Raft id (ADR 0008).
-//! 4. It starts empty, and asks the leader to add it as a learner and then to promote it.
+//! It does not run Raft meanwhile, and its listeners say why. It replaces the damaged [`Part`] and keeps the other. The
+//! old files stay in place until their replacement is certain, because `bazaar recover` may need them, and then move
+//! into a folder `damaged-N`.
 //!
-//! A replica whose orders differ from those of the others stops at step 1. It may have orders that the others lost, so
+//! - **The state** is replaced by that of any other replica, or else by a checkpoint of its own. The log and the vote are intact, so the replica goes on
+//!   under its Raft id, and no member changes.
+//! - **The log** held promises that the replica can no longer keep. It waits until a leader confirms a quorum without
+//!   it: that leader has every acknowledged order. Then it takes a new Raft id (ADR 0008), and asks to be added and
+//!   promoted. While it waits, it offers its state to the others, which may need it to form that quorum.
+//!
+//! A replica whose orders differ from those of the others replaces nothing. It may have orders that the others lost, so
 //! an operator must look at it.
 
-use std::{fs, fs::File, path::Path};
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    sync::{Arc, OnceLock, Weak},
+    time::Instant,
+};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, ensure};
 use axum::{
     Router,
     routing::{any, get},
@@ -24,88 +33,187 @@ use bazaar_domain::{
     status::events::EventDetails,
 };
 use bazaar_service::{
-    ApiFailure, Caller, JsonResponse, Tls,
+    ApiFailure, JsonResponse, Tls, offload,
     process::start::{exit_now, restart_now},
     server::probes::liveness_and_metrics,
     storage::data_dir::DataDir,
+    telemetry::process::free_bytes,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::raft::fault::{Fault, FaultKind};
 use crate::{
+    backup::replacement::{self, StateRequest},
+    http::backup::{Source, state_route},
     membership::{
         identity::Identity,
         joining::{ASK_EVERY, ask_leader},
     },
     metrics,
     raft::{
-        data_dir::{
-            DATA_FORMAT, DATA_KIND, IDENTITY_FILE, LOG_FOLDER, REASON_FILE, REPAIRS_MAX, copies, copy_folders,
-            is_complete, record_fault,
-        },
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, Part, REASON_FILE, copies, free_copy_folder, record_fault},
         events::Events,
-        log_store::SYNC_MARK_FILE,
+        fault::{Fault, FaultKind},
+        log_store::{LogPositions, LogStore},
     },
     startup::{joining, run::Listeners},
+    state_machine::{State, index_of},
 };
 
-/// What a repair moves. Events stay, and so do files that an operator has put into the directory.
-const MOVED: [&str; 5] = [IDENTITY_FILE, LOG_FOLDER, SYNC_MARK_FILE, "state", "snapshots"];
 /// Exit code after a disk failure.
 const DISK_FAILED: i32 = 70;
 
-/// Ends a replica whose storage failed while it ran. Any thread may call this.
-///
-/// After damage, the program starts again in this process and begins the repair. That is the surest way to close all
-/// files and connections at once. After other failures, such as a full disk, the process exits.
-pub(crate) fn stop_after_fault(data: &Path, fault: &Fault, shutdown: &CancellationToken) -> ! {
-    // Several threads can run into the same damage.
-    static FIRST_CALLER: Mutex<()> = Mutex::new(());
-    let _first = FIRST_CALLER.lock();
-    // Without the file, the next start might not find the damage, and the replica would restart in a loop.
-    let is_recorded = fault.is_untrusted() && record_fault(data, fault).is_ok();
-    if is_recorded && !shutdown.is_cancelled() {
-        let error = restart_now();
-        tracing::error!(%error, "cannot restart; the repair begins at the next start");
-    }
-    exit_now(&anyhow!("storage failed: {fault}"), DISK_FAILED)
+/// Ends a replica whose storage failed while it ran. Any thread may use it.
+pub(crate) struct Stopper {
+    data: PathBuf,
+    shutdown: CancellationToken,
+    state: OnceLock<Weak<State>>,
+    /// Held from the first fault until the process ends. Several threads can run into the same damage.
+    stopping: Mutex<()>,
 }
 
-/// A replica that cannot use its data directory.
+impl Stopper {
+    pub(crate) fn new(data: &Path, shutdown: &CancellationToken) -> Arc<Self> {
+        let data = data.to_owned();
+        Arc::new(Self { data, shutdown: shutdown.clone(), state: OnceLock::new(), stopping: Mutex::new(()) })
+    }
+
+    /// Names the state to save before a stop.
+    pub(crate) fn protect(&self, state: &Arc<State>) {
+        self.state.get_or_init(|| Arc::downgrade(state));
+    }
+
+    /// After damage, the program starts again in this process and begins the repair. That is the surest way to close all
+    /// files and connections at once. After other failures, such as a full disk, the process exits.
+    pub(crate) fn stop(&self, part: Part, fault: &Fault) -> ! {
+        let _first = self.stopping.lock();
+        if fault.is_untrusted() {
+            // Without the file, the next start might not find the damage, and the replica would restart in a loop.
+            let is_recorded = record_fault(&self.data, part, fault).is_ok();
+            // The newest orders are only in the log and in memory. If the log is lost, this is their last copy here.
+            let saved = self.state.get().and_then(Weak::upgrade).map(|state| state.save());
+            if let Some(Err(error)) = saved {
+                tracing::warn!(%error, "cannot save the newest orders; only the log has them");
+            }
+            if is_recorded && !self.shutdown.is_cancelled() {
+                let error = restart_now();
+                tracing::error!(%error, "cannot restart; the repair begins at the next start");
+            }
+        }
+        exit_now(&anyhow!("storage failed: {fault}"), DISK_FAILED)
+    }
+
+    /// Stops if the state is damaged, and does not return while another thread stops: an exit would interrupt it.
+    pub(crate) fn stop_if_damaged(&self, state: &State) {
+        match state.fault().filter(Fault::is_untrusted) {
+            Some(fault) => self.stop(Part::State, &fault),
+            None => drop(self.stopping.lock()),
+        }
+    }
+}
+
+/// A replica that cannot use a part of its data directory. Its methods return after the repair, or at `shutdown`.
 pub(crate) struct Damaged<'a> {
     pub(crate) id: ReplicaId,
     pub(crate) data: &'a Path,
     pub(crate) config: &'a ClusterConfig,
     pub(crate) tls: &'a Tls,
-    pub(crate) fault: &'a Fault,
+    pub(crate) listeners: &'a Listeners,
+    pub(crate) shutdown: &'a CancellationToken,
 }
 
 impl Damaged<'_> {
-    /// Runs steps 1 to 3. Returns when the directory has a new identity and no data, or at `shutdown`.
-    pub(crate) async fn repair(&self, listeners: &Listeners, shutdown: &CancellationToken) -> Result<()> {
+    /// Leaves a new identity and no log. `state` is the replica's, if it can be opened. It becomes `None` unless it
+    /// belongs to the cluster that the replica joins.
+    pub(crate) async fn replace_log(&self, fault: &Fault, state: &mut Option<Arc<State>>) -> Result<()> {
+        let Self { id, data, .. } = *self;
+        // An interrupted repair has moved the files that say it.
+        let own_cluster =
+            free_copy_folder(data).ok().and_then(|folder| cluster_of(&folder)).or_else(|| cluster_of(data));
+        let source =
+            state.clone().zip(own_cluster.clone()).map(|(state, cluster_id)| Source { state, cluster_id, replica: id });
+        let caller = self.tls.caller();
+        let attempt = async || {
+            let folder = free_copy_folder(data)?;
+            let RejoinReply { cluster_id } = ask_leader(&caller, self.config, RejoinRequest::Confirm(id)).await?;
+            let mut parts = vec![Part::Log];
+            if own_cluster.as_ref() != Some(&cluster_id) {
+                parts.push(Part::State);
+                *state = None;
+                replacement::discard(data).await?;
+            }
+            set_aside(data, &folder, &parts, fault, || Identity::create_rejoining(data, id, cluster_id))
+        };
+        self.repeat(fault, source, attempt).await
+    }
+
+    /// Leaves a state that reaches `log`.
+    pub(crate) async fn replace_state(&self, fault: &Fault, cluster_id: &str, log: LogPositions) -> Result<()> {
+        let Self { id, data, .. } = *self;
+        let caller = self.tls.caller();
+        let through = index_of(log.purged);
+        let mut may_rebuild = true;
+        let attempt = async || {
+            let folder = free_copy_folder(data)?;
+            let request = StateRequest { cluster_id: cluster_id.to_owned(), through, bytes_max: free_bytes(data) };
+            let obtained = replacement::obtain(data, id, self.config, &caller, &request).await;
+            if let Err(obstacle) = obtained {
+                ensure!(may_rebuild, obstacle);
+                let owned = data.to_owned();
+                // Its own files do not change while it waits, so one look at them is enough.
+                may_rebuild = offload(move || replacement::rebuild(&owned, log)).await?;
+                ensure!(may_rebuild, obstacle);
+            }
+            set_aside(data, &folder, &[Part::State], fault, || replacement::install(data))
+        };
+        self.repeat(fault, None, attempt).await
+    }
+
+    /// Tries until `attempt` succeeds, and says on all listeners what prevents it. The other replicas can fetch `offered`.
+    async fn repeat(
+        &self,
+        fault: &Fault,
+        offered: Option<Source>,
+        mut attempt: impl AsyncFnMut() -> Result<()>,
+    ) -> Result<()> {
         // Operators handle the two cases differently, so each has its own gauge.
-        let (gauge, summary) = if self.fault.kind == FaultKind::Diverged {
+        let (gauge, summary) = if fault.kind == FaultKind::Diverged {
             (metrics::DIVERGED.gauge(), "has different orders than the majority and does not serve")
         } else {
-            (metrics::DAMAGED.gauge(), "has damaged data and does not vote")
+            (metrics::DAMAGED.gauge(), "has damaged data and does not vote until it is repaired")
         };
         gauge.set(1.0);
         metrics::DAMAGED_COPIES.gauge().set(copies(self.data) as f64);
         let problem = format!("replica {} {summary}", self.id);
-        tracing::error!("{problem}: {}", self.fault);
+        tracing::error!("{problem}: {fault}");
         let health =
             Health { problems: vec![ReplicaProblem { id: self.id, problem }], ..joining::empty_health(self.id) };
-        let (explanation, newest) = watch::channel(self.fault.to_string());
+        let (explanation, newest) = watch::channel(fault.to_string());
         let routes = Router::new()
             .route("/health", get(async move || JsonResponse(Data { data: health.clone() })))
             .merge(liveness_and_metrics(|| {}))
             .route("/{*path}", any(async move || ApiFailure::new(ErrorKind::NoLeader, newest.borrow().clone())));
-        let done = shutdown.child_token();
-        let serving = joining::serve_without_raft(listeners, self.tls, routes.clone(), routes, &done);
+        let admin = state_route(offered, self.tls);
+        let done = self.shutdown.child_token();
+        let serving = joining::serve_without_raft(self.listeners, self.tls, routes.clone(), routes.merge(admin), &done);
+        let trying = async {
+            loop {
+                let started = Instant::now();
+                let result =
+                    if fault.kind == FaultKind::Diverged { Err(self.needs_operator()) } else { attempt().await };
+                let Err(obstacle) = result else { break };
+                let text = format!("{fault}; {obstacle:#}");
+                let before = explanation.send_replace(text.clone());
+                if before != text {
+                    tracing::warn!("{obstacle:#}");
+                }
+                // An attempt that has cost the others much is repeated later.
+                tokio::time::sleep(ASK_EVERY + started.elapsed()).await;
+            }
+        };
         let repairing = async {
-            done.run_until_cancelled(self.retry(&explanation)).await;
+            done.run_until_cancelled(trying).await;
             done.cancel();
             Ok(())
         };
@@ -114,70 +222,66 @@ impl Damaged<'_> {
         Ok(())
     }
 
-    /// Tries until the files are set aside, and publishes what prevents it.
-    async fn retry(&self, explanation: &watch::Sender<String>) {
-        let caller = self.tls.caller();
-        while let Err(obstacle) = self.try_once(&caller).await {
-            let text = format!("{}; {obstacle:#}", self.fault);
-            let before = explanation.send_replace(text.clone());
-            if before != text {
-                tracing::warn!("{obstacle:#}");
-            }
-            tokio::time::sleep(ASK_EVERY).await;
-        }
-    }
-
-    async fn try_once(&self, caller: &Caller) -> Result<()> {
-        let id = self.id;
-        let shown = self.data.display();
-        if self.fault.kind == FaultKind::Diverged {
-            bail!(
-                "keep {shown}, because it may have orders that the others lack, and replace the replica with: bazaar \
-                 cluster replace {id} (or start it with an empty data directory and run: bazaar members replace {id})"
-            );
-        }
-        let Some(folder) = copy_folders(self.data).find(|folder| !is_complete(folder)) else {
-            bail!(
-                "it was repaired {REPAIRS_MAX} times already; check the disk, then remove the folders damaged-* from \
-                 {shown} to allow another repair"
-            );
-        };
-        // Nothing is moved before a leader confirms a quorum without this replica. If there is none, these files may
-        // hold the last copy of an acknowledged order.
-        let RejoinReply { cluster_id } = ask_leader(caller, self.config, RejoinRequest::Confirm(id)).await?;
-        set_aside(self.data, &folder, self.fault, id, cluster_id)
-            .with_context(|| format!("cannot move the damaged files to {}", folder.display()))?;
-        let event = EventDetails::SetAside { folder: folder.display().to_string(), reason: self.fault.to_string() };
-        Events::open(self.data).note(0, event);
-        Ok(())
+    fn needs_operator(&self) -> anyhow::Error {
+        anyhow!(
+            "keep {}, because it may have orders that the others lack, and replace the replica with: bazaar cluster \
+             replace {id} (or start it with an empty data directory and run: bazaar members replace {id})",
+            self.data.display(),
+            id = self.id
+        )
     }
 }
 
-/// Moves the replica's files into `folder`, and creates a new identity. The folder is inside the data directory,
+/// The cluster that the identity and the log name, as far as they can be read. `None` if they contradict each other.
+fn cluster_of(data: &Path) -> Option<String> {
+    let by_identity = Identity::peek(data).and_then(|identity| identity.cluster_id);
+    let by_log = LogStore::owner_in(&data.join(LOG_FOLDER)).map(|owner| owner.cluster_id);
+    match (by_identity, by_log) {
+        (Some(one), Some(other)) if one != other => None,
+        (one, other) => one.or(other),
+    }
+}
+
+/// Moves parts of the replica's files into `folder`, and calls `replace`. The folder is inside the data directory,
 /// because that is often a mount point and cannot be renamed.
 ///
-/// The file with the reason is written first and moved last. So after a crash in between, the replica still counts as
-/// damaged, and continues with the same folder.
-fn set_aside(data: &Path, folder: &Path, fault: &Fault, id: ReplicaId, cluster_id: String) -> Result<()> {
+/// The first part is the damaged one. The file with the reason is written first and moved last. So after a crash in
+/// between, that part still counts as damaged, and the repair continues with the same folder.
+fn set_aside(
+    data: &Path,
+    folder: &Path,
+    parts: &[Part],
+    fault: &Fault,
+    replace: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     assert_eq!(fault.kind, FaultKind::Damaged, "only an operator replaces a replica with different orders");
-    record_fault(data, fault)?;
-    // The folder becomes a data directory, so that `bazaar log --data` and `bazaar recover` can read it.
-    drop(DataDir::open(folder, DATA_KIND, DATA_FORMAT)?);
+    let part = parts[0];
     let sync = || [folder, data].into_iter().try_for_each(|changed| File::open(changed)?.sync_all());
-    for name in MOVED {
-        let from = data.join(name);
-        let to = folder.join(name);
-        // An interrupted repair may have created the new identity already. It must not replace the old one.
-        let is_new = name == IDENTITY_FILE && to.exists();
-        if from.symlink_metadata().is_ok() && !is_new {
-            fs::rename(from, to)?;
+    let steps = || -> Result<()> {
+        record_fault(data, part, fault)?;
+        // The folder becomes a data directory, so that `bazaar log --data` and `bazaar recover` can read it.
+        drop(DataDir::open(folder, DATA_KIND, DATA_FORMAT)?);
+        for name in parts.iter().flat_map(|part| part.files()) {
+            let from = data.join(name);
+            let to = folder.join(name);
+            let Ok(found) = from.symlink_metadata() else { continue };
+            match (to.exists(), found.is_dir()) {
+                (false, _) => fs::rename(from, to)?,
+                // An interrupted repair has created this one, and Raft has never used it.
+                (true, true) => fs::remove_dir_all(from)?,
+                (true, false) => fs::remove_file(from)?,
+            }
         }
-    }
-    // The moves must be durable first. Otherwise a power failure could leave the new identity beside the old log.
-    sync()?;
-    Identity::create_rejoining(data, id, cluster_id)?;
-    fs::rename(data.join(REASON_FILE), folder.join(REASON_FILE))?;
-    Ok(sync()?)
+        // The moves must be durable first. Otherwise a power failure could leave a new identity beside the old log.
+        sync()?;
+        replace()?;
+        fs::rename(data.join(part.reason_file()), folder.join(REASON_FILE))?;
+        Ok(sync()?)
+    };
+    steps().with_context(|| format!("cannot move the damaged files to {}", folder.display()))?;
+    let event = EventDetails::SetAside { folder: folder.display().to_string(), reason: fault.to_string() };
+    Events::open(data).note(0, event);
+    Ok(())
 }
 
 #[cfg(test)]
@@ -186,26 +290,30 @@ mod tests {
     use crate::raft::data_dir::recorded_fault;
 
     #[test]
-    fn an_interrupted_repair_continues_in_the_same_folder_and_deletes_nothing() {
-        // The last round is interrupted after the new identity was written.
-        for steps in 0..=MOVED.len() + 1 {
-            let root = tempfile::tempdir().unwrap();
-            let data = root.path();
-            let folder = root.path().join("damaged-1");
-            drop(DataDir::open(&folder, DATA_KIND, DATA_FORMAT).unwrap());
-            for (step, name) in MOVED.iter().enumerate() {
-                fs::write(if step < steps { &folder } else { data }.join(name), name).unwrap();
+    fn an_interrupted_repair_continues_in_the_same_folder_and_keeps_the_other_part() {
+        for (part, other) in [(Part::Log, Part::State), (Part::State, Part::Log)] {
+            let names = part.files();
+            // The last round is interrupted after the replacement was written.
+            for steps in 0..=names.len() + 1 {
+                let root = tempfile::tempdir().unwrap();
+                let data = root.path();
+                let folder = root.path().join("damaged-1");
+                drop(DataDir::open(&folder, DATA_KIND, DATA_FORMAT).unwrap());
+                for (step, name) in names.iter().chain(other.files()).enumerate() {
+                    fs::write(if step < steps.min(names.len()) { &folder } else { data }.join(name), name).unwrap();
+                }
+                let replace = || Ok(fs::write(data.join(names[0]), "new")?);
+                if steps > names.len() {
+                    replace().unwrap();
+                }
+                assert_eq!(copies(data), 0);
+                set_aside(data, &folder, &[part], &Fault::damaged("why"), replace).unwrap();
+                for (place, names) in [(folder.as_path(), names), (data, other.files())] {
+                    assert!(names.iter().all(|name| fs::read_to_string(place.join(name)).unwrap() == *name));
+                }
+                assert_eq!((copies(data), recorded_fault(data, part).unwrap()), (1, None));
+                assert_eq!(fs::read_to_string(data.join(names[0])).unwrap(), "new");
             }
-            if steps > MOVED.len() {
-                Identity::create_rejoining(data, 2, "c".into()).unwrap();
-            }
-            assert_eq!(copies(data), 0);
-            set_aside(data, &folder, &Fault::damaged("why"), 2, "c".into()).unwrap();
-            for name in MOVED {
-                assert_eq!(fs::read_to_string(folder.join(name)).unwrap(), name);
-            }
-            assert_eq!((copies(data), recorded_fault(data).unwrap()), (1, None));
-            assert!(Identity::establish(data, 2, Some("c")).unwrap().rejoins);
         }
     }
 }

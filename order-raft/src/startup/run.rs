@@ -19,15 +19,19 @@ use tokio_util::sync::CancellationToken;
 
 use crate::raft::fault::Fault;
 use crate::{
+    backup::replacement,
     http::{admin, admin::Admin, service},
     membership::identity::Identity,
     metrics::METRICS,
     node::start::{Started, Stores, start},
     raft::{
-        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, has_lost_marker, recorded_fault},
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, Part, has_lost_marker, recorded_fault},
         log_store::{LogOwner, LogStore},
     },
-    startup::{joining, repair, repair::Damaged},
+    startup::{
+        joining,
+        repair::{Damaged, Stopper},
+    },
     state_machine::State,
 };
 
@@ -64,34 +68,20 @@ pub async fn run(
     let tls = Tls::load(config.tls.as_ref(), ProcessIdentity::Replica(options.id))?;
     let auth = Auth::load(config.auth.as_ref())?;
     let data = lock_directory(&options.data)?;
-    // A repair leaves a new identity and no data, so the round after it opens empty stores.
-    let stores = loop {
-        let fault = match recorded_fault(data.path())? {
-            // An earlier run found damage. Do not open the stores: the checks at the start might not find it again.
-            Some(fault) => fault,
-            None => match open_stores(&listeners, &tls, &auth, &options, &shutdown).await {
-                Ok(Some(stores)) => break stores,
-                // The replica was stopped while it waited to join a cluster.
-                Ok(None) => return Ok(()),
-                // Files are damaged or missing. The replica may have forgotten votes or entries, so it must not run
-                // Raft under its old id (ADR 0014).
-                // Any other error, such as a full disk or a wrong option, leaves the data intact.
-                Err(error) => Fault::within(&error).filter(Fault::is_untrusted).ok_or(error)?,
-            },
-        };
-        let damaged = Damaged { id: options.id, data: data.path(), config: &config, tls: &tls, fault: &fault };
-        damaged.repair(&listeners, &shutdown).await?;
-        if shutdown.is_cancelled() {
-            return Ok(());
-        }
+    let stopper = Stopper::new(data.path(), &shutdown);
+    let damaged = Damaged {
+        id: options.id,
+        data: data.path(),
+        config: &config,
+        tls: &tls,
+        listeners: &listeners,
+        shutdown: &shutdown,
     };
+    let Some(stores) = open_stores(&damaged, &auth, &options, &stopper).await? else { return Ok(()) };
     // From here on Raft runs, so damage needs a restart.
     let state = Arc::clone(&stores.state);
-    let stop_if_damaged = |_: &anyhow::Error| {
-        if let Some(fault) = state.fault().filter(Fault::is_untrusted) {
-            repair::stop_after_fault(data.path(), &fault, &shutdown);
-        }
-    };
+    stopper.protect(&state);
+    let stop_if_damaged = |_: &anyhow::Error| stopper.stop_if_damaged(&state);
     // Stop the listeners first and the work behind them last, so that open requests get their responses.
     let listen = CancellationToken::new();
     let work = CancellationToken::new();
@@ -149,29 +139,95 @@ fn lock_directory(data: &Path) -> Result<DataDir> {
     DataDir::open(data, DATA_KIND, DATA_FORMAT)
 }
 
-/// With a new directory, waits until the replica joins a cluster; returns `None` if `shutdown` comes first.
+/// Opens both parts of the data directory, and repairs those that are damaged. Returns `None` at a shutdown.
 async fn open_stores(
-    listeners: &Listeners,
-    tls: &Tls,
+    damaged: &Damaged<'_>,
     auth: &Auth,
     options: &Options,
-    shutdown: &CancellationToken,
+    stopper: &Arc<Stopper>,
 ) -> Result<Option<Stores>> {
-    let data = options.data.as_path();
+    let Damaged { data, shutdown, .. } = *damaged;
+    if recorded_fault(data, Part::State)?.is_none() {
+        // It may be what has filled the disk.
+        replacement::discard(data).await?;
+    }
+    // Opened early if the log is damaged, for the other replicas.
+    let mut state = None;
+    let (identity, mut log) = loop {
+        let fault = match unless_damaged(data, Part::Log, open_log(damaged, auth, options, stopper)).await? {
+            Ok(Some(opened)) => break opened,
+            Ok(None) => return Ok(None),
+            Err(fault) => fault,
+        };
+        if state.is_none() {
+            state = unless_damaged(data, Part::State, async { State::open(data) }).await?.ok();
+        }
+        damaged.replace_log(&fault, &mut state).await?;
+        if shutdown.is_cancelled() {
+            return Ok(None);
+        }
+    };
+    let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
+    loop {
+        let opened = state.take();
+        let fault = match unless_damaged(data, Part::State, open_state(data, opened, &mut log, &identity)).await? {
+            Ok(state) => return Ok(Some(Stores { identity, log, state })),
+            Err(fault) => fault,
+        };
+        damaged.replace_state(&fault, &cluster_id, log.positions()).await?;
+        if shutdown.is_cancelled() {
+            return Ok(None);
+        }
+    }
+}
+
+/// Separates damage from other errors, such as a full disk or a wrong option, which leave the data intact.
+async fn unless_damaged<T>(data: &Path, part: Part, open: impl Future<Output = Result<T>>) -> Result<Result<T, Fault>> {
+    // An earlier run found damage. The checks at the start might not find it again.
+    if let Some(fault) = recorded_fault(data, part)? {
+        return Ok(Err(fault));
+    }
+    match open.await {
+        Ok(opened) => Ok(Ok(opened)),
+        Err(error) => Fault::within(&error).filter(Fault::is_untrusted).map(Err).ok_or(error),
+    }
+}
+
+/// With a new directory, waits until the replica joins a cluster; returns `None` if the shutdown comes first.
+async fn open_log(
+    damaged: &Damaged<'_>,
+    auth: &Auth,
+    options: &Options,
+    stopper: &Arc<Stopper>,
+) -> Result<Option<(Identity, LogStore)>> {
+    let Damaged { data, listeners, tls, shutdown, .. } = *damaged;
     let mut identity = Identity::establish(data, options.id, options.bootstrap.as_deref())?;
     if identity.cluster_id.is_none() {
         let joined = joining::wait(listeners, tls, auth, identity, data.to_owned(), shutdown).await?;
         let Some(joined) = joined else { return Ok(None) };
         identity = joined;
     }
-    let folder = data.to_owned();
-    let shutdown = shutdown.clone();
-    let log =
-        LogStore::open(&data.join(LOG_FOLDER), move |fault| repair::stop_after_fault(&folder, &fault, &shutdown))?;
+    let stopper = Arc::clone(stopper);
+    let log = LogStore::open(&data.join(LOG_FOLDER), move |fault| stopper.stop(Part::Log, &fault))?;
     claim_log(&log, &mut identity, data).await?;
-    let state = State::open(data)?;
-    check_state_reaches_log(&state, &log, data)?;
-    Ok(Some(Stores { identity, log, state }))
+    Ok(Some((identity, log)))
+}
+
+/// Opens the state unless it is `opened`, and makes it and the log meet. After a repair, one of them is new.
+async fn open_state(
+    data: &Path,
+    opened: Option<Arc<State>>,
+    log: &mut LogStore,
+    identity: &Identity,
+) -> Result<Arc<State>> {
+    let state = opened.map_or_else(|| State::open(data), Ok)?;
+    check_state_reaches_log(&state, log, data)?;
+    if let Some(last) = state.summary().position.last_applied {
+        log.continue_after(last, identity.raft_id()).await?;
+    }
+    // A follower could not continue from such a checkpoint. Without one, Raft asks for a new one.
+    state.generations.forget_checkpoint_before(log.positions().purged);
+    Ok(state)
 }
 
 /// Checks that the log belongs to this replica. A replica that lost its log must not vote, because it no longer knows

@@ -134,7 +134,12 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
                     self.state.snapshot_problem.end(&());
                     return Ok(snapshot(position, path));
                 }
-                Err(Fault { message, .. }) => {
+                Err(fault) => {
+                    let message = fault.message.clone();
+                    if fault.is_untrusted() {
+                        // A file of the state is missing or unreadable. No retry brings it back.
+                        self.state.note_old_damage(fault);
+                    }
                     let is_new = self.state.snapshot_problem.note((), &message);
                     if is_new {
                         tracing::error!(

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
     time::{Duration, Instant},
 };
 
@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::raft::fault::Fault;
 use crate::{
-    raft::types::RaftId,
+    raft::{data_dir::Part, problems::Problems, types::RaftId},
     state_machine::{State, Summary, index_of, store::StateDb},
 };
 
@@ -36,13 +36,30 @@ pub struct Audit {
     pub(crate) state: Arc<State>,
     /// This replica is finding out whether it can leave for a repair. Meanwhile, others must not count on it.
     pub(crate) is_leaving: AtomicBool,
+    /// Damage in log entries that Raft has not needed so far.
+    pub(crate) old_log_damage: OnceLock<Fault>,
+    /// Why the repair of [`Self::damage`] has not begun.
+    pub(crate) repair_obstacle: Problems<()>,
     peers: Mutex<BTreeMap<RaftId, PeerRecord>>,
     progress: Mutex<Progress>,
 }
 
 impl Audit {
     pub fn new(state: Arc<State>) -> Self {
-        Self { state, is_leaving: false.into(), peers: Mutex::default(), progress: Mutex::default() }
+        Self {
+            state,
+            is_leaving: false.into(),
+            old_log_damage: OnceLock::new(),
+            repair_obstacle: Problems::default(),
+            peers: Mutex::default(),
+            progress: Mutex::default(),
+        }
+    }
+
+    /// Damage with which the replica can go on. That of the state comes first, because its repair costs no vote.
+    pub(crate) fn damage(&self) -> Option<(Part, Fault)> {
+        let of_state = self.state.old_damage().map(|fault| (Part::State, fault));
+        of_state.or_else(|| Some((Part::Log, self.old_log_damage.get()?.clone())))
     }
 
     pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<RaftId, PeerRecord>> {

@@ -9,6 +9,7 @@ mod index;
 pub mod invariants;
 pub mod recent;
 pub mod rows;
+pub mod salvage;
 pub mod snapshot;
 pub mod store;
 #[cfg(test)]
@@ -149,15 +150,40 @@ impl State {
         store::record(&self.faults, fault);
     }
 
-    /// The first damage that was found in old data. The replica can still vote and apply entries, so it leaves for its
-    /// repair only when the others can do without it.
+    /// The first damage that was found in old data. The replica can still vote and apply entries, and does so until
+    /// it has a replacement.
     pub fn old_damage(&self) -> Option<Fault> {
         self.current_db().old_damage.get().cloned()
     }
 
-    /// Records [`Self::old_damage`] in the log or in a checkpoint.
+    /// Records [`Self::old_damage`] that a checkpoint shares with the state.
     pub fn note_old_damage(&self, damage: Fault) {
         self.current_db().old_damage.get_or_init(|| damage);
+    }
+
+    /// Reads a checkpoint before it is sent. If it is damaged or lost, creates another one for the next attempt. Blocks.
+    pub fn check_checkpoint(&self, path: &Path) -> Result<(), Fault> {
+        let damage = match StateDb::verify(path) {
+            Ok(()) if path.exists() => return Ok(()),
+            Ok(()) => Fault::damaged(format!("the checkpoint {} was deleted", path.display())),
+            Err(damage) => damage,
+        };
+        if self.generations.is_newest(path) && self.old_damage().is_none() {
+            match self.generations.replace_checkpoint(&*self.flush_db()?) {
+                Ok(()) => tracing::warn!("{damage}; created a new one"),
+                Err(error) if Fault::within(&error).is_some_and(|fault| fault.is_untrusted()) => {
+                    self.note_old_damage(damage.clone());
+                }
+                Err(error) => tracing::error!("{damage}, and no new one can be created: {error:#}"),
+            }
+        }
+        Err(damage)
+    }
+
+    /// Makes the applied entries durable, as far as the database has them. Blocks.
+    pub fn save(&self) -> Result<(), Fault> {
+        // After a fault, the unwritten changes may be incomplete. What was written before is not.
+        self.flush_db().unwrap_or_else(|_| self.current_db()).save()
     }
 
     pub fn summary(&self) -> Summary {

@@ -12,7 +12,7 @@ pub const HOLD: u8 = b'h';
 pub const POSITION: u8 = b'p';
 /// Order number -> the quantity that has been returned, unless it is zero.
 pub const RETURNED: u8 = b'r';
-/// The rows of [`super::index`]. Unlike all others, they differ between replicas.
+/// The rows of [`super::index`]. Unlike all others, they differ between replicas. They sort last.
 pub const INDEX: u8 = b'x';
 
 pub fn numbered(kind: u8, number: u64) -> Vec<u8> {

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::store::{Faults, Position, StateDb};
 use crate::{
-    raft::{fault::Fault, types::LogId},
+    raft::{data_dir::REPLACEMENT_FOLDER, fault::Fault, types::LogId},
     snapshot_dir::SnapshotDir,
 };
 
@@ -111,17 +111,11 @@ impl Generations {
             }
             match checked_position(&folder) {
                 Ok(position) => found.push((position, folder)),
-                Err(error) => {
-                    // The state can give a new checkpoint, so the replica keeps its vote. The second time, the folder
-                    // is taken, and the whole replica is repaired.
-                    let aside = self.snapshots.with_file_name("damaged-checkpoint");
-                    let is_damage = Fault::within(&error).is_some_and(|fault| fault.is_untrusted());
-                    let is_set_aside = is_damage && fs::rename(&folder, &aside).is_ok();
-                    if !is_set_aside {
-                        return Err(error);
-                    }
-                    tracing::error!("{error:#}; moved it to {}", aside.display());
+                // The state gives new checkpoints, and they push this one out.
+                Err(error) if Fault::within(&error).is_some_and(|fault| fault.is_untrusted()) => {
+                    tracing::error!("{error:#}; not using it");
                 }
+                Err(error) => return Err(error),
             }
         }
         found.sort_by_key(|(position, _)| position.last_applied);
@@ -157,22 +151,45 @@ impl Generations {
         write_durably(&file, name).with_context(|| format!("cannot write {}", file.display()))
     }
 
+    /// Stops using the newest checkpoint if it ends before `purged`.
+    pub fn forget_checkpoint_before(&self, purged: Option<LogId>) {
+        self.newest.lock().take_if(|(position, _)| position.last_applied < purged);
+    }
+
     /// Creates a checkpoint of the database, and deletes old ones.
     pub fn make_checkpoint(&self, db: &StateDb) -> Result<(Position, PathBuf)> {
+        self.create(db, false)
+    }
+
+    /// Like [`Self::make_checkpoint`], for a newest checkpoint that is damaged. Changes nothing unless the new one is
+    /// intact: they share most of their files.
+    pub(super) fn replace_checkpoint(&self, db: &StateDb) -> Result<()> {
+        self.create(db, true).map(drop)
+    }
+
+    fn create(&self, db: &StateDb, is_newest_damaged: bool) -> Result<(Position, PathBuf)> {
         let _guard = self.creating.lock();
         // A checkpoint gets its name only when it is complete, so a crash cannot leave a partial one that looks valid.
         let draft = self.snapshots.join("draft");
         if draft.exists() {
             remove(&draft)?;
         }
+        // The folder may have been deleted. That says nothing about the state.
+        fs::create_dir_all(&self.snapshots).with_context(|| format!("cannot create {}", self.snapshots.display()))?;
         db.checkpoint(&draft)?;
+        if is_newest_damaged {
+            StateDb::verify(&draft)?;
+        }
         // Entries may be applied while the checkpoint is created, so read the position from the checkpoint.
         let position = StateDb::position_in(&draft)?;
         let path = self.snapshots.join(checkpoint_name(position.last_applied));
         // If nothing was applied since the last checkpoint, keep that one: a follower may be receiving its files.
-        if path.exists() {
+        if path.exists() && self.is_newest(&path) && !is_newest_damaged {
             remove(&draft)?;
         } else {
+            if path.exists() {
+                remove(&self.set_aside(&path)?)?;
+            }
             fs::rename(&draft, &path)
                 .with_context(|| format!("cannot rename {} to {}", draft.display(), path.display()))?;
             // Raft may purge the log up to this checkpoint next, so the name must survive a power failure.
@@ -204,11 +221,16 @@ impl Generations {
         self.newest.lock().clone()
     }
 
+    pub(super) fn is_newest(&self, checkpoint: &Path) -> bool {
+        self.newest.lock().as_ref().is_some_and(|(_, newest)| newest == checkpoint)
+    }
+
     fn remove_old_checkpoints(&self) -> Result<()> {
         let mut all: Vec<PathBuf> =
             folders(&self.snapshots)?.into_iter().filter(|folder| !is_incomplete(folder)).collect();
         all.sort();
-        for folder in all.iter().rev().skip(CHECKPOINTS_KEPT) {
+        // Damaged checkpoints can have later names than the one in use.
+        for folder in all.iter().rev().skip(CHECKPOINTS_KEPT).filter(|folder| !self.is_newest(folder)) {
             remove(&self.set_aside(folder)?)?;
         }
         Ok(())
@@ -241,11 +263,20 @@ pub fn bootstrap_from(root: &Path, checkpoint: &SnapshotDir) -> Result<()> {
     Ok(())
 }
 
-/// All generations and complete checkpoints in the data directory `root`, as far as they can be listed. Does not need
+/// All generations, complete checkpoints and the replacement in the data directory `root`, as far as they can be listed. Does not need
 /// `CURRENT`, which may be damaged.
 pub fn stored_states(root: &Path) -> Vec<PathBuf> {
-    let [generations, checkpoints] = ["state", "snapshots"].map(|name| folders(&root.join(name)).unwrap_or_default());
-    generations.into_iter().chain(checkpoints.into_iter().filter(|folder| !is_incomplete(folder))).collect()
+    let generations = folders(&root.join("state")).unwrap_or_default();
+    let replacement = Some(root.join(REPLACEMENT_FOLDER)).filter(|folder| folder.exists());
+    generations.into_iter().chain(stored_checkpoints(root)).chain(replacement).collect()
+}
+
+/// The complete checkpoints in the data directory `root`, oldest first.
+pub fn stored_checkpoints(root: &Path) -> Vec<PathBuf> {
+    let mut checkpoints = folders(&root.join("snapshots")).unwrap_or_default();
+    checkpoints.retain(|folder| !is_incomplete(folder));
+    checkpoints.sort();
+    checkpoints
 }
 
 /// The last applied entry that is stored in the data directory `root`. Changes no file.

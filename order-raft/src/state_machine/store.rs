@@ -17,8 +17,8 @@ use bazaar_domain::{
 };
 use bazaar_service::{process::open_files, telemetry::process::require_room};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, Direction, IteratorMode,
-    Options, ReadOptions, WriteBatch, checkpoint::Checkpoint, properties::LIVE_SST_FILES_SIZE,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, Direction, FlushOptions,
+    IteratorMode, Options, ReadOptions, WriteBatch, checkpoint::Checkpoint, properties::LIVE_SST_FILES_SIZE,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
@@ -59,7 +59,7 @@ const NEW_FILES_MAX: i32 = 8;
 const FIRST_LEVEL_BYTES: u64 = 512 << 20;
 const OPEN_FILES_MAX: usize = 256;
 /// Size of one step when rows are copied or scrubbed.
-const STEP_BYTES: usize = 1 << 20;
+pub(super) const STEP_BYTES: usize = 1 << 20;
 /// Holds the filters and indexes of about 40 million orders. With more orders, some are read from the files again.
 const BLOCK_CACHE_BYTES: usize = 128 << 20;
 /// With smaller partitions, finding the right one takes longer. With larger ones, a lookup that misses the cache does.
@@ -83,7 +83,7 @@ pub struct Position {
 pub struct StateDb {
     /// `None` only during the drop, because the database must be closed before its directory is deleted.
     db: Option<DB>,
-    path: PathBuf,
+    pub(super) path: PathBuf,
     retired: std::sync::atomic::AtomicBool,
     faults: Faults,
     /// See [`super::State::old_damage`].
@@ -129,19 +129,6 @@ impl StateDb {
             old_damage: OnceLock::new(),
             faults: Faults::new(None),
         })
-    }
-
-    /// Like [`Self::open_read_only`], but fails unless every row can be read and the orders match their digest.
-    pub fn open_intact(path: &Path) -> Result<Self> {
-        let db = Self::open_read_only(path)?;
-        for family in [OUTCOMES, STOCKS, META, ROWS] {
-            for row in db.db().iterator_cf(db.family(family), IteratorMode::Start) {
-                row.map_err(|error| db.failed(family, &error))?;
-            }
-        }
-        let matches = db.compute_totals()? == db.totals()?;
-        anyhow::ensure!(matches, "the orders in {} do not match their digest", path.display());
-        Ok(db)
     }
 
     /// Reads all of a checkpoint to verify its checksums. Ignores all errors except damaged and missing files.
@@ -219,10 +206,17 @@ impl StateDb {
         batch.put_cf(self.family(META), LAST_BASKET_KEY, codec::encode(&last_basket));
         batch.put_cf(self.family(META), POSITION_KEY, codec::encode(position));
         self.write(batch)?;
-        self.db().flush_cf(self.family(META)).map_err(|error| self.failed("flush", &error))
+        self.save()
     }
 
-    fn write(&self, batch: WriteBatch) -> Result<(), Fault> {
+    /// Makes all writes durable.
+    pub fn save(&self) -> Result<(), Fault> {
+        // Together, so that the files hold a prefix of the applied entries.
+        let families = FAMILIES.map(|name| self.family(name));
+        self.db().flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| self.failed("flush", &error))
+    }
+
+    pub(super) fn write(&self, batch: WriteBatch) -> Result<(), Fault> {
         self.db().write_without_wal(batch).map_err(|error| self.failed("write", &error))
     }
 

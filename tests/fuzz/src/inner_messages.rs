@@ -107,6 +107,7 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
             leader: Some(1),
             term: 3,
             ready: true,
+            is_stalled: false,
             quorum_ack_age_ms: Some(7),
             cluster_version: 1,
             voters,

@@ -23,8 +23,8 @@ pub struct Event {
 }
 
 /// What happened.
-// Never rename or remove variants and fields: event files and replicas of other versions have them. New fields need
-// `#[serde(default)]`, or older events cannot be read.
+// After a release, event files and replicas of that version have these variants and fields. Then rename or remove none,
+// and give new fields `#[serde(default)]`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum EventDetails {
@@ -139,10 +139,10 @@ impl fmt::Display for EventDetails {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = |ms: &u64| Duration::from_millis(*ms).as_secs_f64();
         match self {
-            Self::Started { starts: 1 } => write!(f, "started with a new data directory"),
+            Self::Started { starts: 1 } => write!(f, "started for the first time with this log"),
             Self::Started { starts } => write!(f, "started (start {starts} with this data directory)"),
             Self::SetAside { folder, reason } => {
-                write!(f, "moved its damaged files to {folder}, and rejoins: {reason}")
+                write!(f, "moved its damaged files to {folder}: {reason}")
             }
             Self::Stopping => write!(f, "stopping"),
             Self::StoodForElection => write!(f, "stands for election"),

@@ -149,6 +149,8 @@ pub struct StoppedLog {
     pub purged: Option<LogPosition>,
     pub applied: Option<LogPosition>,
     pub entries: Vec<StoppedEntry>,
+    /// Why the log lacks entries or a vote that it once had.
+    pub damage: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -33,13 +33,24 @@ pub struct Dialer {
     /// The earliest time for the next attempt.
     next_attempt: Instant,
     pause: Duration,
+    /// When the last attempt ended, if it succeeded.
+    opened_at: Option<Instant>,
     failures: u64,
 }
 
 impl Dialer {
     /// `address` is `host:port`.
     pub fn new(connector: Connector, from: Identity, to: Identity, address: String) -> Self {
-        Self { connector, from, to, address, next_attempt: Instant::now(), pause: PAUSE_MIN, failures: 0 }
+        Self {
+            connector,
+            from,
+            to,
+            address,
+            next_attempt: Instant::now(),
+            pause: PAUSE_MIN,
+            opened_at: None,
+            failures: 0,
+        }
     }
 
     /// Makes one attempt, after a pause if the last one was just now. Logs the reason once if attempts keep failing.
@@ -55,6 +66,7 @@ impl Dialer {
         self.wait_for_turn().await;
         let hello = Hello { from: self.from, to: self.to, cluster: cluster.map(str::to_owned), details };
         let result = self.open(hello).await;
+        self.opened_at = result.is_ok().then(Instant::now);
         match &result {
             Ok(_) => {
                 if self.failures >= QUIET_FAILURES_MAX {
@@ -73,11 +85,12 @@ impl Dialer {
     }
 
     async fn wait_for_turn(&mut self) {
+        // A link that closes at once must not reset the pause, or the dialer would spin.
+        if self.opened_at.is_some_and(|at| at.elapsed() >= PAUSE_MAX) {
+            self.pause = PAUSE_MIN;
+        }
         if Instant::now() < self.next_attempt {
             sleep_until(self.next_attempt).await;
-        } else if self.failures == 0 {
-            // The last link has lasted. One that closes at once must not reset the pause, or the dialer would spin.
-            self.pause = PAUSE_MIN;
         }
         self.next_attempt = Instant::now() + self.pause;
         self.pause = (self.pause * 2).min(PAUSE_MAX);

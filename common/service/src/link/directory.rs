@@ -199,6 +199,7 @@ mod tests {
             leader: Some(id),
             term,
             ready: true,
+            is_stalled: false,
             quorum_ack_age_ms: Some(1),
             cluster_version: 1,
             voters: addresses(&[1, 2, 3]),

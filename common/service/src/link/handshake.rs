@@ -65,13 +65,14 @@ impl<P: Protocol> Hello<P> {
             let message = format!("the certificate belongs to {certified}, not to {}", hello.from);
             return Err(ApiError::new(ErrorKind::Forbidden, message));
         }
-        // Log indexes, terms and versions of two clusters look alike, so nothing after the handshake would notice.
-        if let Some(wanted) = hello.cluster.as_deref().filter(|wanted| *wanted != cluster) {
-            return Err(wrong_cluster(own, cluster, wanted));
-        }
+        // This comes first. An outdated address must not make the dialer believe that its cluster was replaced.
         if hello.to != own {
             let message = format!("this is the address of {own}, not of {}", hello.to);
             return Err(ApiError::new(ErrorKind::NotFound, message));
+        }
+        // Log indexes, terms and versions of two clusters look alike, so nothing after the handshake would notice.
+        if let Some(wanted) = hello.cluster.as_deref().filter(|wanted| *wanted != cluster) {
+            return Err(wrong_cluster(own, cluster, wanted));
         }
         Ok(hello)
     }

@@ -43,7 +43,7 @@
 //!
 //! # What ends with a link
 //!
-//! Whatever one side knows about the other belongs to the link: the status of a replica, the content of a cache, a
+//! Whatever one side knows about the other belongs to the link: a frontend's view of a replica, the content of a cache, a
 //! snapshot that is half received. When the link closes, that knowledge is dropped, and the next link starts afresh.
 //! So no message needs a number that tells it from a late or repeated one.
 //!

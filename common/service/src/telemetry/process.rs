@@ -44,11 +44,16 @@ pub fn note_disk(data: &Path) {
     }
 }
 
-/// Fails if the disk has fewer free bytes. File systems that do not report their size pass.
+/// The free bytes on the disk of a folder; unlimited if the file system does not report its size.
+pub fn free_bytes(folder: &Path) -> u64 {
+    let disk = rustix::fs::statvfs(folder).ok().filter(|disk| disk.f_blocks > 0);
+    disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Fails if the disk has fewer free bytes.
 pub fn require_room(folder: &Path, bytes: u64) -> io::Result<()> {
-    let Ok(disk) = rustix::fs::statvfs(folder) else { return Ok(()) };
-    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if disk.f_blocks == 0 || bytes <= free {
+    let free = free_bytes(folder);
+    if bytes <= free {
         return Ok(());
     }
     let message = format!("not enough free space: {} MB needed, {} MB free", bytes.div_ceil(MEGABYTE), free / MEGABYTE);

@@ -144,7 +144,8 @@ async fn replica(id: u64, cluster: &'static str) -> String {
 
 #[tokio::test]
 async fn a_dialer_leaves_every_wrong_process_and_finds_the_right_one_at_the_same_address() {
-    let targets = [replica(2, "ours").await, replica(1, "theirs").await, replica(1, "ours").await];
+    let targets =
+        [replica(2, "ours").await, replica(2, "theirs").await, replica(1, "theirs").await, replica(1, "ours").await];
     let server = Server::start().await;
     let address = server.listener.local_addr().unwrap().to_string();
     // Each connection leads to the next process, and must have been closed before.
@@ -156,7 +157,7 @@ async fn a_dialer_leaves_every_wrong_process_and_finds_the_right_one_at_the_same
     });
     let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, Identity::Replica(1), address);
     let mut dial = async || dialer.dial(ClientHello { wants_status: true }, Some("ours")).await;
-    for kind in [ErrorKind::NotFound, ErrorKind::WrongCluster] {
+    for kind in [ErrorKind::NotFound, ErrorKind::NotFound, ErrorKind::WrongCluster] {
         let error = dial().await.err().unwrap();
         assert!(matches!(&error, CallError::Api(error) if error.kind == kind), "{error}");
     }

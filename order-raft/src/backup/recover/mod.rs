@@ -1,7 +1,7 @@
 //! Creates a new cluster from the data directories of stopped replicas, without changing them.
 //!
-//! This does what an election would do. Every state holds only committed entries, so the newest intact one is the
-//! start. The entries after it come from the newest log, by term and then index (Raft, section 5.4.1). All of them are
+//! This does what an election would do. Every state holds only committed entries, so the newest one that can be
+//! read, with the help of the others, is the start. The entries after it come from the newest log, by term and then index (Raft, section 5.4.1). All of them are
 //! applied, because a replica learns only later that an entry was committed and acknowledged.
 
 #[cfg(test)]
@@ -25,7 +25,7 @@ use super::restore::Draft;
 use crate::{
     membership::{identity::Identity, is_quorum},
     raft::{
-        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, copy_folders, recorded_fault},
+        data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, Part, copy_folders, recorded_fault},
         log_store::{
             salvaged::{SalvagedLog, synced_end},
             view::position,
@@ -34,8 +34,9 @@ use crate::{
     },
     state_machine::{
         State,
+        salvage::assemble,
         snapshot::{Generations, stored_states},
-        store::{Position, StateDb},
+        store::{Faults, Position, StateDb},
     },
 };
 
@@ -94,7 +95,7 @@ fn damage_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
         Err(error) | Ok(SalvagedLog { error: Some(error), .. }) => Some(format!("{error:#}")),
         Ok(log) if log.owner.is_none() => Some("its Raft log has lost its content".into()),
         // An intact log can be an old copy. The replica may have learned that from the leader.
-        Ok(_) => match recorded_fault(data) {
+        Ok(_) => match recorded_fault(data, Part::Log) {
             Ok(fault) => fault.map(|fault| fault.message),
             Err(error) => Some(format!("{error:#}")),
         },
@@ -125,11 +126,12 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let states = find_states(&sources, &mut skipped);
     let work = draft.path().join("replayed");
     // Without any state, a log that was never purged is enough.
-    if let Some(start) = newest_intact(&states, &mut skipped)? {
-        draft.require_room(start.file_bytes()?, config)?;
-        // Row by row, so that the new cluster shares no file with the originals.
-        start.copy_rows(&Generations::open(&work)?.current()?).context("cannot copy the state")?;
-    }
+    copy_newest(
+        &states,
+        &Generations::open(&work)?.current()?,
+        |bytes| draft.require_room(bytes, config),
+        &mut skipped,
+    )?;
     let state = State::open(&work)?;
     let logs: Vec<&SalvagedLog> = sources.iter().filter_map(|source| source.log.as_ref()).collect();
     // This is only a lower bound, because replicas store the commit index late. It does not limit the replay; it tells
@@ -206,33 +208,45 @@ fn find_states(sources: &[Source], skipped: &mut Vec<String>) -> Vec<(LogId, Pat
     states
 }
 
-/// Opens the first of `states` that can be read completely. Fails if an older intact state has other orders, because
-/// only the operator can find out which one is right.
-fn newest_intact(states: &[(LogId, PathBuf)], skipped: &mut Vec<String>) -> Result<Option<StateDb>> {
-    let mut paths = states.iter().map(|(_, path)| path);
-    while let Some(path) = paths.next() {
-        let db = match StateDb::open_intact(path) {
-            Ok(db) => db,
-            Err(error) => {
-                skipped.push(format!("{error:#}"));
-                continue;
+/// Copies the first of `states` to `target` whose rows can all be read, there or in the others. Fails if an older intact
+/// state has other orders, because only the operator can find out which one is right.
+fn copy_newest(
+    states: &[(LogId, PathBuf)],
+    target: &Path,
+    require_room: impl Fn(u64) -> Result<()>,
+    skipped: &mut Vec<String>,
+) -> Result<()> {
+    let opened = states.iter().map(|(_, path)| StateDb::open_read_only(path)).collect::<Result<Vec<_>>>()?;
+    for (number, base) in opened.iter().enumerate() {
+        require_room(base.file_bytes()?)?;
+        let others: Vec<&StateDb> = opened[..number].iter().chain(&opened[number + 1..]).collect();
+        let faults = Faults::new(None);
+        let copy = StateDb::open(target, faults.clone())?;
+        if let Err(error) = assemble(base, &others, &copy) {
+            // The target has failed. An older state would hide orders that another disk can save.
+            if faults.borrow().is_some() {
+                return Err(error);
             }
-        };
-        for older in paths {
-            let Ok(Ok(totals)) = StateDb::open_read_only(older).map(|older| older.totals()) else { continue };
+            skipped.push(format!("{error:#}"));
+            drop(copy);
+            fs::remove_dir_all(target).with_context(|| format!("cannot delete {}", target.display()))?;
+            continue;
+        }
+        for ((_, path), older) in states.iter().zip(&opened).skip(number + 1) {
+            let Ok(totals) = older.totals() else { continue };
             // Both states come from one committed log, so the older one's orders must be the first orders of the newer
             // one. A difference counts only if the older state is intact; that check is slow, so it comes last.
-            if db.digest_at(totals.orders)? != Some(totals.digest) && StateDb::open_intact(older).is_ok() {
+            if copy.digest_at(totals.orders)? != Some(totals.digest) && older.compute_totals() == Ok(totals) {
                 bail!(
                     "{} and {} hold different orders; leave out the replica whose orders are wrong",
-                    path.display(),
-                    older.display()
+                    states[number].1.display(),
+                    path.display()
                 );
             }
         }
-        return Ok(Some(db));
+        break;
     }
-    Ok(None)
+    Ok(())
 }
 
 /// Applies all entries that follow the state. Returns the number of orders up to the entry `committed`.

@@ -236,6 +236,29 @@ fn a_lost_state_is_replaced_by_a_checkpoint_or_by_the_log_of_another_replica() {
 }
 
 #[test]
+fn states_that_are_damaged_in_different_places_give_all_orders_together() {
+    let disks = Disks::new();
+    let log = Log::new().buys(1, 1_500);
+    for ends in [[1_400, 1_400, 1_400], [1_300, 1_400, 1_500]] {
+        let replicas = [1, 2, 3].map(|id| {
+            let data = disks.purged(id as u64, &log, ends[id - 1]);
+            // The two largest files hold the orders and the outcomes. The checkpoint shares them.
+            let mut tables: Vec<_> = files(&data.join("state")).into_iter().collect();
+            tables.retain(|(path, _)| path.extension().is_some_and(|end| end == "sst"));
+            tables.sort_by_key(|(_, (bytes, ..))| Reverse(bytes.len()));
+            for (path, (mut bytes, ..)) in tables.into_iter().take(2) {
+                let at = bytes.len() * (2 * id - 1) / 8;
+                bytes[at] ^= 1;
+                fs::write(path, bytes).unwrap();
+            }
+            disks.refuses(&[&data], "nothing to recover");
+            data
+        });
+        assert!(disks.recovers(&replicas.each_ref(), &log).complete);
+    }
+}
+
+#[test]
 fn a_damaged_log_is_used_up_to_the_damage() {
     let disks = Disks::new();
     let readable = Log::new().buys(1, 4);

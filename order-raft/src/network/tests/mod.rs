@@ -295,7 +295,7 @@ async fn a_snapshot_arrives_as_it_was_sent() {
 }
 
 #[tokio::test]
-async fn a_corrupt_snapshot_is_not_sent_and_is_a_storage_error() {
+async fn a_corrupt_snapshot_is_not_sent_and_does_not_stop_raft() {
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
     let (_folder, dir) = snapshot_folder();
@@ -304,7 +304,7 @@ async fn a_corrupt_snapshot_is_not_sent_and_is_a_storage_error() {
     let mut network = PeerNetwork::new(peers(FIRST, CLUSTER), Connector::default(), check, Arc::new(|_, _| {}));
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
     let sent = client.full_snapshot(Vote::new_committed(3, FIRST), snapshot, future::pending(), option()).await;
-    let Err(StreamingError::StorageError(error)) = sent else { panic!("{sent:?}") };
+    let Err(StreamingError::Unreachable(error)) = sent else { panic!("{sent:?}") };
     assert!(error.to_string().contains("is damaged"), "{error}");
     assert!(peer.installed.lock().is_empty());
 }

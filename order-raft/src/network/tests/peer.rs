@@ -143,11 +143,13 @@ impl TestServer {
         let peers = peers(SERVER_ID, CLUSTER);
         let data = TempDir::new().unwrap();
         let state = State::open(data.path()).unwrap();
+        let failing = Arc::clone(&state);
         let config = PeerServerConfig {
             audit: Arc::new(Audit::new(Arc::clone(&state))),
             peer,
             peers: Arc::clone(&peers),
             on_offer: Box::new(|_| {}),
+            on_forgotten: Box::new(move |fault| failing.fail(fault)),
             incoming: incoming.path().to_owned(),
             on_snapshot: Arc::new(|_, _| {}),
         };

@@ -140,6 +140,17 @@ impl Database {
         self.db.flush_wal(true).map_err(|error| Fault::from(&error))
     }
 
+    /// Writes everything that is only in memory and in write-ahead files to tables, and begins a new write-ahead file.
+    pub(super) fn save_memory(&self) -> Result<(), Fault> {
+        // RocksDB begins a new file only when it flushes something. That must come first, or an entry could still go
+        // to the old file after its family was flushed.
+        let mut changes = Changes::default();
+        self.put_meta(&mut changes, HAS_SYNC_MARK, &());
+        self.write(changes)?;
+        let families = [self.meta(), self.log()];
+        families.into_iter().try_for_each(|family| self.db.flush_cf(family)).map_err(|error| Fault::from(&error))
+    }
+
     /// Deletes files that hold only entries before `end`. This takes effect at once and survives a power failure, so
     /// the purge of these entries must already be durable.
     pub(super) fn delete_files_before(&self, end: u64) -> Result<(), String> {

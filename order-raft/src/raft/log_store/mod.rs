@@ -5,7 +5,9 @@
 //! [`LogStore::open`]). A sync mark beside the database shows at the next start whether anything durable is gone.
 
 pub mod database;
+mod file_watch;
 mod flusher;
+mod meeting;
 mod recent;
 pub(crate) mod salvaged;
 pub mod stopped;
@@ -37,6 +39,7 @@ use tokio::sync::oneshot;
 pub(crate) use self::sync_mark::SYNC_MARK_FILE;
 use self::{
     database::{COMMITTED, Changes, Database, HAS_SYNC_MARK, OWNER, PURGED, VOTE, damaged},
+    file_watch::FileWatch,
     flusher::{Fatal, Flusher},
     recent::RecentEntries,
     sync_mark::{SyncMark, SyncMarkFile},
@@ -153,7 +156,7 @@ impl LogStore {
         let positions = find_positions(&db)?;
         let fatal = Arc::new(Fatal::new(on_fatal));
         // Opening the database has made all that it found durable.
-        let mark_file = Arc::new(SyncMarkFile::create(path, mark, Arc::clone(&fatal))?);
+        let mark_file = Arc::new(SyncMarkFile::create(mark, Arc::clone(&fatal), FileWatch::new(&db))?);
         let state = State { positions, recent: RecentEntries::default(), committed: None, mark };
         let state = Arc::new(Mutex::new(state));
         let synced = Arc::clone(&db);
@@ -219,17 +222,9 @@ impl LogStore {
         self.flushed().await
     }
 
-    /// Makes a new log continue after `last`, as if all entries up to it had been purged, and stores the owner durably.
-    /// Fails if the log is not new.
-    pub async fn bootstrap_behind(&mut self, last: LogId, owner: &LogOwner) -> io::Result<()> {
-        if self.owner()?.is_some() || self.positions() != LogPositions::default() {
-            return Err(io::Error::other("the log is not new"));
-        }
-        // Log ids must increase, so the first leader needs a later term than `last`. A vote in the term of `last`
-        // ensures that.
-        self.save_vote(&Vote::new(last.leader_id.term, owner.id)).await?;
-        self.purge(last).await?;
-        self.claim(owner).await
+    /// Ends the replica for damage that the log cannot see itself.
+    pub(crate) fn fail(&self, fault: Fault) {
+        self.fatal.report(fault);
     }
 
     pub fn positions(&self) -> LogPositions {

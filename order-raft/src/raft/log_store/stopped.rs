@@ -7,7 +7,7 @@ use bazaar_domain::status::raft_view::{StoppedEntry, StoppedLog, StoppedVote};
 use bazaar_service::storage::data_dir::DataDir;
 
 use super::{
-    LogOwner,
+    LogOwner, check_complete,
     database::{COMMITTED, Database, OWNER, PURGED, VOTE},
     view::{entry_view, position},
 };
@@ -46,6 +46,7 @@ pub fn read(
         purged: purged.map(position),
         applied: applied(data)?.map(position),
         entries: bounds.map_or(Vec::new(), |(_, last)| entries(&db, start, last, after, limit)),
+        damage: check_complete(&db).err().map(|error| error.to_string()),
     })
 }
 

@@ -24,7 +24,7 @@ use bazaar_service::storage::data_dir::write_durably;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{database::damaged, flusher::Fatal};
+use super::{database::damaged, file_watch::FileWatch, flusher::Fatal};
 use crate::raft::{fault::Fault, types::LogId};
 
 /// The name of the file in the data directory.
@@ -115,8 +115,9 @@ struct Shared {
 }
 
 impl SyncMarkFile {
-    /// Durably writes the mark of the log in the directory `log`, which must be durable up to `mark`.
-    pub(super) fn create(log: &Path, mark: SyncMark, fatal: Arc<Fatal>) -> io::Result<Self> {
+    /// Durably writes the mark of a log that is durable up to `mark`. The thread that syncs the mark also checks `files`.
+    pub(super) fn create(mark: SyncMark, fatal: Arc<Fatal>, files: FileWatch) -> io::Result<Self> {
+        let log = files.path();
         let path = log.with_file_name(SYNC_MARK_FILE);
         let file = write_durably(&path, &mark.encode()).and_then(|()| File::options().write(true).open(&path));
         let file = file.map_err(|error| Fault::from(error).during(format_args!("cannot write {}", path.display())))?;
@@ -126,7 +127,7 @@ impl SyncMarkFile {
         let (keeps_syncing, dropped) = mpsc::channel();
         let in_thread = Arc::clone(&shared);
         thread::Builder::new().name("sync-mark".into()).spawn(move || {
-            if let Err(error) = in_thread.keep_synced(mark, &dropped) {
+            if let Err(error) = in_thread.keep_synced(mark, files, &dropped) {
                 fatal.report(error);
             }
         })?;
@@ -160,25 +161,18 @@ impl SyncMarkFile {
 }
 
 impl Shared {
-    /// Whether RocksDB's write-ahead log is gone. Writes and syncs of a deleted file succeed, so the replica would go on
-    /// acknowledging entries that no restart finds. Other errors, such as too many open files, prove nothing.
-    fn is_log_deleted(&self) -> bool {
-        match fs::read_dir(&self.log) {
-            Ok(mut files) => files.all(|file| file.is_ok_and(|file| file.path().extension() != Some("log".as_ref()))),
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        }
-    }
-
     /// Syncs the file until the sender of `dropped` is dropped.
-    fn keep_synced(&self, mut synced: SyncMark, dropped: &mpsc::Receiver<()>) -> Result<(), Fault> {
+    fn keep_synced(
+        &self,
+        mut synced: SyncMark,
+        mut files: FileWatch,
+        dropped: &mpsc::Receiver<()>,
+    ) -> Result<(), Fault> {
         let failed = |error: io::Error| {
             Fault::from(error).during(format_args!("cannot sync the Raft log in {}", self.log.display()))
         };
         while dropped.recv_timeout(SYNC_EVERY) == Err(RecvTimeoutError::Timeout) {
-            // Twice, because a listing can miss both files while RocksDB replaces one by the next.
-            if self.is_log_deleted() && self.is_log_deleted() {
-                return Err(damaged(&self.log, "its files were deleted while it was in use").into());
-            }
+            files.check()?;
             let written = self.written.lock();
             if *written == synced {
                 if self.synced_at.lock().elapsed() < IDLE_SYNC_EVERY {

@@ -189,6 +189,9 @@ fn verify_detects_a_damaged_checkpoint() {
     std::fs::write(&largest, bytes).unwrap();
     let damage = StateDb::verify(&path).unwrap_err();
     assert!(damage.message.contains("is damaged") && damage.is_untrusted(), "{damage}");
+    // The state shares that file, so a new checkpoint would be no better.
+    state.check_checkpoint(&path).unwrap_err();
+    assert!(state.old_damage().is_some() && state.fault().is_none() && path.exists());
     std::fs::remove_dir_all(&path).unwrap();
     StateDb::verify(&path).unwrap();
 }
@@ -291,6 +294,17 @@ fn a_checkpoint_that_lacks_a_file_is_not_sent_and_does_not_prevent_a_start() {
     StateDb::verify(&checkpoint).unwrap_err();
     drop(state);
     assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
-    assert!(folder.path().join("damaged-checkpoint").exists());
-    StateDb::verify(&checkpoint).unwrap();
+}
+
+#[test]
+fn a_checkpoint_that_is_damaged_or_lost_is_replaced_without_a_repair() {
+    let (_folder, state) = open();
+    apply(&state, 1, &listed());
+    let (_, checkpoint) = state.generations.make_checkpoint(&state.flush_db().unwrap()).unwrap();
+    for lost in [&checkpoint.join("CURRENT"), &checkpoint, checkpoint.parent().unwrap()] {
+        fs::remove_file(lost).or_else(|_| fs::remove_dir_all(lost)).unwrap();
+        state.check_checkpoint(&checkpoint).unwrap_err();
+        state.check_checkpoint(&checkpoint).unwrap();
+        assert_eq!((state.old_damage(), state.fault()), (None, None));
+    }
 }

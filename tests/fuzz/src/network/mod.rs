@@ -152,6 +152,7 @@ fn responses() -> Vec<Frame<PeerStatus>> {
         time: Timestamp::from_millis(1_772_357_400_123),
         program_version: 1,
         summary: Default::default(),
+        is_damaged: false,
         quorum_round_trip: Some(Duration::from_millis(1)),
         lost_leader: Some(LostLeader { vote: vote(), last_log_id: Some(log_id(2, 7)) }),
     };

@@ -301,6 +301,7 @@ impl Replica {
             leader: status.leader,
             term: status.term,
             ready,
+            is_stalled: false,
             quorum_ack_age_ms: status.quorum_ack_age_ms(instant(now)),
             cluster_version: bazaar_domain::version::NEWEST,
             voters: (0..crate::raft::REPLICAS)

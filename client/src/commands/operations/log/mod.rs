@@ -130,7 +130,7 @@ async fn show_stopped(context: &Context, data: &Path, args: &LogArgs) -> Result<
         "cannot read {unreadable} of the entries; if a newer program wrote them, use that; otherwise replace this \
          replica, see 'bazaar members replace --help'"
     );
-    Ok(())
+    log.damage.map_or(Ok(()), |damage| Err(anyhow!(damage)))
 }
 
 fn candidates(context: &Context, node: Option<ReplicaId>) -> Result<Vec<Replica>> {

@@ -12,7 +12,9 @@ use bazaar_domain::{
     config::ClusterConfig,
     status::{
         frontends::find,
-        health::{ClusterHealth, NOT_PERMITTED, ReplicaReport, State, assess, is_removed, newest_leader, voters},
+        health::{
+            Blocker, ClusterHealth, NOT_PERMITTED, ReplicaReport, State, assess, is_removed, newest_leader, voters,
+        },
     },
 };
 use clap::Args;
@@ -262,8 +264,6 @@ pub(crate) async fn collect(
     replicas.extend(unconfigured.into_values());
     let members = members(&replicas, &healths).await;
     let newest = healths.iter().flatten().map(|health| health.program_version).max().unwrap_or_default();
-    let problems = replicas.iter().zip(&healths).map(|(replica, health)| problem(replica, health, &members, newest));
-    let problems = join_all(problems).await;
     let replica_outages: Vec<Option<Outage>> = healths
         .iter()
         .map(|health| match health {
@@ -301,6 +301,11 @@ pub(crate) async fn collect(
     let catalog_link = leader.and_then(|health| health.catalog.clone());
     let leader = leader.map(|health| health.id);
     let ClusterHealth { state, sentence, blocker, leader_last } = condition;
+    let lacks_quorum = matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled));
+    let problems = replicas.iter().zip(&reports).map(async |(replica, report)| {
+        problem(replica, report.health.as_ref().ok()?, &members, newest, lacks_quorum).await
+    });
+    let problems = join_all(problems).await;
     let replica_outages = reports.iter().zip(replica_outages).filter_map(|(report, outage)| {
         let is_relevant = outage? == Outage::Empty || voters.contains(&report.id);
         if is_relevant { Some((format!("replica-{}", report.id), outage?)) } else { None }
@@ -311,8 +316,8 @@ pub(crate) async fn collect(
     let silent = outages.iter().filter(|(_, outage)| matches!(outage, Outage::Stopped | Outage::Silent));
     let silent = silent.map(|(name, _)| name.clone()).collect();
     let mut next_steps = next_steps(blocker, &outages);
-    // Without a leader or a catalog all frontends have problems, and the cause is elsewhere.
-    if leader.is_some() && catalog.is_none() {
+    // Without a leader, a quorum or a catalog all frontends have problems, and the cause is elsewhere.
+    if leader.is_some() && !lacks_quorum && catalog.is_none() {
         let faulty = frontends.iter().filter(|row| row.outage.is_none() && row.report.problem.is_some());
         next_steps.extend(faulty.map(|row| format!("check frontend {} and its network", row.report.address)));
     }
@@ -357,11 +362,11 @@ async fn members(replicas: &[Replica], healths: &[Result<Health, Failure>]) -> V
 /// What is wrong with a replica that answers, according to the leader or the replica itself.
 async fn problem(
     replica: &Replica,
-    health: &Result<Health, Failure>,
+    health: &Health,
     members: &[MemberView],
     newest_program: u8,
+    lacks_quorum: bool,
 ) -> Option<String> {
-    let health = health.as_ref().ok()?;
     // First, because it can be the reason why the leader does not reach the replica.
     if health.program_version < newest_program {
         return Some(format!("replica {} runs an older program than others; upgrade it", replica.id));
@@ -379,7 +384,8 @@ async fn problem(
             replica.id
         ));
     }
-    if health.ready || health.has_no_data() {
+    // Without a quorum no replica is ready, and the verdict has named the cause.
+    if health.ready || health.has_no_data() || (lacks_quorum && !health.is_damaged()) {
         return None;
     }
     let failure = replica.ready().await.err()?;

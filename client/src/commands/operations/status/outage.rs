@@ -66,7 +66,7 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
     match blocker {
         Some(Blocker::NotBootstrapped) => return vec!["create the cluster with: bazaar init".into()],
         Some(Blocker::Leader) => return vec!["try again in a second".into()],
-        Some(Blocker::Quorum | Blocker::Frontend) | None => {}
+        Some(Blocker::Quorum | Blocker::Stalled | Blocker::Frontend) | None => {}
     }
     let mut steps = Vec::new();
     if outages.iter().any(|(_, outage)| *outage == Outage::NotPermitted) {
@@ -90,7 +90,7 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
                 ));
             }
             // Without a majority, the cluster cannot change its members.
-            Outage::Empty if blocker != Some(Blocker::Quorum) => {
+            Outage::Empty if !matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled)) => {
                 steps.push(format!("if {name} is new or lost its data, run: bazaar members replace {short}"));
             }
             Outage::Empty | Outage::Stopped | Outage::NotPermitted => {}
@@ -103,6 +103,7 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
                     .into(),
             );
         }
+        Some(Blocker::Stalled) => steps.push("check the network between the replicas, and their disks".into()),
         Some(Blocker::Frontend) if !outages.iter().any(|(name, _)| name.starts_with("frontend")) => {
             steps.push("the frontend is looking for the leader; try again in a second".into());
         }
@@ -136,6 +137,7 @@ mod tests {
         let looking = steps(Some(Blocker::Frontend), &[("replica-3", stopped)]);
         assert!(looking.contains("start replica-3") && looking.contains("try again"), "{looking}");
         assert!(!steps(Some(Blocker::Frontend), &[("frontend", stopped)]).contains("try again"));
+        assert_eq!(steps(Some(Blocker::Stalled), &[]), "check the network between the replicas, and their disks");
         let no_data = steps(Some(Blocker::Quorum), &[("replica-1", empty), ("replica-2", empty)]);
         assert!(no_data.contains("bazaar recover") && !no_data.contains("replace"), "{no_data}");
     }

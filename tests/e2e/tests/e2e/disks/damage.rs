@@ -11,7 +11,7 @@ use bazaar_order_raft::state_machine::{
 };
 use bazaar_tests::{Cluster, Name, faults::disk::copy_folder};
 
-use super::{SMALL_SNAPSHOTS, check_the_rest, flip, largest, repaired, trade};
+use super::{SMALL_SNAPSHOTS, check_the_rest, damage_old_orders, flip, largest, repaired, trade};
 
 async fn metrics(cluster: &Cluster, id: u64) -> Result<String> {
     Ok(cluster.client().get(cluster.metrics_url(Name::Replica(id))).send().await?.text().await?)
@@ -29,6 +29,8 @@ async fn without_a_quorum_a_damaged_replica_says_why_it_waits_and_keeps_its_file
     let file = largest(&data.join("raft"), "0", ".log")?;
     flip(&file, |bytes| bytes / 2)?;
     let damaged = fs::read(&file)?;
+    let shown = cluster.run_bazaar("log", &["log", "--data", data.to_str().context("the path is not UTF-8")?]).await;
+    ensure!(shown.is_err_and(|error| format!("{error:#}").contains("was synced up to")), "the damage is not named");
     cluster.launch(Name::Replica(2), false)?;
     let status = cluster.wait_status("the repair waits until the other replicas have a leader and a quorum").await?;
     ensure!(status.contains("Unavailable") && status.contains("replica 2 has damaged data"), "{status}");
@@ -94,22 +96,11 @@ async fn an_old_copy_of_a_whole_directory_is_noticed_and_repaired() -> Result<()
     cluster.check(Some(&records)).await.map(drop)
 }
 
-/// Flips a bit in a stored order of a running replica, after its scrub.
-async fn damage_old_order(cluster: &mut Cluster, id: u64) -> Result<()> {
-    // This writes the orders to files, and empties the caches.
-    cluster.stop(Name::Replica(id)).await?;
-    cluster.restart(Name::Replica(id)).await?;
-    cluster.wait_scrubbed(id).await?;
-    // Rows are at the start of an .sst file.
-    flip(&largest(&cluster.data(Name::Replica(id)).join("state"), "0", ".sst")?, |bytes| bytes / 4)
-}
-
 #[tokio::test]
 async fn a_leader_that_reads_a_damaged_order_is_repaired_and_no_client_notices() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "400").await?;
-    damage_old_order(&mut cluster, 1).await?;
-    cluster.transfer(1).await?;
+    damage_old_orders(&mut cluster, &[1], 1).await?;
     for order in fs::read_to_string(&records)?.lines() {
         let order: serde_json::Value = serde_json::from_str(order)?;
         // This reads the outcome and the order, either of which may be damaged.
@@ -123,32 +114,13 @@ async fn a_leader_that_reads_a_damaged_order_is_repaired_and_no_client_notices()
 }
 
 #[tokio::test]
-async fn two_replicas_with_a_damaged_order_give_no_backup_and_are_repaired_in_turn() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
-    let records = trade(&cluster, "400").await?;
-    for id in [1, 2] {
-        damage_old_order(&mut cluster, id).await?;
-    }
-    cluster.transfer(3).await?;
-    let backups = [1, 2].map(|id| cluster.client().get(format!("{}/admin/backup", cluster.admin_url(id))).send());
-    for backup in futures::future::join_all(backups).await {
-        ensure!(!backup.is_ok_and(|response| response.status().is_success()), "it sent damaged files");
-    }
-    for id in [1, 2] {
-        repaired(&cluster, id, 1).await?;
-    }
-    cluster.check(Some(&records)).await.map(drop)
-}
-
-#[tokio::test]
 async fn a_damaged_old_order_does_not_take_the_last_vote_of_the_quorum() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     trade(&cluster, "400").await?;
-    damage_old_order(&mut cluster, 1).await?;
-    cluster.transfer(1).await?;
     cluster.kill(Name::Replica(3));
+    damage_old_orders(&mut cluster, &[1], 1).await?;
     let (status, _) = cluster.get(&format!("{}/orders?limit=1000", cluster.url_of(Name::Replica(1)))).await?;
-    ensure!(status == 500, "it returned damaged orders");
+    ensure!(status != 200, "it returned damaged orders");
     cluster.wait_status("replica 1 has damaged data, and votes until").await?;
     cluster.wait_status("replica 2 leads").await?;
     ensure!(cluster.get(&format!("{}/orders?limit=1000", cluster.url())).await?.0 == 200);
@@ -163,7 +135,7 @@ async fn a_log_that_is_deleted_under_a_running_replica_is_noticed() -> Result<()
     let mut cluster = Cluster::start().await?;
     let records = trade(&cluster, "20").await?;
     let data = cluster.data(Name::Replica(3));
-    fs::remove_file(largest(&data.join("raft"), "0", ".log")?)?;
+    fs::rename(data.join("raft"), cluster.folder().join("gone"))?;
     repaired(&cluster, 3, 1).await?;
     cluster.check(Some(&records)).await?;
     fs::rename(&data, data.with_extension("gone"))?;

@@ -5,13 +5,7 @@ use std::{fs, path::PathBuf};
 use anyhow::{Context, Result, ensure};
 use bazaar_tests::{Cluster, Name, cluster::REPLICAS, faults::disk::copy_folder, wait_until};
 
-use super::{SMALL_SNAPSHOTS, check_the_rest, refusal, refusal_of, repaired, trade};
-
-/// Waits until a replica has purged log entries, which needs a checkpoint.
-async fn purged(cluster: &Cluster, id: u64) -> Result<()> {
-    wait_until("the log is purged", || async { (cluster.raft(id).await.ok()?.log.purged?.index > 20).then_some(()) })
-        .await
-}
+use super::{SMALL_SNAPSHOTS, check_the_rest, purged, refusal, refusal_of, repaired, trade};
 
 #[tokio::test]
 async fn a_lost_state_or_checkpoint_is_restored_and_losing_both_needs_a_repair() -> Result<()> {

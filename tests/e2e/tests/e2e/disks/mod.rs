@@ -3,6 +3,7 @@
 
 mod damage;
 mod lost;
+mod several;
 mod table;
 mod writing;
 
@@ -66,6 +67,29 @@ fn checkpoint(data: &Path) -> Result<PathBuf> {
 
 async fn has_checkpoint(data: &Path) -> Result<()> {
     wait_until("there is a checkpoint", || async { checkpoint(data).ok() }).await.map(drop)
+}
+
+/// Waits until a replica has purged log entries, which needs a checkpoint.
+async fn purged(cluster: &Cluster, id: u64) -> Result<()> {
+    wait_until("the log is purged", || async { (cluster.raft(id).await.ok()?.log.purged?.index > 20).then_some(()) })
+        .await
+}
+
+/// Makes `leader` lead, and flips a bit in a stored order of each of these running replicas, after their scrubs.
+async fn damage_old_orders(cluster: &mut Cluster, ids: &[u64], leader: u64) -> Result<()> {
+    for &id in ids {
+        // This writes the orders to files, and empties the caches.
+        cluster.stop(Name::Replica(id)).await?;
+        cluster.restart(Name::Replica(id)).await?;
+        cluster.wait_scrubbed(id).await?;
+    }
+    // First, because the replicas read orders to compare them while their positions differ.
+    cluster.transfer(leader).await?;
+    for &id in ids {
+        // Rows are at the start of an .sst file.
+        flip(&largest(&cluster.data(Name::Replica(id)).join("state"), "0", ".sst")?, |bytes| bytes / 4)?;
+    }
+    Ok(())
 }
 
 /// Waits until a replica has moved its files to `damaged-NUMBER` and the cluster is healthy. Returns the recorded reason.

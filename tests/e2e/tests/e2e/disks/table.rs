@@ -180,7 +180,7 @@ impl Table {
             answer["data"]["transaction_number"].as_u64().map(Some)
         });
         let traded = traded.await?;
-        ensure!(!set_aside.exists(), "the victim gave up its files without a quorum");
+        ensure!(!set_aside.join("identity.json").exists(), "the victim gave up its log without a quorum");
         cluster.launch(last, false)?;
         cluster.wait_scrubbed(VICTIM).await?;
         cluster.wait_status("Healthy").await?;

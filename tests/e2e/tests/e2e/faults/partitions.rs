@@ -335,3 +335,18 @@ async fn the_majority_accepts_trades_and_the_minority_returns_nothing_stale() ->
     minority.wait_lookups().await?;
     fixture.finish().await
 }
+
+#[tokio::test]
+async fn a_listing_change_that_a_deposed_leader_has_taken_goes_to_its_successor() -> Result<()> {
+    // The old leader takes the change however late the request is.
+    let Some(cluster) = Cluster::start_on_network(1, "raft.quorum_ack_age_max_ms = 5000").await? else { return Ok(()) };
+    let leader = cluster.leader().await?;
+    let host = |id| Cluster::host(Name::Replica(id));
+    let followers: Vec<Host> = REPLICAS.into_iter().filter(|id| *id != leader).map(host).collect();
+    cluster.network()?.partition(&[host(leader)], &followers)?;
+    let url = format!("{}/admin/stocks", cluster.url_of(Name::Catalog));
+    let listing = serde_json::json!({ "action": "list", "name": "New", "price": 1.5, "quantity": 3 });
+    let response = cluster.client().post(url).json(&listing).send().await?;
+    ensure!(response.status().is_success(), "{}", response.text().await?);
+    Ok(())
+}

@@ -89,7 +89,7 @@ const REPLICA_ADMIN: &[Rule] = &[
     (&["GET /admin/backup", "GET /admin/members", "GET /admin/bootstrap"], &[Operator], None),
     (&["POST /admin/snapshot", "POST /admin/transfer"], &[Operator], Some(Admin)),
     (&["POST /admin/members", "POST /admin/bootstrap"], &[Operator], Some(Admin)),
-    (&["POST /admin/join", "POST /admin/rejoin", "GET /admin/read-index"], REPLICA, None),
+    (&["POST /admin/join", "POST /admin/rejoin", "POST /admin/state", "GET /admin/read-index"], REPLICA, None),
 ];
 const JOINING_SERVICE: &[Rule] = &[
     (&["GET /livez", "GET /readyz", "GET /health", "GET /metrics"], CLUSTER, None),

@@ -1,0 +1,232 @@
+//! Tests of the assessment, with reports that the tests write.
+
+use crate::api::{ReplicaProblem, ServiceAddress};
+
+use super::*;
+
+fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaReport {
+    let health = Health {
+        leader,
+        term: 7,
+        ready: true,
+        last_log_index: Some(40),
+        committed: Some(40),
+        applied: Some(40),
+        orders: 9,
+        ..Health::new(id, role)
+    };
+    ReplicaReport { id, health: Ok(health), leads_for: None }
+}
+
+fn frontend(address: &str, problem: Option<&str>) -> FrontendReport {
+    FrontendReport::new(address, problem.map(Into::into))
+}
+
+fn ready() -> [FrontendReport; 1] {
+    [frontend("a:1", None)]
+}
+
+fn down(id: ReplicaId, reason: &str) -> ReplicaReport {
+    ReplicaReport { id, health: Err(reason.into()), leads_for: None }
+}
+
+fn follower(id: ReplicaId) -> ReplicaReport {
+    replica(id, Role::Follower, Some(3))
+}
+
+fn leader() -> ReplicaReport {
+    replica(3, Role::Leader, Some(3))
+}
+
+#[test]
+fn a_leader_with_two_followers_is_healthy() {
+    let found = assess(&[follower(1), follower(2), leader()], None, &ready());
+    assert_eq!(found.sentence, "Healthy: replica 3 leads term 7; can lose 1 more replica");
+    assert_eq!((found.state, found.leader_last), (State::Healthy, Some(40)));
+}
+
+#[test]
+fn the_sentence_says_how_long_the_leader_has_led() {
+    let leader = ReplicaReport { leads_for: Some(Duration::from_secs(192)), ..leader() };
+    let found = assess(&[follower(1), follower(2), leader], None, &ready());
+    assert_eq!(found.sentence, "Healthy: replica 3 leads term 7 for 3 m 12 s; can lose 1 more replica");
+    let texts = [0, 59, 3_661, 100_000].map(|seconds| format_duration(Duration::from_secs(seconds)));
+    assert_eq!(texts, ["0 s", "59 s", "1 h 1 m", "1 d 3 h"]);
+}
+
+#[test]
+fn without_reports_the_state_is_unknown() {
+    assert_eq!(assess(&[], None, &ready()).state, State::Unknown);
+}
+
+#[test]
+fn a_lost_replica_degrades_the_cluster_and_is_named() {
+    let found = assess(&[down(1, "refused"), follower(2), leader()], None, &ready());
+    assert_eq!(
+        found.sentence,
+        "Degraded: replica 3 leads term 7; cannot lose another replica; replica 1 is down (refused)"
+    );
+    assert_eq!(found.state, State::Degraded);
+}
+
+#[test]
+fn less_than_a_quorum_is_unavailable() {
+    let found = assess(&[follower(1), down(2, "refused"), down(3, "timeout")], None, &ready());
+    assert_eq!(
+        found.sentence,
+        "Unavailable: no quorum: 1 of 3 replicas reachable, need 2; replica 2 is down (refused), replica 3 is down (timeout)"
+    );
+    assert_eq!(found.state, State::Unavailable);
+}
+
+#[test]
+fn a_joining_replica_does_not_count_for_the_quorum() {
+    let joining = replica(1, Role::Joining, None);
+    let found = assess(&[joining, down(2, "refused"), leader()], None, &ready());
+    assert_eq!(found.state, State::Unavailable);
+    assert!(found.sentence.contains("replica 1 does not vote (joining)"), "{}", found.sentence);
+}
+
+#[test]
+fn the_membership_takes_precedence_over_the_configuration() {
+    let voters: Vec<ServiceAddress> =
+        [2, 3].map(|id| ServiceAddress { id, service: format!("127.0.0.1:1600{id}") }).into();
+    let mut leader = leader();
+    leader.health.as_mut().unwrap().voters = voters;
+    let mut removed = follower(1);
+    removed.health.as_mut().unwrap().committed = Some(30);
+    let found = assess(&[removed.clone(), follower(2), leader.clone(), down(4, "refused")], None, &ready());
+    assert_eq!(found.sentence, "Healthy: replica 3 leads term 7; cannot lose another replica");
+    let found = assess(&[removed, down(2, "refused"), leader], None, &ready());
+    assert_eq!(
+        found.sentence,
+        "Unavailable: no quorum: 1 of 2 replicas reachable, need 2; replica 2 is down (refused)"
+    );
+}
+
+#[test]
+fn no_leader_and_a_leader_that_is_not_ready_are_unavailable() {
+    let found = assess(&[follower(1), follower(2), replica(3, Role::Candidate, None)], None, &ready());
+    assert!(found.sentence.starts_with("Unavailable: no leader: 3 voting replicas reachable"), "{}", found.sentence);
+    let mut unready = leader();
+    unready.health.as_mut().unwrap().ready = false;
+    assert_eq!(assess(&[follower(1), follower(2), unready], None, &ready()).state, State::Unavailable);
+}
+
+#[test]
+fn a_candidate_or_a_catalog_without_a_lease_degrades_the_cluster() {
+    let lost = replica(1, Role::Candidate, None);
+    let found = assess(&[lost, follower(2), leader()], None, &ready());
+    assert!(found.sentence.contains("replica 1 does not follow replica 3 (candidate)"), "{}", found.sentence);
+    assert!(found.sentence.contains("cannot lose another replica"), "{}", found.sentence);
+    let found = assess(&[follower(1), follower(2), leader()], Some("no lease"), &ready());
+    assert_eq!(found.sentence, "Degraded: replica 3 leads term 7; can lose 1 more replica; catalog: no lease");
+}
+
+#[test]
+fn the_leader_with_the_highest_term_counts() {
+    let mut old = replica(1, Role::Leader, Some(1));
+    old.health.as_mut().unwrap().term = 6;
+    let found = assess(&[old, follower(2), leader()], None, &ready());
+    assert!(found.sentence.starts_with("Degraded: replica 3 leads term 7"), "{}", found.sentence);
+}
+
+#[test]
+fn one_working_frontend_is_enough_for_trades() {
+    let all = [follower(1), follower(2), leader()];
+    let [works, gone] = [frontend("a:1", None), frontend("b:1", Some("refused"))];
+    let found = assess(&all, None, &[works, gone.clone()]);
+    assert_eq!(found.sentence, "Degraded: replica 3 leads term 7; can lose 1 more replica; frontend b:1: refused");
+    let found = assess(&all, None, &[gone]);
+    assert_eq!(found.state, State::Unavailable);
+    assert_eq!(found.sentence, "Unavailable: replica 3 leads, but no frontend accepts trades; frontend b:1: refused");
+    assert_eq!(found.blocker, Some(Blocker::Frontend));
+}
+
+#[test]
+fn the_cluster_accepts_trades_without_a_catalog() {
+    let all = [follower(1), follower(2), leader()];
+    let waits = FrontendReport { takes_trades: true, ..frontend("a:1", Some("the catalog gives no lease")) };
+    let found = assess(&all, Some("refused"), &[waits]);
+    assert_eq!((found.state, found.blocker), (State::Degraded, None));
+    assert!(
+        found.sentence.ends_with("catalog: refused, frontend a:1: the catalog gives no lease"),
+        "{}",
+        found.sentence
+    );
+}
+
+#[test]
+fn a_follower_that_is_catching_up_does_not_count_as_a_spare() {
+    let with = |applied| {
+        let mut young = follower(1);
+        let mut leader = leader();
+        leader.health.as_mut().unwrap().committed = Some(8_928);
+        young.health.as_mut().unwrap().applied = Some(applied);
+        let mut second = follower(2);
+        second.health.as_mut().unwrap().applied = Some(8_928);
+        assess(&[young, second, leader], None, &ready())
+    };
+    let found = with(1_031);
+    assert_eq!(found.state, State::Degraded);
+    let expected = "cannot lose another replica; replica 1 is catching up (7897 log entries behind)";
+    assert!(found.sentence.ends_with(expected), "{}", found.sentence);
+    assert_eq!(with(8_928 - LAG_ENTRIES_MAX).state, State::Healthy);
+}
+
+fn blaming(mut report: ReplicaReport, ids: &[ReplicaId]) -> ReplicaReport {
+    let problems = ids.iter().map(|&id| ReplicaProblem { id, problem: format!("{} blames {id}", report.id) });
+    report.health.as_mut().unwrap().problems = problems.collect();
+    report
+}
+
+#[test]
+fn a_replica_with_a_problem_is_not_a_spare_whoever_reports_it() {
+    for (witness, id) in (1..=3).flat_map(|witness| (1..=3).map(move |id| (witness, id))) {
+        let all = [follower(1), follower(2), leader()];
+        let all = all.map(|report| if report.id == witness { blaming(report, &[id]) } else { report });
+        let expected = format!("Degraded: replica 3 leads term 7; cannot lose another replica; {witness} blames {id}");
+        assert_eq!(assess(&all, None, &ready()).sentence, expected);
+    }
+    let mut stuck = follower(1);
+    stuck.health.as_mut().unwrap().ready = false;
+    assert_eq!(assess(&[stuck, follower(2), leader()], None, &ready()).state, State::Degraded);
+}
+
+#[test]
+fn a_replica_that_is_cut_off_does_not_discredit_the_others() {
+    let five = [blaming(follower(1), &[2, 3, 4, 5]), follower(2), blaming(leader(), &[1]), follower(4), follower(5)];
+    assert!(assess(&five, None, &ready()).sentence.ends_with("can lose 1 more replica; 3 blames 1"));
+}
+
+#[test]
+fn an_unavailable_cluster_shows_what_its_replicas_know() {
+    let found = assess(&[blaming(follower(1), &[2]), follower(2), follower(3)], None, &ready());
+    assert!(found.state == State::Unavailable && found.sentence.contains("1 blames 2"), "{}", found.sentence);
+}
+
+#[test]
+fn a_leader_whose_entries_no_quorum_stores_is_unavailable_and_each_cause_is_named_once() {
+    let mut stalled = blaming(leader(), &[1, 2, 2]);
+    stalled.health.as_mut().unwrap().ready = false;
+    let found = assess(&[blaming(follower(1), &[2]), down(2, "refused"), stalled], None, &ready());
+    let expected =
+        "Unavailable: replica 3 leads term 7, but no quorum stores new trades; replica 2 is down (refused), 3 blames 1";
+    assert_eq!((found.sentence.as_str(), found.blocker), (expected, Some(Blocker::Stalled)));
+}
+
+#[test]
+fn damaged_replicas_are_not_taken_for_a_new_cluster() {
+    let damaged = [1, 2, 3].map(|id| blaming(replica(id, Role::Joining, None), &[id]));
+    assert_eq!(assess(&damaged, None, &ready()).blocker, Some(Blocker::Quorum));
+}
+
+#[test]
+fn replicas_with_empty_data_directories_have_no_cluster() {
+    let joining = [1, 2, 3].map(|id| replica(id, Role::Joining, None));
+    let found = assess(&joining, None, &ready());
+    let expected = "Unavailable: no cluster yet: the data directories of all replicas are empty";
+    assert_eq!((found.sentence.as_str(), found.blocker), (expected, Some(Blocker::NotBootstrapped)));
+    let found = assess(&[joining[0].clone(), down(2, "refused"), down(3, "refused")], None, &ready());
+    assert_eq!(found.blocker, Some(Blocker::Quorum), "the replicas that are down may have a cluster");
+}

@@ -1,0 +1,186 @@
+//! Fetches the state of another replica, to replace a damaged one.
+//!
+//! This needs neither a leader nor a quorum. A state holds only committed entries, so any intact one of the same cluster
+//! is right, however old. It only has to reach the beginning of this replica's log, which supplies the rest.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read},
+    path::Path,
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use bazaar_domain::{ReplicaId, config::ClusterConfig};
+use bazaar_service::{Caller, backup::read_archive, offload};
+use bytes::{Buf, Bytes};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
+use tokio::{sync::mpsc, time::timeout};
+
+use super::restore::check_content;
+use crate::{
+    raft::{data_dir::REPLACEMENT_FOLDER, log_store::LogPositions},
+    snapshot_dir::SnapshotDir,
+    state_machine::{
+        snapshot::{Generations, current_generation, stored_checkpoints},
+        store::{Faults, StateDb},
+    },
+};
+
+/// The route of the admin listener. It takes a [`StateRequest`], and responds with a backup.
+pub(crate) const STATE_PATH: &str = "/admin/state";
+
+const DRAFT_FOLDER: &str = "replacement.partial";
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The other replica reads its whole state before it responds.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+const CHUNKS_WAITING_MAX: usize = 16;
+
+/// What a replica needs of a state.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct StateRequest {
+    pub(crate) cluster_id: String,
+    /// The state must include the entry with this index: the last one that the replica has purged, or 0.
+    pub(crate) through: u64,
+    /// The room that the replica has for it.
+    pub(crate) bytes_max: u64,
+}
+
+/// Makes sure that the data directory of replica `id` holds a replacement, for [`install`].
+///
+/// # Errors
+/// If no other replica has given one. The message has the reason of each.
+pub(crate) async fn obtain(
+    data: &Path,
+    id: ReplicaId,
+    config: &ClusterConfig,
+    caller: &Caller,
+    request: &StateRequest,
+) -> Result<()> {
+    let folder = data.join(REPLACEMENT_FOLDER);
+    let through = request.through;
+    let reaches = move || {
+        let position = if folder.exists() { StateDb::position_in(&folder).ok() } else { None };
+        position.and_then(|position| position.last_applied).is_some_and(|last| last.index >= through)
+    };
+    let has_one = offload(reaches).await;
+    if has_one {
+        return Ok(());
+    }
+    let mut refusals = Vec::new();
+    for replica in config.replicas.iter().filter(|replica| replica.id != id) {
+        let fetched = fetch(data, &caller.url(&replica.admin, ""), caller, request).await;
+        match fetched {
+            Ok(()) => {
+                tracing::info!("received an intact state from replica {}", replica.id);
+                return Ok(());
+            }
+            Err(error) => refusals.push(format!("replica {}: {error:#}", replica.id)),
+        }
+    }
+    discard(data).await?;
+    bail!("the repair waits for an intact state from another replica ({})", refusals.join(", "))
+}
+
+/// Like [`obtain`], from what the replica has itself: a checkpoint that reaches `log`, or else nothing, if that log is
+/// complete. Returns whether that has worked. Blocks.
+pub(crate) fn rebuild(data: &Path, log: LogPositions) -> Result<bool> {
+    let draft = SnapshotDir { path: data.join(DRAFT_FOLDER) };
+    for checkpoint in stored_checkpoints(data).iter().rev() {
+        let reaches = StateDb::position_in(checkpoint).is_ok_and(|found| found.last_applied >= log.purged);
+        if reaches && StateDb::verify(checkpoint).is_ok() {
+            StateDb::open_read_only(checkpoint)?.copy_rows(&draft.path)?;
+            return complete(&draft, data).map(|()| true);
+        }
+    }
+    if log.first != Some(0) {
+        return Ok(false);
+    }
+    drop(StateDb::open(&draft.path, Faults::new(None))?);
+    complete(&draft, data).map(|()| true)
+}
+
+/// Deletes the replacement, complete or not.
+pub(crate) async fn discard(data: &Path) -> Result<()> {
+    for folder in
+        [REPLACEMENT_FOLDER, DRAFT_FOLDER].map(|name| data.join(name)).into_iter().filter(|folder| folder.exists())
+    {
+        let removed = tokio::fs::remove_dir_all(&folder).await;
+        removed.with_context(|| format!("cannot delete {}", folder.display()))?;
+    }
+    Ok(())
+}
+
+/// Makes the replacement the state of a data directory that has none. Blocks.
+pub(crate) fn install(data: &Path) -> Result<()> {
+    let generations = Generations::open(data)?;
+    generations.switch_to(&generations.adopt(&data.join(REPLACEMENT_FOLDER))?)
+}
+
+async fn fetch(data: &Path, server: &str, caller: &Caller, request: &StateRequest) -> Result<()> {
+    // A replica that hangs must not take the whole time that a large state may need.
+    caller.get_json::<IgnoredAny>(&format!("{server}/health"), HEALTH_TIMEOUT).await?;
+    let url = format!("{server}{STATE_PATH}");
+    let mut response = timeout(RESPONSE_TIMEOUT, caller.post_for_stream(&url, request)).await.context("timeout")??;
+    discard(data).await?;
+    let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
+    let receiving = async move {
+        while let Some(chunk) = timeout(CHUNK_TIMEOUT, response.chunk()).await.context("timeout")?? {
+            let is_wanted = sender.send(chunk).await.is_ok();
+            if !is_wanted {
+                break;
+            }
+        }
+        anyhow::Ok(())
+    };
+    let data = data.to_owned();
+    let request = request.clone();
+    let unpacking = offload(move || unpack(Chunks { receiver, rest: Bytes::new() }, &data, &request));
+    let (received, unpacked) = tokio::join!(receiving, unpacking);
+    received.and(unpacked)
+}
+
+fn unpack(archive: impl Read, data: &Path, request: &StateRequest) -> Result<()> {
+    let draft = SnapshotDir { path: data.join(DRAFT_FOLDER) };
+    fs::create_dir(&draft.path).with_context(|| format!("cannot create {}", draft.path.display()))?;
+    let manifest = read_archive(archive, &mut draft.clone())?.manifest;
+    ensure!(manifest.cluster_id == request.cluster_id, "it belongs to cluster {}", manifest.cluster_id);
+    ensure!(manifest.index >= request.through, "its state ends at log index {}", manifest.index);
+    check_content(&draft, &manifest)?;
+    check_same_orders(&draft, data)?;
+    complete(&draft, data)
+}
+
+fn complete(draft: &SnapshotDir, data: &Path) -> Result<()> {
+    draft.sync()?;
+    fs::rename(&draft.path, data.join(REPLACEMENT_FOLDER))?;
+    Ok(File::open(data)?.sync_all()?)
+}
+
+/// If the others have lost orders, this replica's damaged state and its log are the only copies of them.
+fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
+    let own = || anyhow::Ok(StateDb::open_read_only(&current_generation(&data.join("state"))?)?.totals()?);
+    // The damage can hide even the totals.
+    let Ok(own) = own() else { return Ok(()) };
+    // An older state is checked when it meets the log.
+    let theirs = StateDb::open_read_only(&draft.path)?.digest_at(own.orders)?;
+    ensure!(theirs.is_none_or(|digest| digest == own.digest), "it has different orders");
+    Ok(())
+}
+
+/// The body of a response, for a thread that may block.
+struct Chunks {
+    receiver: mpsc::Receiver<Bytes>,
+    rest: Bytes,
+}
+
+impl Read for Chunks {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.rest.is_empty() {
+            let Some(chunk) = self.receiver.blocking_recv() else { return Ok(0) };
+            self.rest = chunk;
+        }
+        (&mut self.rest).reader().read(buffer)
+    }
+}

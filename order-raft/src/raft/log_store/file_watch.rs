@@ -1,0 +1,105 @@
+//! Notices files of the log that are deleted while it is in use, for example by a job that cleans up `*.log`.
+//!
+//! Writes and syncs of a deleted file succeed, so the replica would go on acknowledging entries that no restart finds.
+//! But everything in RocksDB's write-ahead files is in its memory too. Writing that to tables makes them unnecessary.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+};
+
+use super::database::{Database, damaged};
+use crate::raft::fault::Fault;
+
+pub(super) struct FileWatch {
+    path: PathBuf,
+    db: Weak<Database>,
+    /// The numbers of the write-ahead files that may hold the only durable copy of a write.
+    needed: BTreeSet<u64>,
+}
+
+impl FileWatch {
+    pub(super) fn new(db: &Arc<Database>) -> Self {
+        let path = db.path().to_owned();
+        let needed = write_ahead_files(&path).and_then(|found| found.last().copied()).into_iter().collect();
+        Self { path, db: Arc::downgrade(db), needed }
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Replaces missing write-ahead files. RocksDB deletes some itself, about every 256 MiB. That is a false alarm, and
+    /// costs one small table. Blocks.
+    ///
+    /// # Errors
+    /// If the database itself is gone, or cannot be written.
+    pub(super) fn check(&mut self) -> Result<(), Fault> {
+        // Errors, such as too many open files, prove nothing.
+        if matches!(self.path.join("CURRENT").try_exists(), Ok(false)) {
+            return Err(damaged(&self.path, "its files were deleted while it was in use").into());
+        }
+        let Some(found) = write_ahead_files(&self.path) else { return Ok(()) };
+        let newest = self.needed.last().copied().unwrap_or(0);
+        if !found.is_empty() && self.needed.is_subset(&found) {
+            self.needed.extend(found.range(newest..));
+            return Ok(());
+        }
+        let Some(db) = self.db.upgrade() else { return Ok(()) };
+        db.save_memory()
+            .map_err(|fault| fault.during(format_args!("cannot write the Raft log in {}", self.path.display())))?;
+        if found.is_empty() {
+            tracing::warn!(
+                "the files *.log in {} hold orders, but were deleted; saved them again",
+                self.path.display()
+            );
+        }
+        // If the new file has been deleted as well, the next check finds none.
+        if let Some(found) = write_ahead_files(&self.path) {
+            self.needed = found.last().copied().into_iter().collect();
+        }
+        Ok(())
+    }
+}
+
+fn write_ahead_files(folder: &Path) -> Option<BTreeSet<u64>> {
+    let mut numbers = BTreeSet::new();
+    for file in fs::read_dir(folder).ok()? {
+        let name = file.ok()?.file_name();
+        numbers.extend(name.to_str().and_then(|name| name.strip_suffix(".log")?.parse::<u64>().ok()));
+    }
+    Some(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::log_store::{database::Changes, test_entries::blank};
+
+    #[test]
+    fn entries_survive_the_deletion_of_the_write_ahead_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("raft");
+        let db = Arc::new(Database::open(&path).unwrap());
+        let mut watch = FileWatch::new(&db);
+        for index in 0..4 {
+            let mut changes = Changes::default();
+            db.put_entry(&mut changes, &blank(1, index));
+            db.write(changes).unwrap();
+            db.sync().unwrap();
+            if index < 3 {
+                for number in write_ahead_files(&path).unwrap() {
+                    // RocksDB may be deleting an old one.
+                    let _ = fs::remove_file(path.join(format!("{number:06}.log")));
+                }
+            }
+            watch.check().unwrap();
+        }
+        // Closing the database could write what it has in memory, so read the files while it is open.
+        assert_eq!(Database::open_read_only(&path).unwrap().entries(0, 9).count(), 4);
+        fs::remove_file(path.join("CURRENT")).unwrap();
+        assert!(watch.check().unwrap_err().is_untrusted());
+    }
+}

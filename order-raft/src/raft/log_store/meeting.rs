@@ -1,0 +1,95 @@
+//! Makes a log meet a state that it has not produced: one from a backup, from another replica, or from before a repair.
+
+use std::io;
+
+use openraft::{RaftLogReader, storage::RaftLogStorage};
+
+use super::LogStore;
+use crate::raft::{
+    fault::{Fault, FaultKind},
+    types::{LogId, RaftId, Vote},
+};
+
+impl LogStore {
+    /// Makes the log of replica `own` continue after `last`, the last entry of a durable state. Changes nothing if the log
+    /// has that entry or has purged it. Otherwise it does what a follower does with a snapshot (Raft paper, figure 13).
+    ///
+    /// # Errors
+    /// [`FaultKind::Diverged`] if the log has committed another entry in that place. Either may be the wrong one.
+    pub(crate) async fn continue_after(&mut self, last: LogId, own: RaftId) -> io::Result<()> {
+        if self.positions().purged.is_some_and(|purged| purged.index >= last.index) {
+            return Ok(());
+        }
+        let found = self.log_id_at(last.index)?;
+        if found == Some(last) {
+            return Ok(());
+        }
+        let committed = self.read_committed().await?;
+        if committed.is_some_and(|committed| committed.index >= last.index) {
+            let message = format!("its state contradicts entry {} of its log, which is committed", last.index);
+            return Err(Fault::new(FaultKind::Diverged, message).into());
+        }
+        // Log ids must increase, so a leader needs a later term than `last`. A vote in the term of `last` ensures that.
+        let term = last.leader_id.term;
+        let vote = self.read_vote().await?;
+        if vote.is_none_or(|vote| vote.leader_id.term < term) {
+            self.save_vote(&Vote::new(term, own)).await?;
+        }
+        if found.is_some() {
+            // `last` is committed, so that entry and those after it never will be.
+            let before = last.index.checked_sub(1).map_or(Ok(None), |index| self.log_id_at(index))?;
+            self.truncate_after(before.or(self.positions().purged)).await?;
+        }
+        self.purge(last).await?;
+        self.flushed().await
+    }
+
+    /// Blocks, which does no harm before Raft has started.
+    fn log_id_at(&self, index: u64) -> io::Result<Option<LogId>> {
+        Ok(self.read_disk(&(index..=index), 0)?.first().map(|entry| entry.log_id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::executor::block_on;
+    use openraft::storage::IOFlushed;
+
+    use super::*;
+    use crate::raft::log_store::test_entries::{blank, log_id};
+
+    /// Returns the purged entry, the last entry and the term after a restart. The log has the entries 0 to 5 of term 2,
+    /// and knows that those up to 2 are committed.
+    fn after_meeting(last: LogId) -> io::Result<(Option<LogId>, Option<LogId>, u64)> {
+        let folder = tempfile::tempdir().unwrap();
+        let open = || LogStore::open(&folder.path().join("raft"), |fault| panic!("{fault}")).unwrap();
+        let own = RaftId::initial(1);
+        let mut log = open();
+        block_on(async {
+            log.save_vote(&Vote::new(2, own)).await?;
+            log.save_committed(Some(log_id(2, 2))).await?;
+            log.append((0..=5).map(|index| blank(2, index)), IOFlushed::noop()).await?;
+            log.continue_after(last, own).await
+        })?;
+        drop(log);
+        let mut log = open();
+        Ok((log.positions().purged, log.positions().last, block_on(log.read_vote())?.unwrap().leader_id.term))
+    }
+
+    #[test]
+    fn a_log_that_has_the_last_entry_of_the_state_keeps_all_its_entries() {
+        assert_eq!(after_meeting(log_id(2, 4)).unwrap(), (None, Some(log_id(2, 5)), 2));
+    }
+
+    #[test]
+    fn a_log_that_is_shorter_or_ends_in_uncommitted_entries_begins_after_the_state() {
+        for last in [log_id(2, 9), log_id(3, 9), log_id(3, 4), log_id(3, 3)] {
+            assert_eq!(after_meeting(last).unwrap(), (Some(last), None, last.leader_id.term));
+        }
+    }
+
+    #[test]
+    fn a_state_of_another_history_takes_no_committed_entry() {
+        assert_eq!(Fault::from(after_meeting(log_id(3, 2)).unwrap_err()).kind, FaultKind::Diverged);
+    }
+}

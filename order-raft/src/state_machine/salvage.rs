@@ -1,0 +1,85 @@
+//! Puts one intact state together from several that are damaged in different places, for a recovery.
+//!
+//! Orders and outcomes never change. So where a state cannot be read, any state that is at least as new has the same
+//! rows, and perhaps later ones that must be left out. All other rows change, and only a state that ends at the same
+//! entry can stand in for them. The index is left out: the replicas derive it again.
+
+use anyhow::{Result, ensure};
+use bazaar_domain::{codec, order::StoredOutcome};
+use rocksdb::{ReadOptions, WriteBatch};
+
+use super::{
+    index_of,
+    rows::INDEX,
+    store::{FAMILIES, ORDERS, OUTCOMES, ROWS, STEP_BYTES, StateDb},
+};
+use crate::raft::fault::Fault;
+
+/// Fills the empty database `copy` with the content of `base`, and reads from `others` what it cannot read there. The
+/// result shares no file with them. Blocks.
+///
+/// # Errors
+/// If some rows can be read nowhere, or the orders do not match their digest. `copy` is then incomplete.
+pub fn assemble(base: &StateDb, others: &[&StateDb], copy: &StateDb) -> Result<()> {
+    let last = base.position()?.last_applied;
+    let totals = base.totals()?;
+    for family in FAMILIES {
+        let never_changes = [ORDERS, OUTCOMES].contains(&family);
+        let can_stand_in = |other: &&StateDb| {
+            let Ok(position) = other.position() else { return false };
+            let contradicts = other.digest_at(totals.orders).is_ok_and(|digest| digest != Some(totals.digest));
+            !contradicts && (position.last_applied == last || (never_changes && position.last_applied > last))
+        };
+        let sources: Vec<&StateDb> = [base].into_iter().chain(others.iter().copied().filter(can_stand_in)).collect();
+        let belongs = |key: &[u8], record: &[u8]| match family {
+            ORDERS => key <= &totals.orders.to_be_bytes()[..],
+            // A record that cannot be decoded is kept, so that its key cannot trade again.
+            OUTCOMES => !codec::decode::<StoredOutcome>(record).is_ok_and(|stored| stored.log_index > index_of(last)),
+            _ => true,
+        };
+        copy_family(&sources, family, copy, belongs)?;
+    }
+    copy.save()?;
+    ensure!(copy.compute_totals()? == totals, "the orders in {} do not match their digest", base.path.display());
+    Ok(())
+}
+
+/// Reads the keys in order. When a source fails, the next one continues after the last key that was read.
+fn copy_family(
+    sources: &[&StateDb],
+    family: &str,
+    copy: &StateDb,
+    belongs: impl Fn(&[u8], &[u8]) -> bool,
+) -> Result<(), Fault> {
+    let mut next = Vec::new();
+    let mut batch = WriteBatch::default();
+    // The faults at `next`.
+    let mut faults = Vec::new();
+    for source in sources.iter().cycle() {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        if family == ROWS {
+            options.set_iterate_upper_bound([INDEX]);
+        }
+        let mut rows = source.db().raw_iterator_cf_opt(source.family(family), options);
+        rows.seek(&next);
+        while let Some((key, record)) = rows.item() {
+            if belongs(key, record) {
+                batch.put_cf(copy.family(family), key, record);
+            }
+            if batch.size_in_bytes() > STEP_BYTES {
+                copy.write(std::mem::take(&mut batch))?;
+            }
+            // With a zero byte at its end, this is the first possible key after that one.
+            next = [key, &[0]].concat();
+            faults.clear();
+            rows.next();
+        }
+        let Err(error) = rows.status() else { break };
+        faults.push(source.failed(family, &error));
+        if faults.len() == sources.len() {
+            return Err(faults.swap_remove(0));
+        }
+    }
+    copy.write(batch)
+}
