@@ -104,6 +104,13 @@ impl Node {
         result
     }
 
+    /// Gives up the leadership at once. If `to` lacks entries or misses the message, the others hold an election.
+    pub(super) async fn resign_for(&self, to: RaftId, why: &str) {
+        self.events.note(self.status().term, EventDetails::Transferring { to: to.replica, reason: why.into() });
+        // This fails only when Raft has stopped.
+        let _ = self.raft.trigger().transfer_leader(to).await;
+    }
+
     /// The steps of section 3.10 of the Raft dissertation.
     async fn transfer(&self, to: RaftId, why: &str) -> Result<(), ApiError> {
         let failed = |why: &str| ApiError::new(ErrorKind::TransferFailed, format!("replica {to} {why}"));

@@ -58,8 +58,8 @@ async fn run_ticks(node: &Node) -> ! {
                 hand_over_to_intact(node, &report).await;
                 hand_over_to_preferred(node, &report, &mut preference).await;
                 hand_over_to_reachable(node, &report).await;
-                hand_over_to_closer(node, &report, &mut placement).await;
             }
+            hand_over_to_closer(node, &report, &mut placement).await;
         } else {
             leaderless_ticks = if node.hears_leader() { 0 } else { leaderless_ticks + 1 };
             if leaderless_ticks == LEADERLESS_TICKS {
@@ -116,9 +116,14 @@ async fn hand_over_to_closer(node: &Node, report: &RaftMetrics, placement: &mut 
     let voters = report.membership_config.voter_ids().filter(|id| can_lead(node, report, *id));
     let best = voters.filter_map(|id| Some((node.peers.get(id).status()?.quorum_round_trip?, id))).min();
     let own = *node.peers.quorum_round_trip.lock();
-    let Some((own, (theirs, to))) = own.zip(best) else { return placement.interrupt() };
+    // On a congested link, replies come in bursts. The gaps between them say nothing against a follower.
+    let Some((own, (theirs, to))) = own.zip(best) else { return };
     if placement.should_move(own, theirs, Instant::now()) {
         let why = format!("it reaches a quorum in {} ms, the leader in {} ms", theirs.as_millis(), own.as_millis());
+        if own > Duration::from_millis(node.config.raft.quorum_ack_age_max_ms) {
+            // The checks of a planned handover take several round trips, and would protect trades that hardly flow.
+            return node.resign_for(to, &why).await;
+        }
         // A failure is recorded as an event, and a later tick tries again.
         let _ = node.hand_over_to(to, &why).await;
     }

@@ -13,7 +13,7 @@ const SILENT_PINGS: u32 = 4;
 const UNSTABLE_WINDOW: Duration = Duration::from_secs(15);
 /// A link closes after this time without a byte. TLS delivers records of 16 KiB, which take two seconds at 64 kbit/s.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// The round trip is the shortest of this many samples, so that a busy moment does not look like distance.
+/// The round trip is the shortest of this many recent samples, so that a busy moment does not look like distance.
 const ROUND_TRIP_SAMPLES: usize = 6;
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub(super) struct Pulse {
     pings_since_heard: u32,
     /// When the link last fell silent, and the time before that.
     fell_silent: [Option<Instant>; 2],
-    round_trips: VecDeque<Duration>,
+    round_trips: VecDeque<(Instant, Duration)>,
     pub(super) partly_received_at: Option<Instant>,
 }
 
@@ -50,12 +50,15 @@ impl Pulse {
     }
 
     pub(super) fn measured(&mut self, round_trip: Duration) {
-        self.round_trips.push_front(round_trip);
+        // A congested link delivers few pongs. Counting them would keep the round trip of better times for many seconds.
+        let now = self.heard_at;
+        self.round_trips.retain(|(at, _)| now - *at < PING_EVERY * ROUND_TRIP_SAMPLES as u32);
+        self.round_trips.push_front((now, round_trip));
         self.round_trips.truncate(ROUND_TRIP_SAMPLES);
     }
 
     pub(super) fn round_trip(&self) -> Option<Duration> {
-        self.round_trips.iter().min().copied()
+        self.round_trips.iter().map(|(_, round_trip)| *round_trip).min()
     }
 
     pub(super) fn is_silent(&self) -> bool {
@@ -94,6 +97,16 @@ mod tests {
         fall_silent(&mut pulse, start);
         assert!(pulse.is_unstable(start));
         assert!(!pulse.is_unstable(start + UNSTABLE_WINDOW));
+    }
+
+    #[test]
+    fn one_late_pong_after_a_long_gap_is_the_round_trip() {
+        let start = Instant::now();
+        let mut pulse = Pulse::new(start);
+        pulse.measured(Duration::from_millis(1));
+        pulse.heard(start + Duration::from_secs(2));
+        pulse.measured(Duration::from_millis(1_800));
+        assert_eq!(pulse.round_trip(), Some(Duration::from_millis(1_800)));
     }
 
     #[test]

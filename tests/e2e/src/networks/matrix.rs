@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// A cell mostly waits, so two cores can run this many.
-const JOBS: u8 = 6;
+const JOBS: u8 = 4;
 const STATUS_EVERY: Duration = Duration::from_secs(1);
 /// Steady clients send up to 50 requests per second. Half of a much lower rate would be too easy to keep.
 const BASELINE_PER_S_MIN: f64 = 25.0;

@@ -79,7 +79,7 @@ pub struct Options {
     /// Only the cells or rows whose names match one of these patterns, separated by commas. `*` matches any text.
     #[arg(long, value_delimiter = ',', requires = "mode")]
     only: Vec<String>,
-    /// Clusters that run at the same time [default: 6 for the matrix, 1 for the table].
+    /// Clusters that run at the same time [default: 4 for the matrix, 1 for the table].
     #[arg(long, requires = "mode", value_parser = clap::value_parser!(u8).range(1..))]
     jobs: Option<u8>,
     /// Folder with the programs to test [default: that of this program].
