@@ -120,7 +120,7 @@ async fn a_damaged_old_order_does_not_take_the_last_vote_of_the_quorum() -> Resu
     cluster.kill(Name::Replica(3));
     damage_old_orders(&mut cluster, &[1], 1).await?;
     let (status, _) = cluster.get(&format!("{}/orders?limit=1000", cluster.url_of(Name::Replica(1)))).await?;
-    ensure!(status != 200, "it returned damaged orders");
+    ensure!(status == 500, "it returned damaged orders");
     cluster.wait_status("replica 1 has damaged data, and votes until").await?;
     cluster.wait_status("replica 2 leads").await?;
     ensure!(cluster.get(&format!("{}/orders?limit=1000", cluster.url())).await?.0 == 200);
