@@ -123,6 +123,7 @@ pub async fn run(
         lists: BodyMemory::default(),
         list_bytes: AtomicUsize::new(http::FIRST_LIST_BYTES),
         was_ready: AtomicBool::new(false),
+        started: std::time::Instant::now(),
     });
 
     let limits = HttpLimits::default();

@@ -28,7 +28,7 @@ pub(super) struct RemoteCache {
     is_closed: bool,
 }
 
-/// The map is ordered, so that every run of a simulation has the same order of effects.
+/// The map is ordered, so that every run of the model has the same order of effects.
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct Caches {
     pub(super) by_id: BTreeMap<CacheId, RemoteCache>,

@@ -80,6 +80,7 @@ pub(crate) struct App {
     pub(crate) list_bytes: AtomicUsize,
     /// Whether lookups have ever worked. From then on, the order leader serves them if the catalog fails.
     pub(crate) was_ready: AtomicBool,
+    pub(crate) started: std::time::Instant,
 }
 
 /// Histograms of request durations, by request type.

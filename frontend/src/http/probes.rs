@@ -28,6 +28,8 @@ use crate::lookup::fallback;
 /// How long a frontend that was ready looks for the leader before it says that it is not. A busy leader can miss a health
 /// check, and balancers would then drop all frontends at once. Shorter than their usual timeout of a second.
 const LEADER_PATIENCE: Duration = Duration::from_millis(500);
+/// How long a new frontend waits for the catalog before it is ready without one.
+const CATALOG_PATIENCE: Duration = Duration::from_secs(3);
 /// Enough for a new connection, which takes three round trips.
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -88,8 +90,8 @@ impl ReplicaLinks {
 }
 
 /// Check whether the service is ready
-// Ready if there is a leader for trades, and once the catalog has been able to serve lookups. After that, the leader
-// serves them while the catalog cannot: a frontend must stay behind its load balancer then.
+// Ready if there is a leader for trades, which also serves lookups while the catalog cannot. Only a new frontend waits
+// for the catalog, so that its cache works from the first request on.
 #[utoipa::path(
     get, path = "/readyz", tag = "probes",
     params(ReadyQuery),
@@ -127,6 +129,13 @@ pub(crate) async fn readyz(
 }
 
 async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
+    // The catalog may be down or slow for long. A new cluster has no stocks until the catalog has listed them.
+    let first = StocksFrom { from: Bound::Unbounded, limit: 1 };
+    if app.started.elapsed() > CATALOG_PATIENCE
+        && fallback::read(&app.gateway, first).await.is_ok_and(|page| !page.items.is_empty())
+    {
+        return Ok(());
+    }
     if app.lookups.leased_until().is_none() && app.lookups.waits_for_lease() {
         return Err(ApiFailure::new(
             ErrorKind::CatalogUnavailable,
@@ -144,13 +153,6 @@ async fn check_lookups(app: &App, id: &RequestId) -> Result<(), ApiFailure> {
         Ok(()) => return Ok(()),
         Err(error) => error,
     };
-    let first = StocksFrom { from: Bound::Unbounded, limit: 1 };
-    // A catalog that is slow can be without a lease for a long time.
-    if error.kind == ErrorKind::NoLeader
-        && fallback::read(&app.gateway, first).await.is_ok_and(|page| !page.items.is_empty())
-    {
-        return Ok(());
-    }
     // Always return this kind, because trades still work.
     Err(ApiFailure::new(ErrorKind::CatalogUnavailable, error.message))
 }

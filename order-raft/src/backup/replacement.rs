@@ -4,6 +4,7 @@
 //! is right, however old. It only has to reach the beginning of this replica's log, which supplies the rest.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File},
     io::{self, Read},
     path::Path,
@@ -11,11 +12,18 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_domain::{ReplicaId, config::ClusterConfig};
+use bazaar_domain::{
+    ReplicaId,
+    config::{ClusterConfig, ReplicaConfig},
+};
 use bazaar_service::{Caller, backup::read_archive, offload};
 use bytes::{Buf, Bytes};
+use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize, de::IgnoredAny};
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
 
 use super::restore::check_content;
 use crate::{
@@ -34,6 +42,8 @@ const DRAFT_FOLDER: &str = "replacement.partial";
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 /// The other replica reads its whole state before it responds.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// A replica that has refused is asked again while another has not responded yet.
+const ASK_AGAIN_AFTER: Duration = Duration::from_secs(5);
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 const CHUNKS_WAITING_MAX: usize = 16;
 
@@ -68,18 +78,25 @@ pub(crate) async fn obtain(
     if has_one {
         return Ok(());
     }
-    let mut refusals = Vec::new();
-    for replica in config.replicas.iter().filter(|replica| replica.id != id) {
-        let fetched = fetch(data, &caller.url(&replica.admin, ""), caller, request).await;
-        match fetched {
-            Ok(()) => {
-                tracing::info!("received an intact state from replica {}", replica.id);
-                return Ok(());
-            }
-            Err(error) => refusals.push(format!("replica {}: {error:#}", replica.id)),
-        }
+    // All are asked at once. One whose disk hangs looks like one with a large state, and must not hold up the others.
+    let ask = async |replica: &ReplicaConfig, pause| {
+        sleep(pause).await;
+        (replica.id, request_state(&caller.url(&replica.admin, ""), caller, request).await)
+    };
+    let others: BTreeMap<_, _> = config.replicas.iter().filter(|it| it.id != id).map(|it| (it.id, it)).collect();
+    let mut asked: FuturesUnordered<_> = others.values().map(|replica| ask(replica, Duration::ZERO)).collect();
+    let mut refusals = BTreeMap::new();
+    while refusals.len() < others.len() {
+        let (from, response) = asked.next().await.expect("each refusal is followed by another request");
+        let Err(error) = async { receive(response?, data, request).await }.await else {
+            tracing::info!("received an intact state from replica {from}");
+            return Ok(());
+        };
+        refusals.insert(from, format!("replica {from}: {error:#}"));
+        asked.push(ask(others[&from], ASK_AGAIN_AFTER));
     }
     discard(data).await?;
+    let refusals: Vec<String> = refusals.into_values().collect();
     bail!("the repair waits for an intact state from another replica ({})", refusals.join(", "))
 }
 
@@ -118,11 +135,14 @@ pub(crate) fn install(data: &Path) -> Result<()> {
     generations.switch_to(&generations.adopt(&data.join(REPLACEMENT_FOLDER))?)
 }
 
-async fn fetch(data: &Path, server: &str, caller: &Caller, request: &StateRequest) -> Result<()> {
+async fn request_state(server: &str, caller: &Caller, request: &StateRequest) -> Result<reqwest::Response> {
     // A replica that hangs must not take the whole time that a large state may need.
     caller.get_json::<IgnoredAny>(&format!("{server}/health"), HEALTH_TIMEOUT).await?;
     let url = format!("{server}{STATE_PATH}");
-    let mut response = timeout(RESPONSE_TIMEOUT, caller.post_for_stream(&url, request)).await.context("timeout")??;
+    Ok(timeout(RESPONSE_TIMEOUT, caller.post_for_stream(&url, request)).await.context("timeout")??)
+}
+
+async fn receive(mut response: reqwest::Response, data: &Path, request: &StateRequest) -> Result<()> {
     discard(data).await?;
     let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
     let receiving = async move {

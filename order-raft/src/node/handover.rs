@@ -64,14 +64,15 @@ impl Node {
         if !report.state.is_leader() {
             return Ok(());
         }
-        // A learner cannot lead, and in an idle cluster a dead follower has the whole log too. Of the others, take the
-        // smallest lag, and then the highest id.
+        // A learner cannot lead, and in an idle cluster a dead follower has the whole log too. A damaged one would hand
+        // the leadership straight back. Of the others, take the smallest lag, and then the highest id.
+        let is_intact = |id| !self.peers.get(id).status().is_some_and(|status| status.is_damaged);
         let followers = report.membership_config.voter_ids().filter(|id| *id != self.raft_id);
         let best = followers
             .filter(|id| self.answered_recently(&report, *id))
-            .filter_map(|id| Some((Reverse(lag_entries(&report, id)?), id)))
+            .filter_map(|id| Some((is_intact(id), Reverse(lag_entries(&report, id)?), id)))
             .max();
-        let Some((_, to)) = best else {
+        let Some((_, _, to)) = best else {
             return Err(ApiError::new(ErrorKind::TransferFailed, "no other voter answers"));
         };
         self.hand_over_to(to, why).await

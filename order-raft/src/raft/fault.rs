@@ -105,6 +105,12 @@ impl From<&DecodeError> for Fault {
     }
 }
 
+impl From<rocksdb::Error> for Fault {
+    fn from(error: rocksdb::Error) -> Self {
+        Self::from(&error)
+    }
+}
+
 impl From<&rocksdb::Error> for Fault {
     /// The C API of RocksDB returns a status as text: its code, its subcode, details that include paths, and the system's
     /// error. This decodes both ends, and never looks at the details.

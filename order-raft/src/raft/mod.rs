@@ -5,5 +5,6 @@ pub mod events;
 pub mod fault;
 pub mod log_store;
 pub mod problems;
+pub(crate) mod record_types;
 pub mod status;
 pub mod types;

@@ -101,19 +101,17 @@ pub(super) fn record(faults: &Faults, fault: Fault) {
 impl StateDb {
     /// Opens the database at `path`, or creates it.
     pub fn open(path: &Path, faults: Faults) -> Result<Self> {
-        let db = open_writable(path).map_err(|error| {
-            Fault::from(&error).during(format_args!("cannot open the state database {}", path.display()))
-        })?;
+        let db = open_writable(path)
+            .map_err(|fault| fault.during(format_args!("cannot open the state database {}", path.display())))?;
         Ok(Self { db: Some(db), path: path.to_owned(), retired: false.into(), old_damage: OnceLock::new(), faults })
     }
 
     /// Reads the position of a checkpoint without changing it.
     pub fn position_in(path: &Path) -> Result<Position> {
         let position = || -> Result<Position> {
-            let explained = |error| Fault::from(&error);
-            let db = open_to_read(path).map_err(explained)?;
+            let db = open_to_read(path)?;
             let meta = db.cf_handle(META).context("it is not a state database")?;
-            let bytes = db.get_pinned_cf(meta, POSITION_KEY).map_err(explained)?;
+            let bytes = db.get_pinned_cf(meta, POSITION_KEY).map_err(Fault::from)?;
             Ok(bytes.map(|bytes| codec::decode(&bytes)).transpose()?.unwrap_or_default())
         };
         position().with_context(|| format!("cannot read the checkpoint {}", path.display()))
@@ -133,7 +131,7 @@ impl StateDb {
 
     /// Reads all of a checkpoint to verify its checksums. Ignores all errors except damaged and missing files.
     pub fn verify(path: &Path) -> Result<(), Fault> {
-        let read_all = || -> Result<(), rocksdb::Error> {
+        let read_all = || -> Result<(), Fault> {
             let db = open_to_read(path)?;
             for family in FAMILIES.into_iter().filter_map(|name| db.cf_handle(name)) {
                 let mut options = ReadOptions::default();
@@ -147,7 +145,7 @@ impl StateDb {
         // An old checkpoint can be deleted at any time. Its folder is then gone, or empty because opening has created it
         // again.
         let is_deleted = || !path.exists() || std::fs::remove_dir(path).is_ok();
-        match read_all().map_err(|error| Fault::from(&error)) {
+        match read_all() {
             Err(fault) if fault.is_untrusted() && !is_deleted() => {
                 Err(fault.during(format_args!("the checkpoint {} is damaged", path.display())))
             }
@@ -361,15 +359,13 @@ impl StateDb {
                     .with_context(|| format!("cannot create the checkpoint {}", path.display()))?;
                 self.copy_rows(path).inspect_err(|_| drop(std::fs::remove_dir_all(path)))
             }
-            other => other,
+            other => other.map_err(Fault::from),
         };
-        Ok(created.map_err(|error| {
-            Fault::from(&error).during(format_args!("cannot create the checkpoint {}", path.display()))
-        })?)
+        Ok(created.map_err(|fault| fault.during(format_args!("cannot create the checkpoint {}", path.display())))?)
     }
 
     /// Copies the database row by row, because its files cannot be copied while it is in use.
-    pub(crate) fn copy_rows(&self, path: &Path) -> Result<(), rocksdb::Error> {
+    pub(crate) fn copy_rows(&self, path: &Path) -> Result<(), Fault> {
         let snapshot = self.db().snapshot();
         let copy = open_writable(path)?;
         for name in FAMILIES {
@@ -500,18 +496,20 @@ pub fn digest_key(number: u64) -> Vec<u8> {
     [DIGEST_KEY_PREFIX, &number.to_be_bytes()].concat()
 }
 
-fn open_writable(path: &Path) -> Result<DB, rocksdb::Error> {
+fn open_writable(path: &Path) -> Result<DB, Fault> {
+    crate::raft::record_types::check(path)?;
     let mut options = options();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     options.set_atomic_flush(true);
     options.set_keep_log_file_num(2);
     options.set_max_background_jobs(2);
-    DB::open_cf_descriptors(&options, path, families())
+    Ok(DB::open_cf_descriptors(&options, path, families())?)
 }
 
-fn open_to_read(path: &Path) -> Result<DB, rocksdb::Error> {
-    DB::open_cf_descriptors_read_only(&options(), path, families(), false)
+fn open_to_read(path: &Path) -> Result<DB, Fault> {
+    crate::raft::record_types::check(path)?;
+    Ok(DB::open_cf_descriptors_read_only(&options(), path, families(), false)?)
 }
 
 fn options() -> Options {

@@ -1,4 +1,4 @@
-//! A simple model of the state machine, with which the simulation and the fuzzer compare the real one. It shares the
+//! A simple model of the state machine, with which the oracle and the fuzzer compare the real one. It shares the
 //! types with it, but no rules. It stores no positions and no returned quantities, but adds up the orders and holds.
 //!
 //! It knows only the newest cluster version, and no limits on the numbers of stocks and holds.
@@ -247,9 +247,10 @@ impl Model {
     }
 
     fn settle(&mut self, request: &Settlement) -> Result<Decision, Rejection> {
-        let Settlement { key, id, action, actor, .. } = request;
+        let Settlement { key, id, action, actor, lines } = request;
         let basket = self.baskets.iter().find(|basket| basket.id == *id && can_see(actor, basket.account.as_ref()));
-        let basket = basket.ok_or(Rejection::BasketNotFound)?;
+        // Without lines, the basket did not exist yet when the frontend looked for it.
+        let basket = basket.filter(|_| *lines > 0).ok_or(Rejection::BasketNotFound)?;
         check_token(actor, key, &basket.key)?;
         match (basket.state, action) {
             (BasketState::Held, _) if self.has_expired(basket) => {

@@ -1,36 +1,71 @@
-//! A simulation of the whole service in one thread and in virtual time, with random faults. The same seed gives the
-//! same run. `docs/reliability.md` says how to start one.
+//! Runs the four programs, as they are shipped, under faults, in virtual time, and repeatably from a seed (ADR 0024).
 //!
-//! The decisions are the real ones: gateway and cache of the frontend, the catalog's ledger, proposer, publisher, release
-//! and apply of the replicas. Code around them that does I/O is written again here. If you change one side, change the
-//! other:
-//!
-//! | service | simulation |
-//! |---|---|
-//! | `order-raft/src`: `node/{mod,background}.rs`, `proposer/task.rs`, `catalog_sync/{task,gate}.rs` | `replica.rs` |
-//! | the state database and its snapshots | `state.rs` |
-//! | `catalog/src`: `catalog/`, `lease.rs` | `catalog.rs` |
-//! | `frontend/src`: `lookup/{mod,link}.rs`, `leader_client/task.rs` | `frontend.rs` |
-//! | openraft and the log store | `raft.rs`, an abstract Raft |
-//!
-//! Messages of the lease connections are lost, repeated and reordered one by one, which includes all that reconnecting can
-//! do. The delay budgets (R10) are left out: they only withhold leases, and runs without leases would test little.
-//!
-//! `script.rs` draws a run from its seed: clients, network conditions and faults. `faults.rs` carries the faults out,
-//! and `scenarios.rs` combines those that chance alone would rarely combine. `oracle.rs` checks every response. `counters.rs`
-//! counts what happened, because a fault that never happens tests nothing; count every new fault there.
-//!
-//! The first failing run is reduced to fewer operations and faults (`shrink.rs`). Delays are drawn during a run, so the
-//! reduced run is a different run that also fails.
+//! - The `kernel` owns the time and the network, and runs one thread of one process at a time. It does that through a
+//!   library that is preloaded into each process, in `preload/`. The programs contain nothing for the simulation.
+//! - The `driver` is the test. It is the first simulated process, and an ordinary program too: it starts a cluster,
+//!   runs clients, injects faults, and checks the rules.
+//! - The [`shim`] injects faults of disks and wall clocks. Chaos uses it too.
 
-pub mod clock;
-pub mod counters;
-pub mod message;
-pub mod oracle;
-pub mod plan;
-pub mod processes;
-pub mod raft;
-mod script;
-pub mod shrink;
-pub mod state;
-pub mod world;
+mod driver;
+mod kernel;
+pub mod shim;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use tempfile::TempDir;
+
+pub use self::driver::{Fault, Options, Summary, drive};
+use self::kernel::{
+    Kernel,
+    call::{Host, Program},
+};
+
+/// The driver's account of a run, in its folder.
+const STORY: &str = "story.log";
+
+/// A run that has ended.
+#[derive(Debug)]
+pub struct Run {
+    /// What it has covered, or the rule that was broken.
+    pub verdict: Result<Summary, String>,
+    /// The faults and phases, with their times.
+    pub story: String,
+    /// Equal for two runs only if all processes have sent the same bytes at the same times.
+    pub trace: String,
+    pub simulated: Duration,
+    /// The logs and data of all processes.
+    pub folder: TempDir,
+}
+
+/// Runs one seed. `simulator` is the program `bazaar-sim`.
+///
+/// # Errors
+/// If the simulation itself fails. A broken rule is in [`Run::verdict`].
+pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
+    // Runs write many small files, and never need a real disk.
+    let folder = TempDir::with_prefix_in("bazaar-sim-", "/dev/shm").or_else(|_| TempDir::with_prefix("bazaar-sim-"))?;
+    let driver = Program {
+        host: Host::DRIVER,
+        path: simulator.to_owned(),
+        arguments: vec!["--drive".into(), serde_json::to_string(options)?],
+        variables: Vec::new(),
+        output: PathBuf::from(STORY),
+    };
+    let ended = Kernel::run(options.seed, folder.path(), &driver);
+    let story = fs::read_to_string(folder.path().join(STORY)).unwrap_or_default();
+    let failed = || format!("the simulation of seed {} has failed after:\n{story}", options.seed);
+    let ended = ended.with_context(failed)?;
+    let verdict = fs::read(folder.path().join(driver::VERDICT)).with_context(failed)?;
+    Ok(Run {
+        verdict: serde_json::from_slice(&verdict)?,
+        story,
+        trace: ended.trace,
+        simulated: ended.simulated,
+        folder,
+    })
+}

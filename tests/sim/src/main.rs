@@ -1,82 +1,167 @@
-//! Runs many seeds, or prints one run event by event.
+//! The command line of the simulation; see `scripts/simulate --help`.
 
-use std::{process::ExitCode, time::Instant};
-
-use bazaar_service::process::{output, output::print_line};
-use clap::Parser;
-use sim::{
-    counters::Counters,
-    plan::{Length, Plan},
-    shrink::shrink,
-    world::{self, Tracer},
+use std::{
+    env, fs,
+    num::NonZeroUsize,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    sync::atomic::{AtomicU64, Ordering},
+    thread,
+    time::{Duration, Instant},
 };
 
-/// Simulate the service under faults, and check every response.
+use anyhow::{Context, Result, ensure};
+use bazaar_service::process::{
+    output::{self, print_line},
+    start::exit_code,
+};
+use bazaar_sim::{Fault, Options, Run, Summary};
+use clap::Parser;
+use parking_lot::Mutex;
+
+/// Runs the real programs under random faults, in virtual time. The same seed repeats a run exactly, as long as the
+/// programs and the other options are the same.
 #[derive(Debug, Parser)]
-#[command(name = "sim")]
+#[command(name = "scripts/simulate")]
 struct Args {
-    /// Run only this seed, and print every event.
-    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "from"])]
+    /// Run only this seed, print its faults, and keep the logs and data of its processes.
+    #[arg(long, conflicts_with_all = ["first", "seeds", "minutes"])]
     seed: Option<u64>,
-    /// With --seed: omit messages and timers.
-    #[arg(long, requires = "seed")]
-    brief: bool,
-    /// Number of seeds to run.
-    #[arg(long, value_name = "COUNT", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
+    /// The first seed.
+    #[arg(long, default_value_t = 1, value_name = "SEED")]
+    first: u64,
+    /// The number of seeds.
+    #[arg(long, default_value_t = 100, conflicts_with = "minutes")]
     seeds: u64,
-    /// First seed.
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    from: u64,
-    /// Make each run ten times as long.
+    /// Start new seeds for this long.
     #[arg(long)]
-    long: bool,
+    minutes: Option<u32>,
+    /// Inject these kinds of faults [default: each seed chooses some].
+    #[arg(long, value_delimiter = ',', value_name = "KINDS")]
+    faults: Vec<Fault>,
+    /// The number of seeds that run at the same time [default: the number of cores].
+    #[arg(long)]
+    jobs: Option<NonZeroUsize>,
+    /// Go on after a seed has failed.
+    #[arg(long)]
+    keep_going: bool,
+    /// The folder with the four programs [default: that of this program].
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// The bug to turn on, in programs that scripts/mutants has built.
+    #[arg(long, value_name = "NAME", requires = "programs")]
+    mutant: Option<String>,
+    /// Run as the first simulated process, with these options in JSON.
+    #[arg(long, hide = true)]
+    drive: Option<String>,
+}
+
+#[derive(Default)]
+struct Totals {
+    passed: u64,
+    failed: u64,
+    simulated: Duration,
+    summary: Summary,
 }
 
 fn main() -> ExitCode {
     let args: Args = output::arguments();
-    let length = if args.long { Length::LONG } else { Length::SHORT };
-    output::finish(match args.seed {
-        Some(seed) => one(&Plan::generate(seed, length), !args.brief),
-        None => many(args.from..args.from.saturating_add(args.seeds), length),
+    exit_code(match &args.drive {
+        Some(options) => bazaar_sim::drive(options),
+        None => simulate(&args),
     })
 }
 
-/// Tells a run.
-fn one(plan: &Plan, verbose: bool) -> ExitCode {
-    print_line(plan);
-    match world::run(plan, Some(Tracer { line: &mut |line| _ = print_line(line), verbose })) {
-        Ok(counters) => {
-            print_line(format_args!("no violation\n{counters}"));
-            ExitCode::SUCCESS
-        }
-        Err(violation) => {
-            print_line(format_args!("VIOLATION: {}", violation.0));
-            ExitCode::FAILURE
-        }
+fn simulate(args: &Args) -> Result<()> {
+    let simulator = env::current_exe()?;
+    let programs = args.programs.as_deref().or(simulator.parent()).context("no folder with programs")?;
+    let programs = programs.canonicalize().with_context(|| format!("cannot find {}", programs.display()))?;
+    let options = Options { seed: 0, faults: args.faults.clone(), programs, mutant: args.mutant.clone() };
+    if let Some(seed) = args.seed {
+        use_one_core(0);
+        return show(bazaar_sim::run(&simulator, &Options { seed, ..options })?);
     }
+    let totals = Mutex::new(Totals::default());
+    let started = Instant::now();
+    let next = AtomicU64::new(0);
+    let next_seed = || {
+        let count = next.fetch_add(1, Ordering::Relaxed);
+        let has_time = args.minutes.map(|minutes| started.elapsed().as_secs() < 60 * u64::from(minutes));
+        let goes_on = has_time.unwrap_or(count < args.seeds) && (args.keep_going || totals.lock().failed == 0);
+        goes_on.then(|| args.first.wrapping_add(count))
+    };
+    let jobs = args.jobs.map_or_else(thread::available_parallelism, Ok)?.get();
+    thread::scope(|scope| {
+        for job in 0..jobs {
+            let (simulator, options, totals, next_seed) = (&simulator, &options, &totals, &next_seed);
+            scope.spawn(move || {
+                use_one_core(job);
+                while let Some(seed) = next_seed() {
+                    run_seed(args, simulator, &Options { seed, ..options.clone() }, totals);
+                }
+            });
+        }
+    });
+    report(totals.into_inner())
 }
 
-/// Runs many seeds, and makes the first failing one small.
-fn many(seeds: std::ops::Range<u64>, length: Length) -> ExitCode {
-    let started = Instant::now();
-    let mut total = Counters::default();
-    let count = seeds.end - seeds.start;
-    for seed in seeds {
-        let plan = Plan::generate(seed, length);
-        match world::run(&plan, None) {
-            Ok(counters) => total.add_all(&counters),
-            Err(violation) => {
-                print_line(format_args!("seed {seed}: VIOLATION: {}", violation.0));
-                if let Some((smallest, _)) = shrink(&plan) {
-                    print_line("reduced run that also fails:");
-                    one(&smallest, false);
-                }
-                return ExitCode::FAILURE;
-            }
+fn run_seed(args: &Args, simulator: &Path, options: &Options, totals: &Mutex<Totals>) {
+    let run = bazaar_sim::run(simulator, options);
+    let mut totals = totals.lock();
+    let failure = match run {
+        Ok(Run { verdict: Ok(summary), simulated, .. }) => {
+            totals.passed += 1;
+            totals.simulated += simulated;
+            return totals.summary.add(summary);
         }
+        Ok(Run { verdict: Err(violation), .. }) => format!("VIOLATION in seed {}: {violation}", options.seed),
+        Err(error) => format!("{error:#}"),
+    };
+    totals.failed += 1;
+    let mut command = format!("scripts/simulate --seed {}", options.seed);
+    command.extend(args.faults.iter().map(|fault| format!(" --faults {fault}")));
+    command.extend(args.programs.iter().map(|folder| format!(" --programs {}", folder.display())));
+    command.extend(args.mutant.iter().map(|mutant| format!(" --mutant {mutant}")));
+    print_line(format_args!("{failure}\n  repeat it with: {command}"));
+}
+
+fn show(Run { verdict, story, trace, simulated, folder }: Run) -> Result<()> {
+    print_line(story.trim_end());
+    print_line(format_args!("trace {trace} of {simulated:.1?}; logs and data are in {}", folder.keep().display()));
+    match verdict {
+        Ok(summary) => print_line(summary),
+        Err(violation) => {
+            print_line(format_args!("VIOLATION: {violation}"));
+            anyhow::bail!("the seed has failed");
+        }
+    };
+    Ok(())
+}
+
+fn report(Totals { passed, failed, simulated, summary }: Totals) -> Result<()> {
+    let seconds = processor_seconds().context("cannot read the processor time")?;
+    let per_hour = summary.faults.values().sum::<u64>() as f64 / seconds * 3_600.0;
+    print_line(format_args!("{passed} seeds passed, with {simulated:.0?} of virtual time:\n{summary}"));
+    print_line(format_args!("{seconds:.0} s of processor time: {per_hour:.0} faults per hour"));
+    ensure!(failed == 0, "{failed} of {} seeds failed", passed + failed);
+    Ok(())
+}
+
+/// Of this process and its children; see proc_pid_stat(5).
+fn processor_seconds() -> Option<f64> {
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    let times = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(4);
+    Some(times.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()? / 100.0)
+}
+
+/// Only one thread of a run works at a time, and a switch is much faster within a core. Children inherit this.
+fn use_one_core(job: usize) {
+    #[cfg(target_os = "linux")]
+    if let Ok(allowed) = rustix::thread::sched_getaffinity(None) {
+        let cores: Vec<usize> = (0..rustix::thread::CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect();
+        let mut one = rustix::thread::CpuSet::new();
+        // Several simulators then do not all begin with the same core.
+        one.set(cores[(job + std::process::id() as usize) % cores.len()]);
+        let _ = rustix::thread::sched_setaffinity(None, &one);
     }
-    let seconds = started.elapsed().as_secs_f64();
-    let rate = count as f64 / seconds;
-    print_line(format_args!("{count} seeds in {seconds:.1} s, {rate:.0} per second: no violation\n{total}"));
-    ExitCode::SUCCESS
 }

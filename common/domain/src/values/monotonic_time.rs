@@ -4,7 +4,7 @@ use std::time::Duration;
 
 /// The time since an origin that is fixed while the process runs.
 ///
-/// The pure state machines take the time as an argument, so that a simulation can drive them. Do not compare times of
+/// The pure state machines take the time as an argument, so that tests and the model can drive them. Do not compare times of
 /// different processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct MonotonicTime(Duration);

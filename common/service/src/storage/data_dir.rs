@@ -200,8 +200,8 @@ pub fn write_durably(path: &Path, content: &[u8]) -> std::io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("."));
     let draft = draft_of(path);
     let mut file = File::create(&draft)?;
-    file.write_all(content)?;
-    file.sync_all()?;
+    // After a failed sync, nobody knows what the file holds. The next attempt gets a new one.
+    file.write_all(content).and_then(|()| file.sync_all()).inspect_err(|_| drop(fs::remove_file(&draft)))?;
     fs::rename(&draft, path)?;
     File::open(folder)?.sync_all()
 }

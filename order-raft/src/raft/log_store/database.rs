@@ -60,6 +60,7 @@ impl Database {
             [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
         let mut options = database_options();
         options.set_wal_recovery_mode(recovery_mode(path));
+        crate::raft::record_types::check(path)?;
         let db = DB::open_cf_descriptors(&options, path, families).map_err(|error| {
             Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display()))
         })?;
@@ -83,6 +84,7 @@ impl Database {
         options.set_wal_recovery_mode(mode);
         options.create_if_missing(false);
         options.create_missing_column_families(false);
+        crate::raft::record_types::check(path)?;
         let db = DB::open_cf_descriptors_read_only(&options, path, families, false).map_err(|error| {
             Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display()))
         })?;

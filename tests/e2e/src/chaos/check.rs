@@ -13,7 +13,7 @@ pub enum Check {
     History,
     /// A client got a response that no fault explains.
     Answers,
-    /// No order of the operations explains the responses.
+    /// The committed log does not explain a response.
     Linearizability,
     /// A quantity does not match the orders.
     Quantities,

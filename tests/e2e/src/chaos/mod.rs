@@ -100,6 +100,7 @@ impl Chaos {
                 traffic.add_frontend(format!("frontend {number}"), cluster.url_of(name), AllowedFailures::Lost);
             }
         }
+        traffic.keep_copying_log(&cluster);
         traffic.add_shop(&cluster.url_of(Name::Catalog)).await?;
         Ok(Self::with_traffic(cluster, traffic, seed))
     }
@@ -227,12 +228,12 @@ impl Chaos {
         &self.report
     }
 
-    /// Stops the clients and checks what they saw (see [`Traffic::finish`]), that every history is linearizable, that all
+    /// Stops the clients and checks what they saw (see [`Traffic::finish`]), that the oracle agrees, that all
     /// replicas store the same bytes, and that no process panicked. This kills all processes.
     pub async fn finish(&mut self) -> Result<()> {
         self.late_deliveries.wait_delivered().await;
         self.traffic.finish(&self.cluster).await?;
-        self.traffic.check_linearizability()?;
+        self.traffic.check_with_oracle(&self.cluster).await?;
         self.traffic.fail_fast(self.cluster.check_identical_state()).await.context(Check::Orders)?;
         // Including the logs of replicas that were removed.
         for entry in fs::read_dir(self.cluster.folder())? {
@@ -260,8 +261,9 @@ impl Chaos {
         let recorder = self.traffic.recorder();
         fs::write(folder.join("history"), recorder.history().to_text())?;
         fs::write(folder.join("accepted"), recorder.records())?;
-        fs::write(folder.join("operations"), json_lines(&self.traffic.operations())?)?;
-        fs::write(folder.join("shop-operations"), json_lines(&self.traffic.shop_records())?)?;
+        let requests: String = recorder.exchanges().iter().map(|exchange| format!("{exchange}\n")).collect();
+        fs::write(folder.join("requests"), requests)?;
+        fs::write(folder.join("committed"), self.traffic.log().to_json_lines())?;
         if self.small_disk.is_some() {
             // Unmounting the disk removes the original.
             let small = self.cluster.data(Name::Replica(SMALL_DISK_REPLICA));
@@ -312,10 +314,6 @@ impl Chaos {
 /// Awaits a condition that must become true after a fault.
 async fn expect_recovery<T>(traffic: &Traffic, condition: impl Future<Output = Result<T>>) -> Result<T> {
     traffic.fail_fast(async { condition.await.context(Check::Recovery) }).await
-}
-
-fn json_lines(records: &[impl serde::Serialize]) -> Result<String> {
-    records.iter().map(|record| Ok(serde_json::to_string(record)? + "\n")).collect()
 }
 
 fn check_no_panic(log: &Path) -> Result<()> {

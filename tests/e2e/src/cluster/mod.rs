@@ -170,10 +170,14 @@ impl Cluster {
         Ok(self.network.is_some())
     }
 
-    /// Preloads a [`Shim`] into each process that starts from now on. Prints the reason and returns `false` if there is no C
-    /// compiler.
+    /// Preloads a [`Shim`] into each process that starts from now on. Prints the reason and returns `false` if this system
+    /// does not allow that.
     pub fn load_shim(&mut self) -> Result<bool> {
-        self.shim = Shim::compile(self.folder())?;
+        if Shim::IS_SUPPORTED {
+            self.shim = Some(Shim::install(self.folder())?);
+        } else {
+            bazaar_service::process::output::print_line("skipped: this needs Linux with the GNU C library");
+        }
         Ok(self.shim.is_some())
     }
 

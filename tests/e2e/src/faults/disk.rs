@@ -7,8 +7,9 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use bazaar_service::process::output::print_line;
+pub use bazaar_sim::shim::files;
 
 /// Sizes of the writes that fill a disk: large ones first, then small ones for the rest.
 const FILL_WRITE_BYTES: [usize; 2] = [1 << 20, 4_096];
@@ -85,18 +86,4 @@ pub fn empty_folder(folder: &Path) -> Result<()> {
         if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
     }
     Ok(())
-}
-
-/// All files below a folder, sorted by path.
-pub fn files(folder: &Path) -> Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))? {
-            let path = entry?.path();
-            if path.is_dir() { folders.push(path) } else { files.push(path) }
-        }
-    }
-    files.sort();
-    Ok(files)
 }

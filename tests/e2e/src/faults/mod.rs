@@ -4,4 +4,5 @@ pub mod disk;
 pub mod network;
 pub mod proxy;
 pub mod shaper;
-pub mod shim;
+
+pub use bazaar_sim::shim;

@@ -13,7 +13,7 @@ use anyhow::{Result, anyhow};
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::StatusCode;
 
-use super::{clients::TRADERS, shop::ShopLog};
+use super::clients::TRADERS;
 use crate::{
     chaos::Check,
     traffic::{
@@ -106,7 +106,6 @@ impl ClientErrors {
 pub(super) struct Shared {
     /// Sends no requests itself. The recorders of all endpoints share its history.
     pub(super) recorder: Recorder,
-    pub(super) shop: ShopLog,
     pub(super) errors: ClientErrors,
     pub(super) stopped: AtomicBool,
     /// The pauses between a client's requests are this many times their minimum.

@@ -9,17 +9,17 @@ mod shop;
 pub mod speed;
 
 use std::{
-    fmt::Display,
     fs,
     future::Future,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
+    time::Duration,
 };
 
-use anyhow::{Context, Result, bail};
-use bazaar_linear::{Bounds, Recorded, Report, Verdict, by_stock, shop::Record};
+use anyhow::{Context, Result};
+use bazaar_oracle::CommittedLog;
 use tokio::{task::JoinSet, time::timeout};
 
 pub use self::endpoint::{AllowedFailures, Endpoint};
@@ -27,16 +27,17 @@ use self::endpoint::{ClientErrors, Counter, PROGRESS_MIN, Shared};
 use crate::{
     Cluster, Name,
     chaos::Check,
-    cluster::{LISTED_QUANTITY, STOCKS as LISTED},
+    cluster::REPLICAS,
     print_detail,
-    traffic::{history::Violation, quantities::LISTED_VERSION, recorder::Recorder},
-    wait::WAIT_MAX,
+    traffic::recorder::Recorder,
+    wait::{WAIT_MAX, wait_until},
 };
 
 /// Answers of each kind that a test needs at least; with fewer it proves nothing.
 const ANSWERS_MIN: u64 = 20;
 /// Most tests share the machine with several other clusters.
 const SHARED_PAUSE_FACTOR: u32 = 4;
+const COPY_LOG_EVERY: Duration = Duration::from_millis(100);
 
 /// The clients of a test. Dropping this stops them.
 #[derive(Debug)]
@@ -46,6 +47,8 @@ pub struct Traffic {
     clients: JoinSet<()>,
     /// The hold that lasts for the whole test, if there is a shop.
     lasting_hold: Option<shop::Basket>,
+    log: Arc<CommittedLog>,
+    log_copiers: JoinSet<()>,
 }
 
 impl Traffic {
@@ -56,12 +59,18 @@ impl Traffic {
     fn with_recorder(recorder: Recorder) -> Self {
         let shared = Shared {
             recorder,
-            shop: shop::ShopLog::default(),
             errors: ClientErrors::default(),
             stopped: AtomicBool::new(false),
             pause_factor: AtomicU32::new(SHARED_PAUSE_FACTOR),
         };
-        Self { shared: Arc::new(shared), endpoints: Vec::new(), clients: JoinSet::new(), lasting_hold: None }
+        Self {
+            shared: Arc::new(shared),
+            endpoints: Vec::new(),
+            clients: JoinSet::new(),
+            lasting_hold: None,
+            log: Arc::default(),
+            log_copiers: JoinSet::new(),
+        }
     }
 
     /// Starts a light load at every frontend. Its rates depend on the cluster's latency, and little on free processor time.
@@ -167,23 +176,36 @@ impl Traffic {
         Ok(self.shared.recorder.history().check()?)
     }
 
-    /// The initial stocks, and every operation of the clients.
-    pub fn operations(&self) -> Vec<Recorded> {
-        let listed = LISTED.iter().map(|stock| Recorded::listed(stock, LISTED_QUANTITY, LISTED_VERSION));
-        listed.chain(self.shared.recorder.operations()).collect()
-    }
-
-    /// Every request of the clients of the shop.
-    pub fn shop_records(&self) -> Vec<Record> {
-        self.shared.shop.records.lock().clone()
-    }
-
-    /// Checks that the histories of every stock and of the shop are linearizable. No other client may have traded.
-    pub fn check_linearizability(&self) -> Result<()> {
-        for history in by_stock(&self.operations())? {
-            judge(&Report::on(history, &Bounds::default()))?;
+    /// Copies the log from now on, for [`Self::check_with_oracle`]. This is needed if the replicas purge it.
+    pub fn keep_copying_log(&mut self, cluster: &Cluster) {
+        for id in REPLICAS {
+            let log = Arc::clone(&self.log);
+            let client = cluster.client().clone();
+            let url = cluster.admin_url(id);
+            self.log_copiers.spawn(async move {
+                loop {
+                    log.copy_from(&client, &url).await;
+                    tokio::time::sleep(COPY_LOG_EVERY).await;
+                }
+            });
         }
-        judge(&Report::on_shop(&self.shop_records(), &Bounds::default()))
+    }
+
+    pub fn log(&self) -> &CommittedLog {
+        &self.log
+    }
+
+    /// Checks every response against the committed log. The clients must have stopped, and no other may have traded.
+    pub async fn check_with_oracle(&self, cluster: &Cluster) -> Result<()> {
+        let copied = wait_until("the copy of the log is complete", || async {
+            let health = self.log.copy_from(cluster.client(), &cluster.admin_url(cluster.leader().await.ok()?)).await?;
+            (health.ready && health.committed <= Some(self.log.last_index())).then_some(())
+        });
+        copied.await?;
+        let exchanges = self.shared.recorder.exchanges();
+        bazaar_oracle::check(&self.log.commands()?, &exchanges).context(Check::Linearizability)?;
+        print_detail(format_args!("{} requests match {} log entries", exchanges.len(), self.log.last_index()));
+        Ok(())
     }
 
     /// The number of the newest accepted order.
@@ -224,22 +246,8 @@ impl Traffic {
         }
         let orders = quantities::all_orders(cluster).await.context(Check::Quantities)?;
         quantities::check(self.shared.recorder.history(), &orders).context(Check::Quantities)?;
-        self.shared.shop.check_orders(&orders).context(Check::Orders)?;
         let records = cluster.folder().join("accepted");
         fs::write(&records, self.shared.recorder.records())?;
         cluster.check(Some(&records)).await.context(Check::Orders).map(drop)
-    }
-}
-
-fn judge(report: &Report<impl Display>) -> Result<()> {
-    match report.verdict {
-        Verdict::Ok => {
-            print_detail(report);
-            Ok(())
-        }
-        Verdict::Violation(_) => {
-            Err(anyhow::Error::from(Violation(report.to_string())).context(Check::Linearizability))
-        }
-        Verdict::Unknown(_) => bail!("{report}"),
     }
 }

@@ -3,10 +3,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
-use bazaar_linear::{
-    Recorded,
-    stock::{Answer, Shown},
-};
+use bazaar_oracle::Exchange;
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::{RequestBuilder, StatusCode, header::HeaderMap};
 use serde_json::{Value, json};
@@ -92,20 +89,13 @@ struct Accepted {
     orders: Vec<Value>,
 }
 
-/// Input of the linearizability check.
-#[derive(Debug, Default)]
-struct OperationLog {
-    answered: Vec<Recorded>,
-    /// Trades without a final answer, by key and start time. Several clients may send the same key.
-    in_flight: HashMap<(String, Duration), Recorded>,
-}
-
 /// Sends requests to one frontend or the catalog and records the responses.
 #[derive(Debug, Clone)]
 pub struct Recorder {
     client: reqwest::Client,
     history: Arc<History>,
-    operations: Arc<Mutex<OperationLog>>,
+    /// The input of the oracle.
+    exchanges: Arc<Mutex<Vec<Exchange>>>,
     accepted: Arc<Mutex<Accepted>>,
     name: String,
     url: String,
@@ -119,8 +109,8 @@ impl Recorder {
 
     /// Like [`Self::new`], with a client that has certificates or a token.
     pub fn with_client(client: reqwest::Client) -> Self {
-        let (history, operations, accepted) = Default::default();
-        Self { client, history, operations, accepted, name: String::new(), url: String::new() }
+        let (history, exchanges, accepted) = Default::default();
+        Self { client, history, exchanges, accepted, name: String::new(), url: String::new() }
     }
 
     /// A recorder for an endpoint, with the same history.
@@ -140,32 +130,9 @@ impl Recorder {
         self.accepted.lock()
     }
 
-    /// Answered trades and lookups, and trades without a response, for the linearizability check.
-    pub fn operations(&self) -> Vec<Recorded> {
-        let operations = self.operations_mut();
-        operations.answered.iter().chain(operations.in_flight.values()).cloned().collect()
-    }
-
-    fn operations_mut(&self) -> MutexGuard<'_, OperationLog> {
-        self.operations.lock()
-    }
-
-    /// Records that a trade is sent, for the first time or again.
-    fn record_sent(&self, operation: &Operation, order: &Order) {
-        let in_flight = || {
-            let trade = if order.side == "sell" { Recorded::sell } else { Recorded::buy };
-            trade(order.stock, &operation.label, micros(operation.began), order.quantity, &order.key)
-        };
-        self.operations_mut().in_flight.entry((order.key.clone(), operation.began)).or_insert_with(in_flight);
-    }
-
-    /// Records the final answer to a trade.
-    fn record_answer(&self, operation: &Operation, order: &Order, answer: Answer) {
-        let now = micros(self.history.now());
-        let mut operations = self.operations_mut();
-        if let Some(trade) = operations.in_flight.remove(&(order.key.clone(), operation.began)) {
-            operations.answered.push(trade.answered(now, answer));
-        }
+    /// Every request that has ended, with or without a response.
+    pub fn exchanges(&self) -> MutexGuard<'_, Vec<Exchange>> {
+        self.exchanges.lock()
     }
 
     pub fn newest_order(&self) -> Option<Value> {
@@ -193,8 +160,7 @@ impl Recorder {
         format!("{}{path}", self.url)
     }
 
-    /// Sends a GET, or a POST with a key and a body, which may be null. Returns the body of a success or a rejection, and
-    /// records nothing.
+    /// Sends a GET, or a POST with a key and a body, which may be null. Returns the body of a success or a rejection.
     pub(super) async fn exchange(
         &self,
         operation: &Operation,
@@ -223,13 +189,20 @@ impl Recorder {
             let kind = if error.is_timeout() { Failure::Unexpected } else { Failure::Lost };
             RequestError { kind, source: anyhow!("{}: no answer: {error:?}", operation.label) }
         };
-        let answer = openapi::send(request).await.map_err(|error| match error.downcast() {
-            Ok(error) => lost(error),
-            Err(undescribed) => undescribed.into(),
-        })?;
-        let status = answer.status();
-        let headers = answer.headers().clone();
-        let bytes = answer.bytes().await.map_err(lost)?;
+        let copy = request.try_clone().context("the body is a stream")?.build().context("invalid request")?;
+        let mut exchange = Exchange::of(&copy, self.history.now());
+        let answer = async {
+            let answer = openapi::send(request).await.map_err(|error| match error.downcast() {
+                Ok(error) => lost(error),
+                Err(undescribed) => undescribed.into(),
+            })?;
+            Ok::<_, RequestError>((answer.status(), answer.headers().clone(), answer.bytes().await.map_err(lost)?))
+        };
+        let answer = answer.await;
+        exchange.ended = self.history.now();
+        exchange.response = answer.as_ref().ok().map(|(status, _, bytes)| (status.as_u16(), bytes.clone()));
+        self.exchanges().push(exchange);
+        let (status, headers, bytes) = answer?;
         let text = || format!("{}: {status} {}", operation.label, String::from_utf8_lossy(&bytes));
         let kind = match status {
             _ if expected.contains(&status) => {
@@ -255,20 +228,11 @@ impl Recorder {
 
     /// Sends one order, or several as a batch, which becomes one log entry.
     pub async fn trade(&self, operation: &Operation, orders: &[Order]) -> Result<(), RequestError> {
-        orders.iter().for_each(|order| self.record_sent(operation, order));
         let receipts = match orders {
             [order] => {
                 let post = self.client.post(format!("{}/orders", self.url)).header("Idempotency-Key", &order.key);
                 let body = json!({ "name": order.stock, "type": order.side, "quantity": order.quantity });
-                match self.send(operation, post.json(&body)).await {
-                    Ok((_, mut answer)) => vec![answer["data"].take()],
-                    Err(error) => {
-                        if error.kind == Failure::Rejected {
-                            self.record_answer(operation, order, Answer::Rejected(Shown::default()));
-                        }
-                        return Err(error);
-                    }
-                }
+                vec![self.send(operation, post.json(&body)).await?.1["data"].take()]
             }
             orders => {
                 let post = self.client.post(format!("{}/orders/batch", self.url));
@@ -288,7 +252,6 @@ impl Recorder {
             |field| receipt[field].as_u64().with_context(|| format!("{}: no {field}: {receipt}", operation.label));
         let number = field("transaction_number")?;
         let version = field("stock_version")?;
-        self.record_answer(operation, order, Answer::Accepted(Shown::version(version)));
         let mut accepted = self.accepted();
         if let Some(first) = accepted.receipts.get(&order.key) {
             let changed = || violation(format!("{}: first answered {first:?}, then {receipt}", operation.label));
@@ -321,9 +284,6 @@ impl Recorder {
         let name = stock["name"].as_str().context("the stock has no name")?;
         let quantity = number("quantity")?;
         let version = number("version")?;
-        let lookup = Recorded::lookup(name, &operation.label, micros(operation.began));
-        let shown = Answer::Shown(Shown::both(quantity, version));
-        self.operations_mut().answered.push(lookup.answered(micros(self.history.now()), shown));
         Ok(Observation { quantity: Some(quantity), ..self.observation(operation, Claim::Current, name, version) })
     }
 
@@ -334,7 +294,7 @@ impl Recorder {
         let index = headers.get("x-log-index").and_then(|value| value.to_str().ok()?.parse().ok());
         let index = index.context("the header X-Log-Index is missing or wrong")?;
         let stocks = body["data"].as_array().context("no list of stocks")?;
-        // The stocks of the shop have a history of their own.
+        // Only the oracle checks the stocks of the shop.
         let stocks = stocks.iter().filter(|stock| STOCKS.iter().any(|name| stock["name"] == *name));
         let mut observations = stocks.map(|stock| self.observe_stock(&operation, stock)).collect::<Result<Vec<_>>>()?;
         let [a, b] =
@@ -385,8 +345,4 @@ impl Recorder {
         let version = order["stock_version"].as_u64().context("the order has no stock_version")?;
         Ok(self.observation(operation, Claim::Exists, stock, version))
     }
-}
-
-pub(super) fn micros(time: Duration) -> u64 {
-    u64::try_from(time.as_micros()).expect("a test ends within 500,000 years")
 }

@@ -93,7 +93,7 @@ impl Shop {
             11..=13 => {
                 let action = *u.choose(&[Settle::Confirm, Settle::Confirm, Settle::Cancel])?;
                 let id = recent(u, self.model.baskets.len())?;
-                Operation::Settle(Settlement { key, id, action, actor: actor(u)?, lines: 1 })
+                Operation::Settle(Settlement { key, id, action, actor: actor(u)?, lines: u16::from(id % 8 != 7) })
             }
             _ => {
                 let number = recent(u, self.model.orders.len())?;

@@ -27,10 +27,13 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// Prints the reason and returns `None` if there is no C compiler.
+    /// `None` if this system cannot run the shim.
     fn start() -> Result<Option<Self>> {
+        if !Shim::IS_SUPPORTED {
+            return Ok(None);
+        }
         let folder = TempDir::new()?;
-        let Some(shim) = Shim::compile(folder.path())? else { return Ok(None) };
+        let shim = Shim::install(folder.path())?;
         let fixture = Self { folder, shim };
         fs::create_dir(fixture.data())?;
         Ok(Some(fixture))

@@ -1,0 +1,67 @@
+//! Finds the one kind of damage on which RocksDB does not return.
+//!
+//! Manifests and write-ahead logs consist of records. If a flipped bit gives a record one of the types of a recycled log,
+//! RocksDB 11.8 reads its header again and again, before it looks at the checksum (`log::Reader::ReadPhysicalRecord`).
+//! The replica would hang at each start, without a message or a repair. We never recycle logs.
+
+use std::{
+    fs::{self, File},
+    io::Read,
+    path::Path,
+};
+
+use super::fault::Fault;
+
+/// A record never crosses the end of a block.
+const BLOCK_BYTES: u64 = 32 * 1024;
+/// The checksum, the length of the record, and its type.
+const HEADER_BYTES: usize = 7;
+
+/// Call this before opening the database in `folder`. RocksDB itself reports all other damage, and files that cannot be
+/// read. Blocks.
+pub(crate) fn check(folder: &Path) -> Result<(), Fault> {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        let has_records = name.starts_with("MANIFEST-") || name.ends_with(".log");
+        if has_records && File::open(entry.path()).is_ok_and(has_recycled_type) {
+            return Err(Fault::damaged(format_args!("{} has a record of an invalid type", entry.path().display())));
+        }
+    }
+    Ok(())
+}
+
+fn has_recycled_type(file: File) -> bool {
+    let mut block = Vec::new();
+    while (&file).take(BLOCK_BYTES).read_to_end(&mut block).is_ok_and(|bytes| bytes > 0) {
+        let mut at = 0;
+        while let Some(&[_, _, _, _, low, high, record_type]) = block.get(at..at + HEADER_BYTES) {
+            if matches!(record_type, 5..=8 | 11 | 131) {
+                return true;
+            }
+            at += HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
+        }
+        block.clear();
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{raft::fault::FaultKind, state_machine::store::StateDb};
+
+    #[test]
+    fn a_manifest_whose_second_record_looks_recycled_is_damaged() {
+        let folder = tempfile::tempdir().unwrap();
+        drop(StateDb::open(folder.path(), tokio::sync::watch::Sender::new(None)).unwrap());
+        check(folder.path()).unwrap();
+        let manifest = folder.path().join(fs::read_to_string(folder.path().join("CURRENT")).unwrap().trim());
+        let mut bytes = fs::read(&manifest).unwrap();
+        let second = HEADER_BYTES + usize::from(u16::from_le_bytes([bytes[4], bytes[5]]));
+        bytes[second + HEADER_BYTES - 1] ^= 4;
+        fs::write(manifest, bytes).unwrap();
+        // Without the check, this does not return.
+        assert_eq!(StateDb::verify(folder.path()).unwrap_err().kind, FaultKind::Damaged);
+    }
+}

@@ -1,0 +1,166 @@
+//! Replays a log through the reference model, and keeps what each response must look like at each index.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bazaar_domain::{
+    AccountId, ApiError, Command, IdempotencyKey, KeyScope, Operation, Order, Outcome, StockName,
+    api::{OrderView, StockView, baskets::BasketView},
+    basket::Basket,
+    order::Decision,
+};
+use bazaar_reference::Model;
+use serde_json::{Value, json};
+
+/// What one read can ask for.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Subject {
+    Stock(StockName),
+    Account(AccountId),
+    Basket(u64),
+    Order(u64),
+}
+
+/// The first operation with a key.
+#[derive(Debug)]
+pub(crate) struct Decided {
+    pub(crate) index: u64,
+    pub(crate) operation: Operation,
+    /// The fields of the operation, if they have the same names in a request.
+    pub(crate) request: Option<Value>,
+    /// The `data` of the response, or its `error` in an object.
+    pub(crate) result: Value,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Replay {
+    pub(crate) model: Model,
+    /// By the key as its client sent it.
+    outcomes: BTreeMap<String, Decided>,
+    /// Each value of a subject with the index at which it begins. Before the first one, the value is null.
+    values: BTreeMap<Subject, Vec<(u64, Value)>>,
+    stocks: BTreeSet<StockName>,
+    open_holds: BTreeSet<u64>,
+}
+
+impl Replay {
+    pub(crate) fn of(log: &[(u64, Command)]) -> Self {
+        let mut replay = Self::default();
+        for (index, command) in log {
+            replay.apply(*index, command);
+        }
+        replay
+    }
+
+    fn apply(&mut self, index: u64, command: &Command) {
+        let orders_before = self.model.orders.len();
+        let baskets_before = self.model.baskets.len() as u64;
+        let expected = self.model.apply(index, command);
+        let mut changed = Vec::new();
+        let mut accounts = BTreeSet::new();
+        for stock in expected.changes.iter().map(|change| &change.stock) {
+            self.stocks.insert(stock.name);
+            changed.push((Subject::Stock(stock.name), json!(stock.is_listed().then(|| StockView::from(stock)))));
+        }
+        for order in &self.model.orders[orders_before..] {
+            accounts.extend(order.account.clone());
+            changed.push((Subject::Order(order.number), order_view(order)));
+        }
+        let holds: BTreeSet<u64> = self.model.holds().map(|hold| hold.id).collect();
+        let ended = self.open_holds.difference(&holds).copied();
+        for id in ended.chain(baskets_before + 1..=self.model.baskets.len() as u64) {
+            let basket = &self.model.baskets[id as usize - 1];
+            accounts.extend(basket.account.clone());
+            changed.push((Subject::Basket(id), basket_view(basket)));
+        }
+        self.open_holds = holds;
+        changed.extend(accounts.into_iter().map(|id| (Subject::Account(id.clone()), self.positions(&id))));
+        for (subject, value) in changed {
+            self.values.entry(subject).or_default().push((index, value));
+        }
+        for (operation, decision) in command.operations.iter().zip(expected.decisions) {
+            self.decide(index, operation, &decision);
+        }
+    }
+
+    fn decide(&mut self, index: u64, operation: &Operation, decision: &Decision) {
+        let error = |ApiError { kind, available, lines, .. }| {
+            let lines = Some(lines).filter(|lines| !lines.is_empty());
+            json!({ "error": { "kind": kind, "available": available, "lines": lines } })
+        };
+        let result = match (decision, decision.outcome()) {
+            (Decision::Replayed(_), _) | (_, None) => return,
+            (Decision::Basket(basket), _) => basket_view(basket),
+            (_, Some(Outcome::Accepted { number, .. })) => order_view(&self.model.orders[number as usize - 1]),
+            (_, Some(Outcome::Listed { stock_version })) => json!({ "stock_version": stock_version }),
+            (_, Some(Outcome::Rejected(rejection))) => error(rejection.into()),
+            (_, Some(Outcome::BasketRejected(lines))) => error(lines.into()),
+            (_, Some(Outcome::Basket { .. })) => unreachable!("a new outcome comes with its basket"),
+        };
+        let key = operation.key().seen_by(owner(operation.key()).as_ref(), 0).to_string();
+        let mut request = match operation {
+            Operation::Trade(trade) => Some(json!(trade)),
+            Operation::Basket(basket) => Some(json!(basket)),
+            Operation::Return(request) => Some(json!(request)),
+            Operation::Settle(_) | Operation::Listing(_) => None,
+        };
+        request.iter_mut().for_each(|request| request["key"] = json!(key));
+        self.outcomes.insert(key, Decided { index, operation: operation.clone(), request, result });
+    }
+
+    /// Null if the account has nothing.
+    fn positions(&self, account: &AccountId) -> Value {
+        let positions = self.stocks.iter().map(|name| (name, self.model.position(account, *name)));
+        let positions: Vec<Value> = positions
+            .filter(|(_, position)| position.quantity != 0 || position.held != 0)
+            .map(|(name, position)| json!({ "name": name, "quantity": position.quantity, "held": position.held }))
+            .collect();
+        json!(Some(positions).filter(|positions| !positions.is_empty()))
+    }
+
+    pub(crate) fn outcome(&self, key: &str) -> Option<&Decided> {
+        self.outcomes.get(key)
+    }
+
+    pub(crate) fn outcomes(&self) -> impl Iterator<Item = (&str, &Decided)> {
+        self.outcomes.iter().map(|(key, decided)| (key.as_str(), decided))
+    }
+
+    /// All that were ever listed.
+    pub(crate) fn stocks(&self) -> impl Iterator<Item = StockName> {
+        self.stocks.iter().copied()
+    }
+
+    /// The first index from `floor` on at which all these subjects have these values.
+    pub(crate) fn first_index_with(&self, floor: u64, claims: &[(Subject, &Value)]) -> Option<u64> {
+        let mut index = floor;
+        loop {
+            let later =
+                claims.iter().try_fold(index, |index, (subject, value)| self.next_with(index, subject, value))?;
+            if later == index {
+                return Some(index);
+            }
+            index = later;
+        }
+    }
+
+    fn next_with(&self, floor: u64, subject: &Subject, value: &Value) -> Option<u64> {
+        let values = self.values.get(subject).map_or(&[][..], Vec::as_slice);
+        let (earlier, later) = values.split_at(values.partition_point(|(index, _)| *index <= floor));
+        if earlier.last().map_or(&Value::Null, |(_, current)| current) == value {
+            return Some(floor);
+        }
+        later.iter().find(|(_, candidate)| candidate == value).map(|(index, _)| *index)
+    }
+}
+
+fn owner(key: &IdempotencyKey) -> Option<KeyScope> {
+    KeyScope::new(key.scope()?).ok()
+}
+
+fn order_view(order: &Order) -> Value {
+    json!(OrderView::seen_by(order, owner(&order.key).as_ref()))
+}
+
+fn basket_view(basket: &Basket) -> Value {
+    json!(BasketView::seen_by(basket.clone(), owner(&basket.key).as_ref()))
+}

@@ -1,0 +1,94 @@
+//! Histories by hand. The log lists 10 of A and of B at index 1, and the key `k` buys 3 of A at index 2.
+
+use bazaar_domain::{Listing, ListingChange, Quantity, Side, Trade};
+
+use super::*;
+
+fn log() -> Vec<(u64, Command)> {
+    let change = ListingChange::list("2.50".parse().unwrap(), 10);
+    let list = |name: &str| Listing { key: name.parse().unwrap(), name: name.parse().unwrap(), change: change.clone() };
+    let buy = Trade::new("k".parse().unwrap(), "A".parse().unwrap(), Side::Buy, Quantity::new(3).unwrap());
+    vec![(1, Command::new(vec![list("A"), list("B")])), (2, Command::new(vec![buy]))]
+}
+
+fn read(seconds: [u64; 2], path: &str, body: &Value) -> Exchange {
+    let [began, ended] = seconds.map(Duration::from_secs);
+    let status = body["error"]["code"].as_u64().unwrap_or(200) as u16;
+    let url = format!("http://frontend{path}").parse().unwrap();
+    Exchange { began, ended, url, writes: Vec::new(), response: Some((status, body.to_string().into())) }
+}
+
+fn buy(seconds: [u64; 2], key: &str, body: &Value) -> Exchange {
+    let request = json!({ "name": "A", "type": "buy", "quantity": 3 });
+    Exchange { writes: vec![(key.into(), request)], ..read(seconds, "/orders", body) }
+}
+
+fn order(number: u64) -> Value {
+    json!({ "data": {
+        "number": number, "name": "A", "type": "buy", "quantity": 3, "price": 2.5, "stock_version": 2, "key": "k",
+        "time": "1970-01-01T00:00:00.000Z",
+    }})
+}
+
+fn lookup(seconds: [u64; 2], quantity: u64, version: u64) -> Exchange {
+    let stock = json!({
+        "name": "A", "price": 2.5, "quantity": quantity, "trade_volume": 10 - quantity, "version": version, "held": 0,
+        "sellers": "anyone",
+    });
+    read(seconds, "/stocks/A", &json!({ "data": stock }))
+}
+
+fn failure(code: u16, outcome: &str) -> Value {
+    json!({ "error": { "code": code, "outcome": outcome } })
+}
+
+#[track_caller]
+fn assert_violation(exchanges: &[Exchange], part: &str) {
+    let error = format!("{:#}", check(&log(), exchanges).expect_err("a violation"));
+    assert!(error.contains(part), "{error}");
+}
+
+#[test]
+fn a_read_that_overlaps_a_write_may_show_either_state() {
+    let history = [buy([1, 9], "k", &order(1)), lookup([2, 3], 10, 1), lookup([4, 7], 7, 2), lookup([5, 8], 10, 1)];
+    assert_eq!(check(&log(), &history).unwrap().orders.len(), 1);
+}
+
+#[test]
+fn nothing_is_older_than_an_acknowledged_write() {
+    let missing = failure(404, "");
+    let empty_page = json!({ "data": [], "next_after": null });
+    let reads = [("/orders/1", &missing), ("/orders/by-key/k", &missing), ("/orders?after=0", &empty_page)];
+    for stale in reads.map(|(path, body)| read([3, 4], path, body)).into_iter().chain([lookup([3, 4], 10, 1)]) {
+        check(&log(), &[buy([1, 5], "k", &order(1)), stale.clone()]).unwrap();
+        assert_violation(&[buy([1, 2], "k", &order(1)), stale], "stale");
+    }
+}
+
+#[test]
+fn nothing_is_older_than_an_earlier_read() {
+    assert_violation(&[buy([1, 9], "k", &order(1)), lookup([2, 3], 7, 2), lookup([4, 5], 10, 1)], "stale");
+}
+
+#[test]
+fn a_read_cannot_show_a_write_that_is_sent_later() {
+    assert_violation(&[lookup([1, 2], 7, 2), buy([3, 4], "k", &order(1))], "entry 2 is from");
+}
+
+#[test]
+fn responses_must_match_the_model() {
+    assert_violation(&[buy([1, 2], "k", &order(2))], "entry 2 gives");
+    assert_violation(&[buy([1, 2], "k", &order(1)), lookup([3, 4], 6, 2)], "stale or wrong");
+}
+
+#[test]
+fn the_log_has_what_was_acknowledged_and_nothing_that_was_not_sent() {
+    assert_violation(&[buy([1, 2], "lost", &order(1))], "does not have the key lost");
+    assert_violation(&[], "no client sent the key k");
+}
+
+#[test]
+fn a_failed_write_may_take_effect_only_if_its_outcome_was_unknown() {
+    check(&log(), &[buy([1, 2], "k", &failure(504, "unknown")), lookup([3, 4], 10, 1), lookup([5, 6], 7, 2)]).unwrap();
+    assert_violation(&[buy([1, 2], "k", &failure(503, "not_applied"))], "was applied");
+}

@@ -1,0 +1,321 @@
+//! The processes of a cluster, each on its own machine, and what keeps them running.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    fmt::{self, Write as _},
+    fs,
+    path::{Path, PathBuf},
+    pin::pin,
+    time::Duration,
+};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bazaar_domain::api::{Health, Role};
+use bazaar_oracle::CommittedLog;
+use bazaar_service::security::{auth::tokens::hash, tls::Connector};
+use futures::future::{join_all, try_join_all};
+use reqwest::{
+    Client,
+    header::{AUTHORIZATION, HeaderMap},
+};
+use tokio::{
+    sync::{Mutex, MutexGuard},
+    time::{sleep, timeout},
+};
+
+use super::Context;
+use crate::{
+    kernel::call::{Call, Host, Program, Signal},
+    shim::Shim,
+};
+
+pub(super) const FRONTENDS: [Node; 2] = [Node::Frontend(1), Node::Frontend(2)];
+/// Names and quantities. Only owners can sell the last one, and an account can have two of it.
+pub(super) const STOCKS: [(&str, u64); 4] = [("apple", 100_000), ("pear", 100_000), ("mug", 12), ("ticket", 5)];
+/// Has the spare replica too.
+pub(super) const FULL_CONFIG: &str = "full.toml";
+const CONFIG: &str = "cluster.toml";
+const TOKEN: &str = "secret";
+/// The exit code of a replica whose disk has failed.
+const DISK_FAILED: i32 = 70;
+/// As systemd does it.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// Far fewer entries than [`Cluster::kept_entries`] are committed in this time.
+const OBSERVE_EVERY: Duration = Duration::from_millis(250);
+/// A process that takes longer to stop after SIGTERM is killed, as under systemd.
+const STOP_MAX: Duration = Duration::from_secs(30);
+
+/// A process, and its machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Node {
+    Replica(u8),
+    Catalog,
+    Frontend(u8),
+}
+
+impl Node {
+    pub(super) fn host(self) -> Host {
+        Host(match self {
+            Self::Replica(id) => id,
+            Self::Catalog => 10,
+            Self::Frontend(number) => 20 + number,
+        })
+    }
+
+    /// Of a replica's admin listener, or of the listener for clients.
+    pub(super) fn url(self) -> String {
+        format!("https://{}:{}", self.host().ip(), if matches!(self, Self::Replica(_)) { 16026 } else { 8080 })
+    }
+
+    /// Relative to the folder of the run, so that no message depends on the name of that folder.
+    pub(super) fn data(self) -> PathBuf {
+        self.to_string().into()
+    }
+}
+
+impl fmt::Display for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Replica(id) => write!(f, "replica-{id}"),
+            Self::Catalog => f.write_str("catalog"),
+            Self::Frontend(number) => write!(f, "frontend-{number}"),
+        }
+    }
+}
+
+/// While this exists, a process is not started.
+pub(super) type Down<'a> = MutexGuard<'a, ()>;
+
+#[derive(Default)]
+struct Supervised {
+    /// Held while the process runs, and while a fault keeps it down.
+    running: Mutex<()>,
+    /// Until when a fault of its disk explains an exit.
+    may_exit_until: Cell<Duration>,
+}
+
+pub(super) struct Cluster<'a> {
+    pub(super) context: &'a Context,
+    /// The initial members.
+    pub(super) replicas: Vec<Node>,
+    /// A replica that waits with an empty data directory until it is added.
+    pub(super) spare: Node,
+    pub(super) kept_entries: u64,
+    pub(super) shim: Shim,
+    /// With the operator's certificate and a token.
+    pub(super) client: Client,
+    pub(super) log: CommittedLog,
+    /// The newest health of each replica, and whether it has responded the last time.
+    healths: RefCell<BTreeMap<Node, (Health, bool)>>,
+    supervised: BTreeMap<Node, Supervised>,
+}
+
+impl<'a> Cluster<'a> {
+    /// Writes the configuration and the certificates.
+    pub(super) async fn prepare(context: &'a Context) -> Result<Self> {
+        let size = context.pick(&[3, 3, 3, 5]);
+        let kept_entries = context.random(50..150);
+        let settings = [
+            format!("raft.snapshot_every_entries = {}", context.random(20..200)),
+            format!("raft.log_kept_entries = {kept_entries}"),
+            format!("raft.leader_preference = '{}'", context.pick(&["none", "none", "highest-id"])),
+            format!("frontend.cache_size = {}", context.pick(&[2, 100, 100])),
+        ];
+        context.tell(format_args!("{size} replicas, {}", settings.join(", ")));
+        write_files(&settings.join("\n"), size)?;
+        let hosts = FRONTENDS.map(|frontend| format!("--host={}", frontend.host().ip())).join(" ");
+        let (code, output) = bazaar(context, &format!("certs init --dir certs {hosts}")).await?;
+        ensure!(code == 0, "cannot create the certificates: {output}");
+        let operator = ("certs/operator.pem".into(), "certs/operator.key".into());
+        let headers = HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {TOKEN}").parse()?)]);
+        let client = Connector::load("certs/authority.pem".into(), Some(operator))?.client_builder();
+        let nodes = (1..=size + 1).map(Node::Replica).chain([Node::Catalog]).chain(FRONTENDS);
+        Ok(Self {
+            context,
+            replicas: (1..=size).map(Node::Replica).collect(),
+            spare: Node::Replica(size + 1),
+            kept_entries,
+            shim: Shim::install(Path::new("."))?,
+            client: client.default_headers(headers).build()?,
+            log: CommittedLog::default(),
+            healths: RefCell::default(),
+            supervised: nodes.map(|node| (node, Supervised::default())).collect(),
+        })
+    }
+
+    /// All but the spare.
+    pub(super) fn nodes(&self) -> Vec<Node> {
+        self.supervised.keys().copied().filter(|node| *node != self.spare).collect()
+    }
+
+    /// Runs the processes and copies the log. Returns only with an error.
+    pub(super) async fn keep_running(&self) -> Result<()> {
+        let observing = join_all(self.replicas.iter().map(|node| self.keep_observing(*node)));
+        let supervising = try_join_all(self.nodes().into_iter().map(|node| self.supervise(node)));
+        tokio::select! {
+            _ = observing => unreachable!("it never ends"),
+            result = supervising => result.map(drop),
+        }
+    }
+
+    /// Starts a process again whenever it has ended. Returns only if no fault explains its exit.
+    pub(super) async fn supervise(&self, node: Node) -> Result<()> {
+        let supervised = &self.supervised[&node];
+        let mut is_first = node != self.spare;
+        loop {
+            let running = supervised.running.lock().await;
+            let code = Call::Run(self.program(node, is_first)?).send().await?;
+            is_first = false;
+            drop(running);
+            if let Some(code) = code.filter(|code| *code != 0) {
+                self.context.tell(format_args!("{node} has exited with code {code}"));
+                let log = fs::read_to_string(format!("{node}.log"))?;
+                let is_explained = self.context.now() < supervised.may_exit_until.get();
+                let last_line = log.lines().last().unwrap_or_default();
+                ensure!(is_explained && matches!(code, 1 | DISK_FAILED), "{node} has exited by itself: {last_line}");
+                sleep(RESTART_PAUSE).await;
+            }
+        }
+    }
+
+    fn program(&self, node: Node, bootstraps: bool) -> Result<Program> {
+        // A replica in repair finds the leader through its file, so the guide has operators add new members to it.
+        let config = if bootstraps { CONFIG } else { FULL_CONFIG };
+        let ip = node.host().ip();
+        let (name, arguments) = match node {
+            Node::Replica(id) => {
+                let bootstrap = if bootstraps { "--bootstrap simulated" } else { "" };
+                ("bazaar-order-raft", format!("--id {id} --data {node} {bootstrap}"))
+            }
+            Node::Catalog => ("bazaar-catalog", format!("--data {node}")),
+            Node::Frontend(threads) => {
+                let listeners = format!("--public {ip}:8080 --internal {ip}:8081 --admin {ip}:8082");
+                ("bazaar-frontend", format!("{listeners} --threads {threads}"))
+            }
+        };
+        let mut variables = self.shim.variables(node, &std::env::current_dir()?.join(node.data()))?.to_vec();
+        variables.extend(self.context.options.mutant.iter().map(|mutant| format!("BAZAAR_MUTANT={mutant}")));
+        Ok(Program {
+            host: node.host(),
+            path: self.context.options.programs.join(name),
+            arguments: words(&format!("--config {config} {arguments}")),
+            variables,
+            output: format!("{node}.log").into(),
+        })
+    }
+
+    /// Ends a process with this signal.
+    pub(super) async fn stop(&self, node: Node, mut signal: Signal) -> Result<Down<'_>> {
+        // The lock is fair, so this gets it before the supervisor gets it again.
+        let mut down = pin!(self.supervised[&node].running.lock());
+        let deadline = self.context.now() + STOP_MAX;
+        let mut pause = Duration::ZERO;
+        loop {
+            if let Ok(down) = timeout(pause, &mut down).await {
+                return Ok(down);
+            }
+            if self.context.now() > deadline {
+                self.context.count("stops that needed SIGKILL", 1);
+                signal = Signal::Kill;
+            }
+            // Repeated, because the process may have been about to start.
+            Call::Signal(node.host(), signal).send().await?;
+            pause = Duration::from_millis(500);
+        }
+    }
+
+    /// Allows a process to exit because of its disk, for this long from now on.
+    pub(super) fn allow_exit(&self, node: Node, time: Duration) {
+        self.supervised[&node].may_exit_until.set(self.context.now().saturating_add(time));
+    }
+
+    pub(super) async fn keep_observing(&self, node: Node) {
+        loop {
+            self.observe(node).await;
+            sleep(OBSERVE_EVERY).await;
+        }
+    }
+
+    /// Copies the new entries of a replica, and returns its health if it responds.
+    pub(super) async fn observe(&self, node: Node) -> Option<Health> {
+        let health = self.log.copy_from(&self.client, &node.url()).await;
+        let mut healths = self.healths.borrow_mut();
+        if let Some(newest) = health.clone().or(healths.remove(&node).map(|(before, _)| before)) {
+            healths.insert(node, (newest, health.is_some()));
+        }
+        health
+    }
+
+    /// The last health that the replica has reported, however long ago.
+    pub(super) fn health(&self, node: Node) -> Option<Health> {
+        self.healths.borrow().get(&node).map(|(health, _)| health.clone())
+    }
+
+    pub(super) fn leader(&self) -> Option<Node> {
+        let healths = self.healths.borrow();
+        let leaders = healths.iter().filter(|(_, (health, responds))| *responds && health.role == Role::Leader);
+        leaders.max_by_key(|(_, (health, _))| health.term).map(|(node, _)| *node).filter(|node| *node != self.spare)
+    }
+
+    pub(super) fn check_no_panic(&self) -> Result<()> {
+        for node in self.supervised.keys() {
+            let log = fs::read_to_string(format!("{node}.log")).unwrap_or_default();
+            if let Some((_, rest)) = log.split_once("panicked at") {
+                bail!("{node} has panicked at{}", rest.lines().take(2).collect::<Vec<_>>().join(" "));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn write_files(settings: &str, size: u8) -> Result<()> {
+    let frontend = FRONTENDS[0].host().ip();
+    let mut config = format!(
+        "{settings}
+frontend.public = '{frontend}:8080'
+frontend.internal = '{frontend}:8081'
+frontend.admin = '{frontend}:8082'
+catalog.service = '{}:8080'
+tls = {{ authority = 'certs/authority.pem', certificate = 'certs/{{process}}.pem', key = 'certs/{{process}}.key' }}
+auth.tokens = 'tokens.toml'
+",
+        Node::Catalog.host().ip()
+    );
+    for id in 1..=size + 1 {
+        fs::write(CONFIG, &config)?;
+        let ip = Node::Replica(id).host().ip();
+        writeln!(config, "[[replica]]\nid = {id}\nservice = '{ip}:16006'\npeers = '{ip}:16016'\nadmin = '{ip}:16026'")?;
+    }
+    fs::write(FULL_CONFIG, config)?;
+    let stocks = STOCKS.map(|(name, units)| format!("[[stock]]\nname = '{name}'\nprice = 2.50\nquantity = {units}\n"));
+    fs::write("stocks.toml", stocks.concat() + "sellers = 'owners'\nmax_per_account = 2\n")?;
+    let token = format!("[[token]]\nname = 'shop'\nhash = '{}'\nscopes = ['trade', 'admin']\n", hash(TOKEN));
+    Ok(fs::write("tokens.toml", token)?)
+}
+
+fn words(line: &str) -> Vec<String> {
+    line.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Runs a program on the operator's machine, and returns its exit code and all its output.
+pub(super) async fn command(context: &Context, program: &str, arguments: &str) -> Result<(i32, String)> {
+    let output = PathBuf::from(format!("output-{:016x}", context.random(0..u64::MAX)));
+    let program = Program {
+        host: Host::DRIVER,
+        path: context.options.programs.join(program),
+        arguments: words(arguments),
+        variables: vec![format!("BAZAAR_TOKEN={TOKEN}")],
+        output: output.clone(),
+    };
+    let code = Call::Run(program).send().await?;
+    let text = fs::read_to_string(&output)?;
+    fs::remove_file(output)?;
+    Ok((code.with_context(|| format!("'{arguments}' has crashed: {text}"))?, text.trim_end().to_owned()))
+}
+
+/// Runs the command `bazaar`. Only `check` must not know the spare replica, because it expects all to respond.
+pub(super) async fn bazaar(context: &Context, arguments: &str) -> Result<(i32, String)> {
+    let config = if arguments == "check" { CONFIG } else { FULL_CONFIG };
+    command(context, "bazaar", &format!("--config {config} {arguments}")).await
+}

@@ -1,0 +1,136 @@
+//! Faults that destroy files. They stay within what the service promises to survive: a majority of the logs and one
+//! state are never harmed.
+
+use std::{
+    fs::{self, File},
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::Result;
+use tokio::time::sleep;
+
+use super::{
+    Context,
+    cluster::Node,
+    faults::{Fault, Faults, Resource},
+};
+use crate::{kernel::call::Signal, shim::files};
+
+/// A replica repairs itself three times, and then waits for an operator.
+const HARMS_MAX: usize = 3;
+pub(super) const STATE: &[&str] = &["state", "snapshots"];
+pub(super) const LOG: &[&str] = &["raft", "synced", "identity.json"];
+
+/// The replicas whose files were harmed, once for each time. They count as harmed until the end of the run, because
+/// damage can stay unnoticed.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Harm {
+    pub(super) logs: Vec<Node>,
+    pub(super) states: Vec<Node>,
+}
+
+impl Harm {
+    /// Records more harm, unless it would be too much.
+    pub(super) fn try_add(&mut self, replicas: &[Node], node: Node, to_log: bool, to_state: bool) -> bool {
+        let mut after = self.clone();
+        after.logs.extend(to_log.then_some(node));
+        after.states.extend(to_state.then_some(node));
+        let intact = |harmed: &[Node]| replicas.iter().filter(|replica| !harmed.contains(replica)).count();
+        let times = after.logs.iter().chain(&after.states).filter(|harmed| **harmed == node).count();
+        let is_allowed = intact(&after.logs) > replicas.len() / 2 && intact(&after.states) > 0 && times <= HARMS_MAX;
+        if is_allowed {
+            *self = after;
+        }
+        is_allowed
+    }
+}
+
+impl Faults<'_> {
+    pub(super) async fn damage(&self, fault: Fault) -> Result<()> {
+        let node = self.pick_replica();
+        let Some(_claim) = self.claim(&[node], &[Resource::Process]) else { return Ok(()) };
+        let to_log = fault == Fault::DamagedLog;
+        if !self.harm.borrow_mut().try_add(&self.cluster.replicas, node, to_log, !to_log) {
+            return Ok(());
+        }
+        // A start reads more than a running replica does.
+        let restarts = self.context.one_in(2);
+        let down = if restarts { Some(self.cluster.stop(node, Signal::Kill).await?) } else { None };
+        let what = if fault == Fault::LostSnapshot {
+            let snapshots = node.data().join("snapshots");
+            fs::remove_dir_all(&snapshots).is_ok().then(|| format!("deleted {}", snapshots.display()))
+        } else {
+            damage_a_file(self.context, node, if to_log { LOG } else { STATE })?
+        };
+        if let Some(what) = what {
+            self.note(fault, format_args!("{what}{}", if restarts { ", after SIGKILL" } else { "" }));
+        }
+        if down.is_some() {
+            self.last().await;
+            self.context.tell(format_args!("  {node} starts"));
+        }
+        Ok(())
+    }
+
+    /// The replicas write the files again from their memory. They need a moment for that, in which they must not fail.
+    pub(super) async fn delete_logs(&self) -> Result<()> {
+        let replicas = &self.cluster.replicas;
+        let Some(_claim) = self.claim(replicas, &[Resource::Process, Resource::Processor, Resource::Disk]) else {
+            return Ok(());
+        };
+        sleep(Duration::from_secs(1)).await;
+        for replica in replicas {
+            let runs = self.cluster.observe(*replica).await.is_some_and(|health| health.ready);
+            let harm = self.harm.borrow();
+            if !runs || harm.logs.contains(replica) || harm.states.contains(replica) {
+                continue;
+            }
+            for file in files(&replica.data())?.iter().filter(|file| has_extension(file, "log")) {
+                fs::remove_file(file)?;
+            }
+            self.note(Fault::DeletedLogs, replica);
+        }
+        sleep(Duration::from_secs(1)).await;
+        Ok(())
+    }
+}
+
+fn has_extension(file: &Path, extension: &str) -> bool {
+    file.extension().is_some_and(|found| found == extension)
+}
+
+/// Flips a bit of one file in these parts of a data directory, or truncates or deletes it. Describes what it did.
+pub(super) fn damage_a_file(context: &Context, node: Node, parts: &[&str]) -> Result<Option<String>> {
+    let data = node.data();
+    let mut candidates: Vec<PathBuf> = files(&data).unwrap_or_default();
+    candidates.retain(|file| parts.iter().any(|part| file.starts_with(data.join(part))));
+    candidates.retain(|file| file.metadata().is_ok_and(|metadata| metadata.len() > 0));
+    // Most bytes of a real replica are in such files.
+    if !context.one_in(3) {
+        candidates.retain(|file| has_extension(file, "sst") || has_extension(file, "log"));
+    }
+    if candidates.is_empty() {
+        return Ok(None);
+    }
+    let path = context.pick(&candidates);
+    let file = File::options().read(true).write(true).open(&path)?;
+    let offset = (file.metadata()?.len() as f64 * context.random(0.0..1.0)) as u64;
+    Ok(Some(match context.random(0..6) {
+        0 => {
+            fs::remove_file(&path)?;
+            format!("deleted {}", path.display())
+        }
+        1 => {
+            file.set_len(offset)?;
+            format!("truncated {} to {offset} bytes", path.display())
+        }
+        _ => {
+            let mut byte = [0];
+            file.read_exact_at(&mut byte, offset)?;
+            file.write_all_at(&[byte[0] ^ 1 << context.random(0..8)], offset)?;
+            format!("flipped a bit of {} at {offset}", path.display())
+        }
+    }))
+}

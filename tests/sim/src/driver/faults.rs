@@ -1,0 +1,348 @@
+//! The faults. Each one begins, lasts for a random time and ends by itself, whatever the others do.
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeSet,
+    fmt,
+    time::Duration,
+};
+
+use anyhow::Result;
+use clap::ValueEnum;
+use futures::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tokio::{sync::watch, time::sleep};
+
+use super::{
+    Context,
+    clients::Clients,
+    cluster::{Cluster, Node},
+    damage::Harm,
+};
+use crate::kernel::call::{Call, Impairment, Setting, Signal};
+
+const HEALTHY_SYNC: Duration = Duration::from_micros(500);
+/// A process can notice this much later that its disk has failed.
+const EXIT_DELAY_MAX: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+pub enum Fault {
+    /// A process gets SIGKILL.
+    Kill,
+    /// A process gets SIGTERM.
+    Stop,
+    /// A process is frozen.
+    Pause,
+    /// The threads of a process are woken late.
+    Busy,
+    /// One machine or all of them lose what was not synced.
+    PowerLoss,
+    /// Some machines are cut off from the others.
+    Partition,
+    /// Some links of a machine are cut, in one direction or both.
+    Cut,
+    /// Some links of a machine are slow.
+    Delay,
+    /// Some links of a machine lose packets.
+    Loss,
+    /// All connections of a machine are reset.
+    Reset,
+    /// Syncs are slow or hang.
+    SlowDisk,
+    /// A disk is full.
+    FullDisk,
+    /// Syncs fail.
+    FailingSync,
+    /// A file of a replica's state is damaged or deleted.
+    DamagedState,
+    /// A file of a replica's log or identity is damaged or deleted.
+    DamagedLog,
+    /// A replica's snapshots are deleted.
+    LostSnapshot,
+    /// The write-ahead files of all replicas are deleted while they run.
+    DeletedLogs,
+    /// The catalog or a replica gets an empty disk. The old machine of a replica may return later.
+    NewMachine,
+    /// A replica is added and removed.
+    Members,
+    /// An operator moves the leadership.
+    Transfer,
+    /// An operator takes a backup.
+    Backup,
+    /// Both clocks of a machine run up to 4 % fast or slow.
+    ClockDrift,
+    /// The wall clock of a machine is set.
+    ClockJump,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().expect("none is skipped").get_name())
+    }
+}
+
+/// What only one fault at a time can use of a machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Resource {
+    Process,
+    Processor,
+    Disk,
+    WallClock,
+    /// Any number of faults can use the links of a machine, each under an id of its own.
+    Links(u64),
+}
+
+pub(super) struct Faults<'a> {
+    pub(super) cluster: &'a Cluster<'a>,
+    pub(super) clients: &'a Clients<'a>,
+    pub(super) context: &'a Context,
+    pub(super) harm: RefCell<Harm>,
+    in_use: RefCell<BTreeSet<(Node, Resource)>>,
+    link_faults: Cell<u64>,
+    /// While this is true, no fault ends.
+    are_kept: watch::Sender<bool>,
+}
+
+/// The resources of a fault that lasts.
+pub(super) struct Claim<'a>(&'a Faults<'a>, Vec<(Node, Resource)>);
+
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        self.0.in_use.borrow_mut().retain(|used| !self.1.contains(used));
+    }
+}
+
+impl<'a> Faults<'a> {
+    pub(super) fn new(cluster: &'a Cluster<'a>, clients: &'a Clients<'a>) -> Self {
+        Self {
+            cluster,
+            clients,
+            context: cluster.context,
+            harm: RefCell::default(),
+            in_use: RefCell::default(),
+            link_faults: Cell::new(0),
+            are_kept: watch::Sender::new(false),
+        }
+    }
+
+    /// Whether a fault lasts on this machine. The machines without one reach each other.
+    pub(super) fn affects(&self, node: Node) -> bool {
+        self.in_use.borrow().iter().any(|(used, _)| *used == node)
+    }
+
+    pub(super) fn have_ended(&self) -> bool {
+        self.in_use.borrow().is_empty()
+    }
+
+    /// Keeps the current faults from ending during `work`.
+    pub(super) async fn keep<T>(&self, work: impl Future<Output = T>) -> T {
+        self.are_kept.send_replace(true);
+        let result = work.await;
+        self.are_kept.send_replace(false);
+        result
+    }
+
+    /// `None` if another fault uses any of these resources.
+    pub(super) fn claim(&self, nodes: &[Node], resources: &[Resource]) -> Option<Claim<'_>> {
+        let wanted: Vec<_> = nodes.iter().flat_map(|node| resources.iter().map(|it| (*node, *it))).collect();
+        let mut in_use = self.in_use.borrow_mut();
+        if wanted.iter().any(|resource| in_use.contains(resource)) {
+            return None;
+        }
+        in_use.extend(&wanted);
+        Some(Claim(self, wanted))
+    }
+
+    pub(super) fn note(&self, fault: Fault, what: impl fmt::Display) {
+        *self.context.summary.borrow_mut().faults.entry(fault).or_default() += 1;
+        self.context.tell(format_args!("{fault}: {what}"));
+    }
+
+    /// Waits for as long as a fault lasts: shorter than the timeouts of the service, about as long, or longer.
+    pub(super) async fn last(&self) {
+        sleep(self.context.millis(0..self.context.pick(&[100, 1_000, 2_000, 4_000]))).await;
+        let _ = self.are_kept.subscribe().wait_for(|are_kept| !are_kept).await;
+    }
+
+    /// Often the leader.
+    pub(super) fn pick_replica(&self) -> Node {
+        let leader = self.cluster.leader().filter(|_| self.context.one_in(3));
+        leader.unwrap_or_else(|| self.context.pick(&self.cluster.replicas))
+    }
+
+    fn pick_node(&self) -> Node {
+        if self.context.one_in(3) { self.pick_replica() } else { self.context.pick(&self.cluster.nodes()) }
+    }
+
+    /// Does nothing if the fault is not possible now, for example because its process is down already.
+    pub(super) async fn inject(&self, fault: Fault) -> Result<()> {
+        let context = self.context;
+        let node = self.pick_node();
+        match fault {
+            Fault::Kill => self.restart(fault, node, Signal::Kill).await,
+            Fault::Stop => self.restart(fault, node, Signal::Terminate).await,
+            Fault::Pause => {
+                let calls = [Signal::Pause, Signal::Resume].map(|signal| Call::Signal(node.host(), signal));
+                self.between(fault, node, Resource::Process, "", calls).await
+            }
+            Fault::Busy => {
+                let time = context.millis(1..context.pick(&[10, 100, 500]));
+                let calls = [time, Duration::ZERO].map(|time| Call::Set(node.host(), Setting::StallMax(time)));
+                self.between(fault, node, Resource::Processor, format_args!(" by {time:?}"), calls).await
+            }
+            Fault::PowerLoss if context.one_in(4) => self.cut_power(&self.cluster.nodes()).await,
+            Fault::PowerLoss => self.cut_power(&[node]).await,
+            Fault::Partition => self.partition(node).await,
+            Fault::Cut => self.impair_some(fault, node, Impairment::Cut).await,
+            Fault::Delay => {
+                let delay = context.millis(1..context.pick(&[20, 200, 1_500]));
+                self.impair_some(fault, node, Impairment::Delay(delay)).await
+            }
+            Fault::Loss => self.impair_some(fault, node, Impairment::Loss(context.pick(&[0.02, 0.2]))).await,
+            Fault::Reset => {
+                self.note(fault, node);
+                Call::Reset(node.host()).send().await.map(drop)
+            }
+            Fault::SlowDisk => {
+                let node = self.pick_replica();
+                let time = Duration::from_millis(context.pick(&[10, 50, 300, 8_000]));
+                let calls = [time, HEALTHY_SYNC].map(|time| Call::Set(node.host(), Setting::SyncTime(time)));
+                self.between(fault, node, Resource::Disk, format_args!(", {time:?} for a sync"), calls).await
+            }
+            Fault::FullDisk | Fault::FailingSync => self.break_disk(fault, self.pick_replica()).await,
+            Fault::DamagedState | Fault::DamagedLog | Fault::LostSnapshot => self.damage(fault).await,
+            Fault::DeletedLogs => self.delete_logs().await,
+            Fault::NewMachine if context.one_in(3) => self.replace_catalog().await,
+            Fault::NewMachine => self.replace_replica().await,
+            Fault::Members => self.add_and_remove().await,
+            Fault::Transfer => self.transfer().await,
+            Fault::Backup => self.back_up().await,
+            Fault::ClockDrift => {
+                // Leases allow for 10 % between two machines. So this is no excuse for anything, and it never ends.
+                let percent = context.random(96..=104);
+                self.note(fault, format_args!("{node} at {percent} %"));
+                Call::Set(node.host(), Setting::ClockPercent(percent)).send().await.map(drop)
+            }
+            Fault::ClockJump => self.jump_clock(node).await,
+        }
+    }
+
+    /// A fault that one call begins and another ends.
+    async fn between(
+        &self,
+        fault: Fault,
+        node: Node,
+        resource: Resource,
+        details: impl fmt::Display,
+        [begin, end]: [Call; 2],
+    ) -> Result<()> {
+        let Some(_claim) = self.claim(&[node], &[resource]) else { return Ok(()) };
+        self.note(fault, format_args!("{node}{details}"));
+        begin.send().await?;
+        self.last().await;
+        self.context.tell(format_args!("  end of {fault}: {node}"));
+        end.send().await.map(drop)
+    }
+
+    async fn restart(&self, fault: Fault, node: Node, signal: Signal) -> Result<()> {
+        let Some(_claim) = self.claim(&[node], &[Resource::Process]) else { return Ok(()) };
+        self.note(fault, node);
+        let _down = self.cluster.stop(node, signal).await?;
+        self.last().await;
+        self.context.tell(format_args!("  {node} starts"));
+        Ok(())
+    }
+
+    async fn cut_power(&self, nodes: &[Node]) -> Result<()> {
+        let Some(_claim) = self.claim(nodes, &[Resource::Process]) else { return Ok(()) };
+        self.note(Fault::PowerLoss, names(nodes));
+        let cut = nodes.iter().map(async |node| {
+            Call::Set(node.host(), Setting::Power(false)).send().await?;
+            let _down = self.cluster.stop(*node, Signal::Kill).await?;
+            if node.data().exists() {
+                let with_names = self.context.one_in(2);
+                self.cluster.shim.cut_power(*node, &node.data(), with_names, &mut self.context.rng.borrow_mut())?;
+            }
+            self.last().await;
+            self.context.tell(format_args!("  {node} starts"));
+            Call::Set(node.host(), Setting::Power(true)).send().await
+        });
+        try_join_all(cut).await.map(drop)
+    }
+
+    async fn partition(&self, node: Node) -> Result<()> {
+        let rarity = self.context.random(2..8);
+        let (apart, mut others): (Vec<_>, Vec<_>) =
+            self.cluster.nodes().into_iter().partition(|other| *other == node || self.context.one_in(rarity));
+        others.push(self.cluster.spare);
+        self.impair(Fault::Partition, &apart, &others, (true, true), Impairment::Cut).await
+    }
+
+    async fn impair_some(&self, fault: Fault, node: Node, impairment: Impairment) -> Result<()> {
+        let mut others = self.cluster.nodes();
+        others.retain(|other| *other != node);
+        let first = self.context.pick(&others);
+        let rarity = self.context.pick(&[1, 2, 100]);
+        others.retain(|other| *other == first || self.context.one_in(rarity));
+        let directions = self.context.pick(&[(true, true), (true, false), (false, true)]);
+        self.impair(fault, &[node], &others, directions, impairment).await
+    }
+
+    /// Impairs the links from `nodes` to `others` if `is_out`, and those in the other direction if `is_in`.
+    async fn impair(
+        &self,
+        fault: Fault,
+        nodes: &[Node],
+        others: &[Node],
+        (is_out, is_in): (bool, bool),
+        impairment: Impairment,
+    ) -> Result<()> {
+        self.link_faults.update(|id| id + 1);
+        let id = self.link_faults.get();
+        let _claim = self.claim(nodes, &[Resource::Links(id)]);
+        let mut links = Vec::new();
+        for (node, other) in nodes.iter().flat_map(|node| others.iter().map(|other| (node.host(), other.host()))) {
+            links.extend(is_out.then_some((node, other)));
+            links.extend(is_in.then_some((other, node)));
+        }
+        let arrow = format!("{}-{}", if is_in { "<" } else { "" }, if is_out { ">" } else { "" });
+        self.note(fault, format_args!("link fault {id}, {impairment:?}, {} {arrow} {}", names(nodes), names(others)));
+        Call::Impair(id, links, impairment).send().await?;
+        self.last().await;
+        self.context.tell(format_args!("  end of link fault {id}"));
+        Call::Mend(id).send().await.map(drop)
+    }
+
+    async fn break_disk(&self, fault: Fault, node: Node) -> Result<()> {
+        let Some(_claim) = self.claim(&[node], &[Resource::Disk]) else { return Ok(()) };
+        let set = async |is_broken: bool| {
+            self.cluster.allow_exit(node, if is_broken { Duration::MAX } else { EXIT_DELAY_MAX });
+            match fault {
+                Fault::FullDisk => {
+                    _ = Call::Set(node.host(), Setting::FreeBytes(is_broken.then_some(0))).send().await?
+                }
+                _ => self.cluster.shim.fail_syncs(node, is_broken)?,
+            }
+            anyhow::Ok(())
+        };
+        self.note(fault, node);
+        set(true).await?;
+        self.last().await;
+        self.context.tell(format_args!("  end of {fault}: {node}"));
+        set(false).await
+    }
+
+    async fn jump_clock(&self, node: Node) -> Result<()> {
+        let Some(_claim) = self.claim(&[node], &[Resource::WallClock]) else { return Ok(()) };
+        let seconds = self.context.pick(&[2, 90, 3_600, 300 * 86_400]) * self.context.pick(&[1, -1]);
+        self.note(Fault::ClockJump, format_args!("{node} by {seconds} s"));
+        self.cluster.shim.set_clock(node, seconds)?;
+        self.last().await;
+        self.context.tell(format_args!("  the clock of {node} is right"));
+        self.cluster.shim.set_clock(node, 0)
+    }
+}
+
+fn names(nodes: &[Node]) -> String {
+    nodes.iter().map(Node::to_string).collect::<Vec<_>>().join(" ")
+}

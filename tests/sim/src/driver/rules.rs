@@ -1,0 +1,213 @@
+//! The rules that the driver checks, besides what the oracle says about responses (`docs/reliability.md`).
+
+use std::{fs, time::Duration};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bazaar_domain::api::{Data, DigestView, ErrorBody};
+use futures::future::join_all;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::{
+    clients::Clients,
+    cluster::{Cluster, FRONTENDS, FULL_CONFIG, Node, bazaar, command},
+    damage::{self, damage_a_file},
+    faults::Faults,
+};
+use crate::kernel::call::{Call, Impairment, Signal};
+
+const POLL_PAUSE: Duration = Duration::from_secs(1);
+/// Half of the shortest election timeout.
+const FAILOVER_MAX: Duration = Duration::from_millis(150);
+/// How long trades may pause although enough machines have no fault.
+const RESUME_MAX: Duration = Duration::from_secs(30);
+const HEAL_MAX: Duration = Duration::from_secs(90);
+/// The status may lag behind, but must not contradict the trades so many times in a row.
+const CONTRADICTIONS_MAX: usize = 6;
+
+/// Whether `bazaar status` succeeds, and its verdict.
+async fn status(cluster: &Cluster<'_>) -> Result<(bool, String)> {
+    let (code, output) = bazaar(cluster.context, "status --output json").await?;
+    let sentence = first_json(&output).and_then(|report| Some(report["sentence"].as_str()?.to_owned()));
+    Ok((code == 0, sentence.with_context(|| format!("no status in: {output}"))?))
+}
+
+/// The result of a command, which an error may follow.
+fn first_json(output: &str) -> Option<Value> {
+    serde_json::Deserializer::from_str(&output[output.find('{')?..]).into_iter().next()?.ok()
+}
+
+/// `Err` has the reason why the process is not ready.
+async fn readiness(cluster: &Cluster<'_>, node: Node) -> Result<()> {
+    let response = cluster.client.get(node.url() + "/readyz").timeout(2 * POLL_PAUSE).send().await?;
+    ensure!(response.status().is_success(), "{}", response.json::<ErrorBody>().await?.error);
+    Ok(())
+}
+
+pub(super) async fn starts(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
+    while !(readiness(cluster, Node::Catalog).await.is_ok() && clients.can_trade().await?) {
+        ensure!(cluster.context.now() < RESUME_MAX, "the cluster does not start: {}", status(cluster).await?.1);
+        sleep(POLL_PAUSE / 10).await;
+    }
+    Ok(())
+}
+
+/// Followers replace a dead leader without waiting for an election timeout, and no single follower replaces a live one.
+/// Call this before any other fault. In virtual time, the limit is exact.
+pub(super) async fn fails_over(cluster: &Cluster<'_>) -> Result<()> {
+    let context = cluster.context;
+    let find_leader = async || {
+        join_all(cluster.replicas.iter().map(|replica| cluster.observe(*replica))).await;
+        cluster.leader().and_then(|leader| Some((leader, cluster.health(leader)?.term)))
+    };
+    let (leader, term) = find_leader().await.context("no leader")?;
+    let followers: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
+    let follower = context.pick(&followers);
+    context.tell(format_args!("{follower} does not hear {leader}"));
+    Call::Impair(0, vec![(leader.host(), follower.host())], Impairment::Cut).send().await?;
+    sleep(POLL_PAUSE).await;
+    Call::Mend(0).send().await?;
+    sleep(POLL_PAUSE).await;
+    ensure!(find_leader().await == Some((leader, term)), "{follower} alone has deposed {leader}");
+
+    context.tell(format_args!("{leader} is killed"));
+    let _down = cluster.stop(leader, Signal::Kill).await?;
+    sleep(FAILOVER_MAX).await;
+    ensure!(find_leader().await.is_some(), "no leader {FAILOVER_MAX:?} after {leader} was killed");
+    Ok(())
+}
+
+/// Whether these replicas can get a state from one of them. A state that is far behind is of no use, because the
+/// others have purged the entries that follow it.
+fn have_a_state(cluster: &Cluster<'_>, faults: &Faults<'_>, replicas: &[Node]) -> bool {
+    let harm = faults.harm.borrow();
+    let reaches_logs = |node: &Node| {
+        let applied = cluster.health(*node).and_then(|health| health.applied).unwrap_or(0);
+        applied + cluster.kept_entries / 2 >= cluster.log.last_index()
+    };
+    let intact: Vec<_> =
+        replicas.iter().filter(|node| !harm.states.contains(node) && !harm.logs.contains(node)).collect();
+    // The newest log of any majority is complete.
+    intact.len() > cluster.replicas.len() / 2 || intact.into_iter().any(reaches_logs)
+}
+
+/// While a majority has intact logs and no fault, and one of them has an intact state, trades resume without an operator.
+fn must_trade(cluster: &Cluster<'_>, faults: &Faults<'_>) -> bool {
+    let working: Vec<Node> = cluster.replicas.iter().copied().filter(|node| !faults.affects(*node)).collect();
+    let voting = working.iter().filter(|node| !faults.harm.borrow().logs.contains(node)).count();
+    // The spare may be a voter, and may be cut off.
+    let voters = cluster.replicas.len() + usize::from(faults.affects(cluster.spare));
+    voting > voters / 2
+        && FRONTENDS.iter().any(|frontend| !faults.affects(*frontend))
+        && have_a_state(cluster, faults, &working)
+}
+
+/// Checks that trades resume if they must, and that the status and `/readyz` say whether a trade can commit.
+pub(super) async fn hold_under_faults(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<()> {
+    let context = cluster.context;
+    context.tell("the current faults stay");
+    let deadline = context.now() + RESUME_MAX;
+    let was_required = must_trade(cluster, faults);
+    let mut contradictions = 0;
+    loop {
+        let readiness = join_all(FRONTENDS.map(|frontend| readiness(cluster, frontend)));
+        let (trades, status, readiness) = tokio::join!(clients.can_trade(), status(cluster), readiness);
+        let is_ready = readiness.iter().any(Result::is_ok);
+        let readyz = readiness.iter().flat_map(|it| it.as_ref().err()).map(|why| format!("\n    not ready: {why}"));
+        let (trades, (is_available, sentence)) = (trades?, status?);
+        let seen =
+            format!("trades {}; {sentence}{}", if trades { "commit" } else { "fail" }, String::from_iter(readyz));
+        context.tell(format_args!("  {seen}"));
+        let is_true = is_available == trades && is_ready == trades;
+        contradictions = if is_true { 0 } else { contradictions + 1 };
+        ensure!(contradictions < CONTRADICTIONS_MAX, "the status is not true: {seen}");
+        let is_required = was_required && must_trade(cluster, faults);
+        if is_true && (trades || !is_required) {
+            context.count(if trades { "checks with trades" } else { "checks without trades" }, 1);
+            return Ok(());
+        }
+        ensure!(trades || !is_required || context.now() < deadline, "trades do not resume: {sentence}");
+        sleep(POLL_PAUSE).await;
+    }
+}
+
+/// Waits until all faults have ended and the cluster is healthy. Returns false if it has no state to heal with.
+pub(super) async fn heals(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<bool> {
+    let context = cluster.context;
+    context.tell("no more faults begin");
+    let deadline = context.now() + HEAL_MAX;
+    while !faults.have_ended() && context.now() < deadline {
+        sleep(POLL_PAUSE / 10).await;
+    }
+    loop {
+        let (_, sentence) = status(cluster).await?;
+        context.tell(format_args!("  {sentence}"));
+        if faults.have_ended() && sentence.starts_with("Healthy") && clients.can_trade().await? {
+            return Ok(true);
+        }
+        if context.now() > deadline {
+            ensure!(!have_a_state(cluster, faults, &cluster.replicas), "the cluster does not heal: {sentence}");
+            context.count("runs that lost all usable states", 1);
+            return Ok(false);
+        }
+        sleep(2 * POLL_PAUSE).await;
+    }
+}
+
+/// Checks all responses, the orders of each replica, and that a recovery finds them all.
+pub(super) async fn agrees_with_oracle(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
+    let context = cluster.context;
+    // It reads all orders of all replicas, and so may find damage that needs another repair.
+    let deadline = context.now() + HEAL_MAX;
+    while let (1.., output) = bazaar(context, "check").await? {
+        ensure!(context.now() < deadline, "bazaar check fails: {output}");
+        sleep(2 * POLL_PAUSE).await;
+    }
+    let mut digests = Vec::new();
+    for replica in &cluster.replicas {
+        let response = cluster.client.get(replica.url() + "/admin/digest").send().await;
+        if let Ok(Data { data }) = async { response?.json::<Data<DigestView>>().await }.await {
+            digests.push((replica, data));
+        }
+        let committed = cluster.observe(*replica).await.and_then(|health| health.committed);
+        let copied = cluster.log.last_index();
+        ensure!(committed <= Some(copied + cluster.kept_entries), "the copy of the log has a gap after index {copied}");
+    }
+    let model = bazaar_oracle::check(&cluster.log.commands()?, &clients.history())?;
+    for (replica, DigestView { number, digest, .. }) in digests {
+        let expected = model.digest_at(number as usize).map(|digest| digest.to_string());
+        ensure!(expected == Some(digest), "the first {number} orders of {replica} differ from those of the model");
+    }
+    context.count("requests", clients.history().len());
+    context.count("orders", model.orders.len());
+    context.count("terms", cluster.leader().and_then(|leader| cluster.health(leader)).map_or(0, |it| it.term as usize));
+    for replica in &cluster.replicas {
+        let log = fs::read_to_string(format!("{replica}.log"))?;
+        context.count("snapshots installed", log.matches("installed a snapshot").count());
+        context.count("repairs", log.matches("has damaged data and does not vote").count());
+    }
+    if context.one_in(4) { recovers(cluster, clients.last_order.get()).await } else { Ok(()) }
+}
+
+/// Every order that is intact somewhere can be recovered. This damages all logs but one, and all states but one.
+async fn recovers(cluster: &Cluster<'_>, acknowledged: u64) -> Result<()> {
+    let context = cluster.context;
+    let mut stopped = Vec::new();
+    for replica in &cluster.replicas {
+        stopped.push(cluster.stop(*replica, Signal::Terminate).await?);
+    }
+    for part in [damage::LOG, damage::STATE] {
+        let spared = context.pick(&cluster.replicas);
+        for replica in cluster.replicas.iter().filter(|replica| **replica != spared) {
+            damage_a_file(context, *replica, part)?.inspect(|what| context.tell(format_args!("to recover: {what}")));
+        }
+    }
+    let directories: Vec<String> = cluster.replicas.iter().map(Node::to_string).collect();
+    let arguments = format!("recover {FULL_CONFIG} recovered {}", directories.join(" "));
+    let (_, output) = command(context, "bazaar-order-raft", &arguments).await?;
+    match first_json(&output).and_then(|report| report["orders"].as_u64()) {
+        Some(orders) if orders >= acknowledged => context.count("recoveries", 1),
+        _ => bail!("a recovery lacks some of the {acknowledged} orders: {output}"),
+    }
+    Ok(())
+}

@@ -1,0 +1,96 @@
+//! What the driver can ask of the kernel. It connects to [`KERNEL`], and sends one call as JSON. The kernel
+//! closes the connection when it is done.
+
+use std::{
+    net::{Ipv4Addr, SocketAddrV4},
+    path::PathBuf,
+    time::Duration,
+};
+
+use anyhow::Result;
+use serde::{Deserialize, Serialize};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+
+pub(super) const KERNEL: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 0, 0, 0), 1);
+
+/// A machine, by the last byte of its address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Host(pub(crate) u8);
+
+impl Host {
+    /// The machine of the driver and of the operator's commands. Its clock is right.
+    pub(crate) const DRIVER: Self = Self(100);
+
+    pub(crate) fn ip(self) -> Ipv4Addr {
+        Ipv4Addr::new(10, 0, 0, self.0)
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Call {
+    /// Done when the process has ended. The reply is its exit code, unless a signal has ended it.
+    Run(Program),
+    /// For the process of a machine that has only one.
+    Signal(Host, Signal),
+    Set(Host, Setting),
+    /// Adds a fault under an id to these links, each in one direction.
+    Impair(u64, Vec<(Host, Host)>, Impairment),
+    Mend(u64),
+    /// Resets all connections of the machine.
+    Reset(Host),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Program {
+    pub(crate) host: Host,
+    pub(crate) path: PathBuf,
+    pub(crate) arguments: Vec<String>,
+    /// As `NAME=VALUE`.
+    pub(crate) variables: Vec<String>,
+    /// The file to which standard output and standard error are appended.
+    pub(crate) output: PathBuf,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Signal {
+    Kill,
+    Terminate,
+    Pause,
+    Resume,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Setting {
+    /// Without power, a machine neither sends nor receives packets. Its processes must be killed separately.
+    Power(bool),
+    /// The speed of the monotonic clock and the wall clock; 100 is right.
+    ClockPercent(i64),
+    /// The mean duration of a sync.
+    SyncTime(Duration),
+    /// How late a thread can be woken.
+    StallMax(Duration),
+    /// `None` is plenty. Writes do not use it up.
+    FreeBytes(Option<i64>),
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Impairment {
+    Cut,
+    Delay(Duration),
+    /// The share of the packets that TCP has to send again.
+    Loss(f64),
+}
+
+impl Call {
+    /// Sends the call from a simulated process. Only [`Self::Run`] takes time, and has a reply.
+    pub(crate) async fn send(self) -> Result<Option<i32>> {
+        let mut stream = TcpStream::connect(KERNEL).await?;
+        stream.write_all(&serde_json::to_vec(&self)?).await?;
+        let mut reply = Vec::new();
+        stream.read_to_end(&mut reply).await?;
+        Ok(serde_json::from_slice(&reply)?)
+    }
+}

@@ -1,0 +1,222 @@
+//! The simulated kernel. It owns the time and the network, and knows nothing about the bazaar.
+//!
+//! It gives one process a turn at a time. The process gets its clock and the packets that have arrived, runs until all
+//! its threads wait, and reports what it has sent and when it wants to run again. Then the time jumps to the next
+//! event. Nothing runs concurrently and all choices come from one seed, so a run can be repeated exactly.
+
+pub(crate) mod call;
+mod network;
+mod process;
+mod wire;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+
+use self::{
+    call::{Call, Host, KERNEL, Program, Setting, Signal},
+    network::{Network, Socket},
+    process::{Machine, Process},
+    wire::{Kind, Message, append_words},
+};
+use crate::shim::Shim;
+
+/// A time or a duration in nanoseconds. The true time begins at 0.
+type Nanos = i64;
+
+const RUNTIME: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/runtime.so"));
+/// The driver ends much earlier, because each of its waits has a limit.
+const RUN_MAX: Nanos = 3_600_000_000_000;
+/// The index of the first process.
+const DRIVER: usize = 0;
+
+/// How a run has ended.
+#[derive(Debug)]
+pub(crate) struct Ended {
+    pub(crate) simulated: Duration,
+    /// A hash over every turn of every process, with its time and all bytes that it has sent.
+    pub(crate) trace: String,
+}
+
+pub(crate) struct Kernel {
+    now: Nanos,
+    rng: StdRng,
+    folder: PathBuf,
+    preload: String,
+    machines: BTreeMap<Host, Machine>,
+    processes: BTreeMap<usize, Process>,
+    started: usize,
+    network: Network,
+    /// The sockets that are connected to the kernel itself.
+    callers: BTreeSet<Socket>,
+    /// Calls wait until the turn of their process has ended.
+    calls: Vec<(Socket, Call)>,
+    trace: blake3::Hasher,
+}
+
+impl Kernel {
+    /// Runs `driver` in `folder` until it exits, and then kills all processes that it has started.
+    pub(crate) fn run(seed: u64, folder: &Path, driver: &Program) -> Result<Ended> {
+        let runtime = folder.join("runtime.so");
+        fs::write(&runtime, RUNTIME)?;
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut kernel = Self {
+            now: 0,
+            network: Network::new(StdRng::from_rng(&mut rng)),
+            rng,
+            folder: folder.to_owned(),
+            // The shim comes first, so that it calls the runtime in place of the C library.
+            preload: format!("{}:{}", Shim::install(folder)?.library().display(), runtime.display()),
+            machines: BTreeMap::new(),
+            processes: BTreeMap::new(),
+            started: 0,
+            callers: BTreeSet::new(),
+            calls: Vec::new(),
+            trace: blake3::Hasher::new(),
+        };
+        kernel.start(driver, None)?;
+        while kernel.processes.contains_key(&DRIVER) {
+            kernel.step()?;
+        }
+        let trace = kernel.trace.finalize().to_hex()[..16].to_owned();
+        Ok(Ended { simulated: Duration::from_nanos(kernel.now as u64), trace })
+    }
+
+    /// Handles the next event.
+    fn step(&mut self) -> Result<()> {
+        let wanted = self.processes.iter().filter(|(_, process)| !process.is_paused).map(|(index, process)| {
+            let time = if process.inbox.is_empty() { self.machines[&process.host].when(process.deadline) } else { 0 };
+            (time.max(self.now), *index)
+        });
+        let (time, index) = wanted.min().expect("the driver is never paused");
+        if let Some(arrival) = self.network.next_arrival().filter(|arrival| *arrival <= time) {
+            self.now = arrival;
+            self.network.deliver_next();
+        } else {
+            ensure!(time < RUN_MAX, "the driver waits for ever");
+            self.now = time;
+            let process = self.processes.get_mut(&index).expect("it was just found");
+            process.begin_turn(time, &self.machines[&process.host], self.rng.random())?;
+            self.finish_turn(index)?;
+        }
+        for (caller, call) in std::mem::take(&mut self.calls) {
+            self.execute(caller, call)?;
+        }
+        for (index, message) in std::mem::take(&mut self.network.delivered) {
+            self.tell(index, &message);
+        }
+        Ok(())
+    }
+
+    fn start(&mut self, program: &Program, parent: Option<Socket>) -> Result<()> {
+        let index = self.started;
+        self.started += 1;
+        self.machines.entry(program.host).or_default();
+        self.processes.insert(index, Process::start(program, parent, &self.folder, &self.preload)?);
+        self.finish_turn(index)
+    }
+
+    /// Handles the messages of a process until it is idle or has exited.
+    fn finish_turn(&mut self, index: usize) -> Result<()> {
+        let mut traced = Vec::new();
+        loop {
+            let process = self.processes.get_mut(&index).expect("it has the turn");
+            let Some(message) = process.next_message()? else {
+                let exit_code = process.exit_code()?;
+                self.end(index, exit_code);
+                break;
+            };
+            let Message { kind, value, .. } = message;
+            let socket = Socket { process: index, id: message.socket };
+            // Calls contain the name of the folder, which differs between runs.
+            if !self.callers.contains(&socket) {
+                append_words(&mut traced, &[self.now, index as i64]);
+                message.append_to(&mut traced);
+            }
+            match kind {
+                Kind::Start => self.network.close_all(self.now, index),
+                Kind::Idle => {
+                    process.deadline = value;
+                    break;
+                }
+                Kind::Connect if value >> 16 == i64::from(KERNEL.ip().to_bits()) => {
+                    self.callers.insert(socket);
+                    self.tell(index, &Message::new(Kind::Connected, socket.id, 0));
+                }
+                Kind::Data if self.callers.remove(&socket) => {
+                    self.calls.push((socket, serde_json::from_slice(&message.bytes)?));
+                }
+                _ => self.network.handle(self.now, process.host, socket, message),
+            }
+        }
+        self.trace.update(&traced);
+        Ok(())
+    }
+
+    fn tell(&mut self, index: usize, message: &Message) {
+        if let Some(process) = self.processes.get_mut(&index) {
+            message.append_to(&mut process.inbox);
+        }
+    }
+
+    fn reply(&mut self, caller: Socket, exit_code: Option<i32>) {
+        let bytes = serde_json::to_vec(&exit_code).expect("a number or null");
+        self.tell(caller.process, &Message { bytes, ..Message::new(Kind::Data, caller.id, 0) });
+        self.tell(caller.process, &Message::new(Kind::End, caller.id, 0));
+    }
+
+    /// Removes a process, and kills it if it still runs.
+    fn end(&mut self, index: usize, exit_code: Option<i32>) {
+        let parent = self.processes.remove(&index).and_then(|process| process.parent);
+        self.network.close_all(self.now, index);
+        if let Some(parent) = parent {
+            self.reply(parent, exit_code);
+        }
+    }
+
+    fn execute(&mut self, caller: Socket, call: Call) -> Result<()> {
+        match call {
+            Call::Run(program) => return self.start(&program, Some(caller)),
+            Call::Signal(host, signal) => self.signal(host, signal),
+            Call::Set(host, setting) => self.set(host, setting),
+            Call::Impair(id, links, impairment) => _ = self.network.impairments.insert(id, (links, impairment)),
+            Call::Mend(id) => _ = self.network.impairments.remove(&id),
+            Call::Reset(host) => self.network.reset_all(host),
+        }
+        self.reply(caller, None);
+        Ok(())
+    }
+
+    fn signal(&mut self, host: Host, signal: Signal) {
+        let Some((&index, process)) = self.processes.iter_mut().find(|(_, process)| process.host == host) else {
+            return;
+        };
+        match signal {
+            Signal::Kill => self.end(index, None),
+            Signal::Terminate => {
+                let number = rustix::process::Signal::TERM.as_raw();
+                Message::new(Kind::Signal, 0, number.into()).append_to(&mut process.inbox);
+            }
+            Signal::Pause => process.is_paused = true,
+            Signal::Resume => process.is_paused = false,
+        }
+    }
+
+    fn set(&mut self, host: Host, setting: Setting) {
+        let machine = self.machines.entry(host).or_default();
+        match setting {
+            Setting::Power(true) => _ = self.network.unpowered.remove(&host),
+            Setting::Power(false) => _ = self.network.unpowered.insert(host),
+            Setting::ClockPercent(percent) => machine.set_clock_percent(self.now, percent),
+            Setting::SyncTime(time) => machine.sync_time = time.as_nanos() as Nanos,
+            Setting::StallMax(time) => machine.stall_max = time.as_nanos() as Nanos,
+            Setting::FreeBytes(bytes) => machine.free_bytes = bytes.unwrap_or(i64::MAX),
+        }
+    }
+}

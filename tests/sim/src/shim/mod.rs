@@ -1,0 +1,146 @@
+//! A library that is preloaded into a process (`LD_PRELOAD`) to simulate power failures, failing or slow disks, and wall
+//! clocks that jump.
+//!
+//! It records how much of each file was synced. To simulate a power failure, a test kills the processes and truncates every
+//! file to its synced length, or to a random length between that and its end. The monotonic clock is never changed, because
+//! leases depend on it, see `docs/leases.md`.
+//!
+//! Truncation matches file systems that extend a file only after its data is written (ext4 with ordered data, XFS). Zeros or
+//! old blocks at the end of a file are not simulated, and files that were removed or replaced do not come back.
+
+mod power;
+
+use std::{
+    fmt::Display,
+    fs::{self, File, OpenOptions},
+    io::ErrorKind,
+    os::unix::fs::FileExt as _,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Result, ensure};
+use rand::rngs::StdRng;
+
+pub use self::power::{Lost, files};
+
+const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/shim.so"));
+
+/// A folder with the library, and with the control files of each process (see `preload/shim.c`).
+#[derive(Debug)]
+pub struct Shim {
+    folder: PathBuf,
+}
+
+impl Shim {
+    /// Whether this system has Linux and the GNU C library.
+    pub const IS_SUPPORTED: bool = !LIBRARY.is_empty();
+
+    /// Puts the library into `folder`, unless it is there.
+    pub fn install(folder: &Path) -> Result<Self> {
+        ensure!(Self::IS_SUPPORTED, "this needs Linux with the GNU C library");
+        let shim = Self { folder: folder.join("shim") };
+        if !shim.library().exists() {
+            fs::create_dir_all(&shim.folder)?;
+            fs::write(shim.library(), LIBRARY)?;
+        }
+        Ok(shim)
+    }
+
+    pub(crate) fn library(&self) -> PathBuf {
+        self.folder.join("shim.so")
+    }
+
+    /// The environment variables that load the library into a process with this data folder.
+    pub fn variables(&self, process: impl Display + Copy, data: &Path) -> Result<[String; 3]> {
+        let folder = self.controls(process);
+        fs::create_dir_all(&folder)?;
+        let clock = folder.join("clock");
+        if !clock.exists() {
+            fs::write(clock, [0; 16])?;
+        }
+        let set = |name: &str, path: &Path| format!("{name}={}", path.display());
+        Ok([set("LD_PRELOAD", &self.library()), set("SHIM_FOLDER", &folder), set("SHIM_DATA", data)])
+    }
+
+    fn controls(&self, process: impl Display + Copy) -> PathBuf {
+        self.folder.join(process.to_string())
+    }
+
+    /// Writes a control file, or removes it if `content` is `None`.
+    fn set_control(&self, process: impl Display + Copy, name: &str, content: Option<&str>) -> Result<()> {
+        let file = self.controls(process).join(name);
+        match content {
+            Some(content) => fs::write(file, content)?,
+            None => match fs::remove_file(file) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+                _ => {}
+            },
+        }
+        Ok(())
+    }
+
+    /// Makes every sync of a process fail, or succeed again.
+    pub fn fail_syncs(&self, process: impl Display + Copy, fail: bool) -> Result<()> {
+        self.set_control(process, "fail", fail.then_some(""))
+    }
+
+    /// Delays every sync of a process by this time, or by none.
+    pub fn slow_syncs(&self, process: impl Display + Copy, milliseconds: Option<u64>) -> Result<()> {
+        self.set_control(process, "slow", milliseconds.map(|it| it.to_string()).as_deref())
+    }
+
+    /// Makes every attempt of a process to create a hard link fail.
+    pub fn refuse_links(&self, process: impl Display + Copy) -> Result<()> {
+        self.set_control(process, "nolinks", Some(""))
+    }
+
+    /// Makes every attempt of a process to start a thread fail.
+    pub fn refuse_threads(&self, process: impl Display + Copy) -> Result<()> {
+        self.set_control(process, "nothreads", Some(""))
+    }
+
+    /// Shifts a process's wall clock.
+    pub fn set_clock(&self, process: impl Display + Copy, seconds: i64) -> Result<()> {
+        let clock = OpenOptions::new().write(true).open(self.controls(process).join("clock"))?;
+        Ok(clock.write_all_at(&(seconds * 1_000_000_000).to_ne_bytes(), 0)?)
+    }
+
+    /// How often a process has read a shifted wall clock.
+    pub fn shifted_reads(&self, process: impl Display + Copy) -> Result<i64> {
+        let mut reads = [0; 8];
+        File::open(self.controls(process).join("clock"))?.read_exact_at(&mut reads, 8)?;
+        Ok(i64::from_ne_bytes(reads))
+    }
+
+    /// How many syncs of a process were delayed.
+    pub fn slow_sync_count(&self, process: impl Display + Copy) -> Result<usize> {
+        Ok(self.sync_records(process)?.lines().filter(|line| line.ends_with(power::SLOW)).count())
+    }
+
+    fn sync_records(&self, process: impl Display + Copy) -> Result<String> {
+        match fs::read_to_string(self.controls(process).join("synced")) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+            records => Ok(records?),
+        }
+    }
+
+    /// Removes what a killed process had not synced. Each file is truncated to a length between its synced length and its end.
+    /// With `with_names`, files that were created or renamed since the last sync of their folder disappear or get their old
+    /// name back: POSIX guarantees no more, although most file systems do.
+    pub fn cut_power(
+        &self,
+        process: impl Display + Copy,
+        data: &Path,
+        with_names: bool,
+        rng: &mut StdRng,
+    ) -> Result<Lost> {
+        let lost = power::cut(&self.sync_records(process)?, data, with_names, rng)?;
+        self.sync_all(process, data)?;
+        Ok(lost)
+    }
+
+    /// Lets everything in `data` count as synced.
+    pub(crate) fn sync_all(&self, process: impl Display + Copy, data: &Path) -> Result<()> {
+        Ok(fs::write(self.controls(process).join("synced"), power::records_of(data)?)?)
+    }
+}

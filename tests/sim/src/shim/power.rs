@@ -1,0 +1,182 @@
+//! Simulates a power failure: removes what was not synced.
+
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    fmt::{self, Write as _},
+    fs::{self, File, Metadata},
+    ops::AddAssign,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::UNIX_EPOCH,
+};
+
+use anyhow::{Context, Result};
+use rand::{RngExt, rngs::StdRng};
+
+/// Recorded instead of a size when a sync fails.
+pub(super) const FAILED: &str = "failed";
+/// Recorded when a sync was delayed.
+pub(super) const SLOW: &str = "slow";
+/// Recorded before the names in a folder.
+const FOLDER: &str = "folder ";
+
+/// What a power failure removed.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct Lost {
+    /// Files that were truncated.
+    pub files: u64,
+    pub bytes: u64,
+    /// Files and folders that disappeared or got their old name back, because their folder was not synced.
+    pub names: u64,
+}
+
+impl AddAssign for Lost {
+    fn add_assign(&mut self, other: Self) {
+        self.files += other.files;
+        self.bytes += other.bytes;
+        self.names += other.names;
+    }
+}
+
+impl fmt::Display for Lost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { files, bytes, names } = self;
+        write!(f, "{bytes} bytes of {files} files, {names} names")
+    }
+}
+
+/// Identifies a file by its inode and creation time. The inode alone is not enough, since new files often reuse the inode of
+/// a removed one.
+type Identity = String;
+
+/// The synced length of each file, and the synced names in each folder.
+#[derive(Debug, Default)]
+struct Synced {
+    sizes: HashMap<Identity, u64>,
+    folders: HashMap<Identity, BTreeMap<String, Identity>>,
+}
+
+/// In the format of `shim.c`.
+fn identity(metadata: &Metadata) -> Identity {
+    let made = metadata.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    format!("{}.{}", metadata.ino(), made.unwrap_or_default().as_nanos())
+}
+
+pub(super) fn cut(records: &str, data: &Path, with_names: bool, rng: &mut StdRng) -> Result<Lost> {
+    let synced = Synced::parse(records)?;
+    let mut lost = Lost::default();
+    if with_names {
+        synced.lose_names(data, &mut lost)?;
+    }
+    let mut seen = HashSet::new();
+    for path in files(data)? {
+        let metadata = path.metadata()?;
+        let file = identity(&metadata);
+        let written = metadata.len();
+        let synced = synced.sizes.get(&file).copied().unwrap_or(0).min(written);
+        // Files of a checkpoint are hard links and appear twice.
+        if !seen.insert(file) {
+            continue;
+        }
+        if written > synced {
+            let left = cut_file(&path, synced, written, rng)?;
+            lost.files += 1;
+            lost.bytes += written - left;
+        }
+    }
+    Ok(lost)
+}
+
+/// Truncates a file, in half of the cases exactly to its synced length; returns the new length.
+fn cut_file(path: &Path, synced: u64, written: u64, rng: &mut StdRng) -> Result<u64> {
+    let left = if rng.random_bool(0.5) { synced } else { rng.random_range(synced..=written) };
+    File::options().write(true).open(path)?.set_len(left)?;
+    Ok(left)
+}
+
+/// Records that state everything in a folder is synced.
+pub(super) fn records_of(data: &Path) -> Result<String> {
+    let metadata = data.metadata()?;
+    if !metadata.is_dir() {
+        return Ok(format!("{} {}\n", identity(&metadata), metadata.len()));
+    }
+    let mut names = String::new();
+    let mut below = String::new();
+    for entry in fs::read_dir(data)? {
+        let entry = entry?;
+        write!(names, "{}/{}/", identity(&entry.metadata()?), entry.file_name().to_string_lossy())?;
+        below.push_str(&records_of(&entry.path())?);
+    }
+    Ok(format!("{} {FOLDER}{names}\n{below}", identity(&metadata)))
+}
+
+impl Synced {
+    /// Parses the records. Later ones replace earlier ones. After a failed sync nothing more of that file counts, since it
+    /// would have a gap.
+    fn parse(records: &str) -> Result<Self> {
+        let mut synced = Self::default();
+        let mut failed = HashSet::new();
+        for line in records.lines() {
+            let invalid = || format!("invalid sync record: {line}");
+            let (file, what) = line.split_once(' ').with_context(invalid)?;
+            if let Some(names) = what.strip_prefix(FOLDER) {
+                synced.folders.insert(file.into(), parse_names(names).with_context(invalid)?);
+            } else if what == FAILED {
+                failed.insert(file);
+            } else if what != SLOW && !failed.contains(file) {
+                synced.sizes.insert(file.into(), what.parse().with_context(invalid)?);
+            }
+        }
+        Ok(synced)
+    }
+
+    fn lose_names(&self, folder: &Path, lost: &mut Lost) -> Result<()> {
+        let nothing = BTreeMap::new();
+        let synced = self.folders.get(&identity(&folder.metadata()?)).unwrap_or(&nothing);
+        for entry in fs::read_dir(folder)?.collect::<Result<Vec<_>, _>>()? {
+            let path = entry.path();
+            let name = entry.file_name().to_string_lossy().into_owned();
+            let file = identity(&entry.metadata()?);
+            let is_folder = entry.file_type()?.is_dir();
+            // The name may have belonged to another file before. That one does not come back.
+            if synced.contains_key(&name) {
+                if is_folder {
+                    self.lose_names(&path, lost)?;
+                }
+                continue;
+            }
+            lost.names += 1;
+            let earlier = synced.iter().find(|(earlier, of)| **of == file && !folder.join(earlier).exists());
+            match earlier {
+                Some((earlier, _)) => fs::rename(path, folder.join(earlier))?,
+                None if is_folder => fs::remove_dir_all(path)?,
+                None => fs::remove_file(path)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Parses `file/name/file/name/`.
+fn parse_names(line: &str) -> Option<BTreeMap<String, Identity>> {
+    let mut names = BTreeMap::new();
+    let mut words = line.split_terminator('/');
+    while let Some(file) = words.next() {
+        names.insert(words.next()?.to_owned(), file.to_owned());
+    }
+    Some(names)
+}
+
+/// All files below a folder, sorted by path.
+pub fn files(folder: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    let mut folders = vec![folder.to_owned()];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(&folder).with_context(|| format!("cannot read {}", folder.display()))? {
+            let path = entry?.path();
+            if path.is_dir() { folders.push(path) } else { files.push(path) }
+        }
+    }
+    files.sort();
+    Ok(files)
+}

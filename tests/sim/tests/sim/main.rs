@@ -1,3 +1,0 @@
-//! Simulated runs.
-
-mod seeds;
