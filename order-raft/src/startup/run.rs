@@ -225,8 +225,13 @@ async fn open_state(
     if let Some(last) = state.summary().position.last_applied {
         log.continue_after(last, identity.raft_id()).await?;
     }
-    // A follower could not continue from such a checkpoint. Without one, Raft asks for a new one.
-    state.generations.forget_checkpoint_before(log.positions().purged);
+    // A follower could not continue from such a checkpoint.
+    let purged = log.positions().purged;
+    state.generations.forget_checkpoint_before(purged);
+    // Raft does not start with a purged log and no snapshot. If it asked for one, damage would keep it waiting for ever.
+    if purged.is_some() && state.generations.newest_checkpoint().is_none() {
+        state.generations.make_checkpoint(&*state.flush_db()?)?;
+    }
     Ok(state)
 }
 
