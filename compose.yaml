@@ -51,7 +51,7 @@ services:
     cap_drop: [ALL]
     cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
     command: [install, --directory, --owner=bazaar, --group=bazaar, --mode=0700,
-      /data/order-1, /data/order-2, /data/order-3, /data/catalog]
+      /data/order-1, /data/order-2, /data/order-3, /data/catalog, /data/operator]
     volumes:
       - ${BAZAAR_DATA:-./data/compose}:/data
     logging: *logging
@@ -125,6 +125,18 @@ services:
       interval: ${BAZAAR_PROBE_INTERVAL:-5s}
       timeout: 3s
       start_period: 30s
+
+  # For commands that write files: docker compose run --rm operator bazaar backup backups --keep 7
+  operator:
+    <<: *process
+    profiles: [tools]
+    restart: "no"
+    command: [bazaar, status]
+    environment: *environment
+    depends_on: { folders: { condition: service_completed_successfully } }
+    volumes:
+      - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
+      - ${BAZAAR_DATA:-./data/compose}/operator:/var/lib/bazaar
 
 networks:
   # No connections to or from other networks.

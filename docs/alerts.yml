@@ -27,6 +27,13 @@ groups:
           summary: A replica leads, but no majority stores its trades
           description: Trades fail. Run `bazaar status`, and check the followers, their disks and the network between the replicas.
           runbook_url: docs/operations.md#when-something-breaks
+      - alert: NoSpace
+        expr: bazaar_order_no_space == 1
+        labels: { severity: page }
+        annotations:
+          summary: New writes are refused, because disks are full
+          description: Reads, backups and the ends of holds still work. Make space on the disks of the replicas; trades then resume.
+          runbook_url: docs/operations.md#what-runs-out
       - alert: ReplicaMissing
         expr: up{job="bazaar-replica"} == 0
         for: 1m
@@ -177,13 +184,21 @@ groups:
           runbook_url: docs/operations.md#when-something-breaks
   - name: processes
     rules:
+      - alert: Warning
+        expr: bazaar_warnings > 0
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} has a warning about: {{ $labels.topic }}"
+          description: A disk, certificate, token or limit is running out, a clock is wrong, or a file did not load. `bazaar status` has the details.
+          runbook_url: docs/operations.md#what-runs-out
       - alert: DiskFilling
         expr: predict_linear(bazaar_data_free_bytes[6h], 24 * 3600) < 0 or bazaar_data_free_bytes / bazaar_data_size_bytes < 0.1
         for: 15m
         labels: { severity: page }
         annotations:
           summary: The disk of {{ $labels.instance }} is full or will be within a day
-          description: A process that cannot write stops. Orders are never deleted, so enlarge the disk, or move the data directory to a larger one.
+          description: New writes are refused when it is full. Orders are never deleted, so enlarge the disk, or move the data directory to a larger one.
           runbook_url: docs/operations.md#when-something-breaks
       - alert: Restarts
         expr: changes(process_start_time_seconds{job=~"bazaar-.+"}[15m]) > 2

@@ -162,3 +162,16 @@ tests:
           - { labels: '{alertname="ReplicaRepaired",instance="r2"}', value: 1 }
           - { labels: '{alertname="ReplicaDiverged",instance="r3"}', value: 1 }
           - { labels: '{alertname="ReplicaUnreliable",instance="r2"}', value: 1 }
+
+  - name: a certificate ends, and disks are full
+    interval: 1m
+    input_series:
+      - { series: 'bazaar_warnings{instance="r1",topic="certificate"}', values: '0 1x5' }
+      - { series: 'bazaar_warnings{instance="r1",topic="clock"}', values: '0 1 0x4' }
+      - { series: 'bazaar_order_no_space{instance="r1"}', values: '0 1x5' }
+    promql_expr_test:
+      - expr: 'count by (alertname, topic) (ALERTS{alertname=~"Warning|NoSpace",alertstate="firing"})'
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="Warning",topic="certificate"}', value: 1 }
+          - { labels: '{alertname="NoSpace"}', value: 1 }

@@ -95,7 +95,7 @@ fn to_repeat((listing, decision): (Listing, Decision)) -> Option<Listing> {
             tracing::warn!(stock = %listing.name, reason = %rejection, "cannot list a stock from the stocks file");
             None
         }
-        Decision::Fresh(_) | Decision::Replayed(_) | Decision::Ordered { .. } | Decision::Basket(_) => None,
+        _ => None,
     }
 }
 

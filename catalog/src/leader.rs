@@ -5,6 +5,7 @@ use std::time::Duration;
 use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, IdempotencyKey, Listing, Operation,
     internal::{Submitted, ToReplica},
+    order::Decision,
 };
 use bazaar_service::{RequestContext, link::replicas::Replicas};
 use tokio::time::{sleep, timeout};
@@ -43,6 +44,9 @@ pub(crate) async fn submit(
                     true = async { replaced.await.is_ok() } => continue,
                 };
                 match reply.map(|reply| reply.map_err(ApiError::from)) {
+                    Ok(Ok(submitted)) if submitted.decisions.contains(&Decision::NoSpace) => {
+                        return Err(ApiError::no_space().undecided(before));
+                    }
                     Ok(Ok(submitted)) => return Ok(submitted),
                     // This refusal says nothing about an earlier attempt whose response was lost.
                     Ok(Err(error)) if !is_temporary(&error) => {

@@ -61,7 +61,7 @@ pub async fn run(
 
     let tasks = TaskTracker::new();
     tasks.spawn(initial::list_stocks(Arc::clone(&catalog), Arc::clone(&replicas), options.stocks, shutdown.clone()));
-    tasks.spawn(keep_flushing(Arc::clone(&store), fatal, shutdown.clone()));
+    tasks.spawn(keep_flushing(Arc::clone(&store), options.data, fatal, shutdown.clone()));
     tasks.close();
     let app = http::AppState {
         catalog: Arc::clone(&catalog),
@@ -88,10 +88,20 @@ pub async fn run(
     result.and(store.flush().map_err(Into::into))
 }
 
-async fn keep_flushing(store: Arc<RocksStore>, fatal: mpsc::Sender<anyhow::Error>, shutdown: CancellationToken) {
+async fn keep_flushing(
+    store: Arc<RocksStore>,
+    data: PathBuf,
+    fatal: mpsc::Sender<anyhow::Error>,
+    shutdown: CancellationToken,
+) {
     while shutdown.run_until_cancelled(tokio::time::sleep(FLUSH_EVERY)).await.is_some() {
         let store = Arc::clone(&store);
-        if let Err(error) = offload(move || store.flush()).await {
+        let data = data.clone();
+        let flush = move || {
+            bazaar_service::storage::disk::warn_if_low(&data);
+            store.flush()
+        };
+        if let Err(error) = offload(flush).await {
             // The channel is full if an earlier error already stops the catalog.
             let _ = fatal.try_send(error.into());
             return;

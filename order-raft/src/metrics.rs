@@ -9,6 +9,7 @@ metric_table! {
         LEADER_ID: gauge_named "bazaar_order_leader_id" "The leader that this replica knows; 0 if none.";
         ROLE: gauge_named "bazaar_order_role" ["role"] "1 for the replica's current role, 0 for the others: leader, follower, candidate, learner.";
         READY: gauge_named "bazaar_order_ready" "1 if the replica leads with a quorum that stores its entries, or keeps up with a leader; else 0.";
+        NO_SPACE: gauge_named "bazaar_order_no_space" "1 if the replica leads and refuses new writes because disks are full, else 0.";
         DAMAGED: gauge_named "bazaar_order_damaged" "1 while the replica has damaged data and waits for its repair, else 0.";
         DAMAGED_COPIES: gauge_named "bazaar_order_damaged_copies" "Folders in the data directory with the files of earlier repairs.";
         DIVERGED: gauge_named "bazaar_order_diverged" "1 if the replica's orders differ from those of another replica, else 0.";

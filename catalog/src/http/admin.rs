@@ -52,6 +52,7 @@ pub(super) struct ListingBody {
     sellers: Option<Sellers>,
     #[serde(default, deserialize_with = "nullable")]
     max_per_account: Option<Option<u64>>,
+    #[serde(default, deserialize_with = "bazaar_domain::api::not_null")]
     version: Option<u64>,
 }
 

@@ -147,6 +147,7 @@ impl FakeLeader {
             term: 1,
             ready: true,
             is_stalled: false,
+            no_space: false,
             quorum_ack_age_ms: Some(0),
             cluster_version: bazaar_domain::version::NEWEST,
             voters: vec![ServiceAddress { id: 3, service: self.address.clone() }],

@@ -59,7 +59,7 @@ impl AccessArgs {
             value.set_sensitive(true);
             headers.insert(AUTHORIZATION, value);
         }
-        let caller = connector.caller_with(headers).with_public_hosts(public_hosts);
+        let caller = connector.caller_for_user(headers).with_public_hosts(public_hosts);
         Ok(Access { caller, connector, authorization, has_bundle_token, variables })
     }
 

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    AccountId, ApiError, ErrorKind, IdempotencyKey, Quantity, StockName,
+    AccountId, ApiError, ErrorKind, IdempotencyKey, KeyScope, Quantity, StockName,
     api::{
         Data, ErrorBody, KeyOutcome, LeaderView, OrderPage, OrderView, StockView, TradeBody,
         baskets::{AccountPage, AccountView, BasketBody, BasketPage, BasketView, ReturnBody},
@@ -38,8 +38,9 @@ use crate::{
 
 /// The timeout of a read. It is longer than the frontend's own, so that the client gets the frontend's error.
 const READ_TIMEOUT: Duration = Duration::from_secs(12);
-/// The timeout of a trade, longer than the frontend's for the same reason.
-const TRADE_TIMEOUT: Duration = Duration::from_secs(12);
+/// A trade may take as long as the frontend's deadline, which is a setting. So the client waits while the frontend runs,
+/// and asks that after each [`READ_TIMEOUT`]. This limit is only for a connection that has died unnoticed.
+const TRADE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long to wait for a ready frontend, if there are several. A new TLS connection and a request take three round trips.
 const CHOICE_TIMEOUT: Duration = Duration::from_secs(2);
 const QUOTED_CHARS_MAX: usize = 120;
@@ -272,11 +273,26 @@ impl Frontend {
         key: &IdempotencyKey,
         body: &impl Serialize,
     ) -> Submitted<T> {
-        let request = self.caller().http().post(format!("{}{path}", self.choose().await)).timeout(TRADE_TIMEOUT);
-        let response = self.send(request.header(headers::IDEMPOTENCY_KEY, key.as_str()).json(body)).await?;
+        let url = self.choose().await;
+        let request = self.caller().http().post(format!("{url}{path}")).timeout(TRADE_TIMEOUT);
+        let response = tokio::select! {
+            response = self.send(request.header(headers::IDEMPOTENCY_KEY, key.as_str()).json(body)) => response?,
+            () = self.until_silent(url) => return Err(Failure::Timeout).inspect_err(|failure| self.note_failure(failure)),
+        };
         let replayed = response.header(headers::IDEMPOTENCY_REPLAYED) == Some("true");
         let data = response.json::<Data<T>>()?.data;
         Ok(Receipt { data, replayed, cluster_id: response.header(headers::CLUSTER_ID).map(str::to_owned) })
+    }
+
+    async fn until_silent(&self, url: &str) {
+        loop {
+            tokio::time::sleep(READ_TIMEOUT - CHOICE_TIMEOUT).await;
+            let probe = send(self.caller().http().get(format!("{url}/livez")).timeout(CHOICE_TIMEOUT)).await;
+            if probe.is_err() {
+                // A frontend that shuts down takes no connections, but still answers its open requests.
+                return tokio::time::sleep(CHOICE_TIMEOUT).await;
+            }
+        }
     }
 
     /// `GET /baskets/{id}`.
@@ -285,8 +301,15 @@ impl Frontend {
     }
 
     /// `GET /baskets`: the open holds. The page can be short although more follow.
-    pub async fn holds(&self, account: Option<&AccountId>, after: u64, limit: usize) -> Result<BasketPage, Failure> {
-        self.get(&format!("/baskets?after={after}&limit={limit}{}", parameter("&account", account))).await
+    pub async fn holds(
+        &self,
+        account: Option<&AccountId>,
+        token: Option<&KeyScope>,
+        after: u64,
+        limit: usize,
+    ) -> Result<BasketPage, Failure> {
+        let filter = parameter("&account", account) + &parameter("&token", token);
+        self.get(&format!("/baskets?after={after}&limit={limit}{filter}")).await
     }
 
     /// All pages of `GET /accounts/{id}`.
@@ -314,7 +337,7 @@ impl Frontend {
         if !self.access.connector().is_on() {
             return Ok(());
         }
-        let request = self.caller().http().post(format!("{}/orders", self.choose().await)).timeout(TRADE_TIMEOUT);
+        let request = self.caller().http().post(format!("{}/orders", self.choose().await)).timeout(READ_TIMEOUT);
         match self.send(request).await {
             Err(failure) if failure.is_denied() => Err(explained(self, &failure)),
             _ => Ok(()),
@@ -515,7 +538,7 @@ fn next_step(error: &ApiError) -> Option<&'static str> {
         ErrorKind::OrderNotFound => Some("list the newest orders with 'bazaar orders'"),
         ErrorKind::BasketNotFound => Some("list the open holds with 'bazaar basket holds'"),
         ErrorKind::AccountRequired => Some("use --account"),
-        kind if kind.status() == 503 => Some("see 'bazaar status'"),
+        kind if matches!(kind.status(), 503 | 507) => Some("see 'bazaar status'"),
         _ => None,
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use bazaar_service::process::start;
+use bazaar_service::process::{output::is_dumb_terminal, start};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use rustix::{process::getpgrp, termios::tcgetpgrp};
@@ -33,7 +33,7 @@ pub enum Format {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Colour {
-    /// On a terminal, unless NO_COLOR is set. Elsewhere only if CLICOLOR_FORCE is set.
+    /// On a terminal, unless NO_COLOR is set or TERM is dumb. Elsewhere only if CLICOLOR_FORCE is set.
     Auto,
     /// Always.
     Always,
@@ -46,7 +46,7 @@ impl Colour {
     pub fn wanted(self) -> bool {
         let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         let forced = is_set("CLICOLOR_FORCE") && std::env::var_os("CLICOLOR_FORCE").is_none_or(|value| value != "0");
-        let wanted = self.resolve(is_set("NO_COLOR"), forced, io::stdout().is_terminal());
+        let wanted = self.resolve(is_set("NO_COLOR"), forced, io::stdout().is_terminal() && !is_dumb_terminal());
         // The table library reads NO_COLOR too, but the flag takes precedence over it.
         crossterm::style::force_color_output(wanted);
         wanted
@@ -130,7 +130,7 @@ pub fn live_line(format: Format) -> ProgressBar {
 }
 
 fn draw_target(format: Format) -> ProgressDrawTarget {
-    if format == Format::Table && io::stderr().is_terminal() {
+    if format == Format::Table && io::stderr().is_terminal() && !is_dumb_terminal() {
         ProgressDrawTarget::stderr()
     } else {
         ProgressDrawTarget::hidden()

@@ -76,6 +76,8 @@ pub enum ErrorKind {
     /// A stock with open holds cannot be removed.
     StockHeld,
     TooManyHolds,
+    /// The disks of the replicas are nearly full. Reads, retries and the ends of holds still work.
+    NoSpace,
 }
 
 impl ErrorKind {
@@ -122,6 +124,7 @@ impl ErrorKind {
             | Self::CatalogUnavailable
             | Self::Upgrading => 503,
             Self::OutcomeUnknown => 504,
+            Self::NoSpace => 507,
         }
     }
 
@@ -171,6 +174,7 @@ impl ErrorKind {
             Self::SellingDisabled => "selling_disabled",
             Self::StockHeld => "stock_held",
             Self::TooManyHolds => "too_many_holds",
+            Self::NoSpace => "no_space",
         }
     }
 
@@ -255,6 +259,10 @@ impl ApiError {
 
     pub fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorKind::InvalidRequest, message)
+    }
+
+    pub fn no_space() -> Self {
+        Self::new(ErrorKind::NoSpace, "the disks of the replicas are nearly full; when they have room, try again")
     }
 
     /// For requests that need a newer cluster version.

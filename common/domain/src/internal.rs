@@ -73,6 +73,8 @@ pub enum ToReplica {
     /// Asks for a [`StatusReport`]. A frontend names its public listener, under which `bazaar status` lists it.
     CheckHealth {
         frontend: Option<SocketAddr>,
+        /// The sender's own warnings, which the replica shows with its health.
+        warnings: Vec<String>,
     },
     Submit(Vec<Operation>, ReplyTo<Result<Submitted, Refusal>>),
     Read(Vec<Query>, ReplyTo<Result<Vec<QueryResult>, Refusal>>),
@@ -93,6 +95,8 @@ pub struct StatusReport {
     pub ready: bool,
     /// It leads, but no quorum has stored its entries for seconds. It still answers reads, and trades wait.
     pub is_stalled: bool,
+    /// It leads, and refuses new writes because disks are nearly full.
+    pub no_space: bool,
     /// On the leader: the age of the newest message that a quorum has acknowledged.
     pub quorum_ack_age_ms: Option<u64>,
     pub cluster_version: ClusterVersion,

@@ -144,7 +144,9 @@ pub enum Rejection {
     SellingDisabled,
     #[error("cannot remove the stock: holds reserve {held} of it; cancel them, or wait until they end")]
     StockHeld { held: u64 },
-    #[error("cannot hold another basket: the limit is {HOLDS_MAX} open holds; try later with a new key")]
+    #[error(
+        "cannot hold another basket: this client has its share of the {HOLDS_MAX} open holds; try later with a new key"
+    )]
     TooManyHolds,
     #[error("basket not found")]
     BasketNotFound,

@@ -10,8 +10,8 @@ use crate::{
     error::ApiError,
     limits::{BASKET_LINES_MAX, HOLD_SECONDS_MAX},
     values::{
-        AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, RequestedPrice, Side, StockName,
-        Timestamp, escape::shell_word,
+        AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, Side, StockName, Timestamp,
+        escape::shell_word,
     },
     version::{self, ClusterVersion},
 };
@@ -57,13 +57,14 @@ impl Operation {
         }
     }
 
-    /// Tells a retry from another request with the same key. It is stored, so it must never change for a given request.
+    /// Tells a retry from another request with the same key. It covers what the client sent, and nothing that the service
+    /// has added. It is stored, so it must never change for a given request.
     pub fn fingerprint(&self) -> u64 {
         match self {
             Self::Trade(trade) => trade.fingerprint(),
             Self::Listing(Listing { key: _, name, change }) => fingerprint(1, &(name, change)),
-            Self::Basket(NewBasket { key: _, lines, account, reference, hold_seconds }) => {
-                fingerprint(2, &(lines, account, reference, hold_seconds))
+            Self::Basket(NewBasket { key: _, lines, account, is_account_implied, reference, hold_seconds }) => {
+                fingerprint(2, &(lines, account.as_ref().filter(|_| !is_account_implied), reference, hold_seconds))
             }
             // The frontend adds the other fields, and they can differ in a retry.
             Self::Settle(Settlement { id, action, .. }) => fingerprint(3, &(id, action)),
@@ -152,34 +153,36 @@ impl From<Listing> for Operation {
     }
 }
 
-/// A trade with its idempotency key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-// Generated clients use this name.
-#[schema(as = KeyedTradeBody)]
+/// A trade with its idempotency key. [`crate::api::KeyedTradeBody`] describes the fields.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trade {
-    /// Ensures that the trade happens at most once, even if the client sends it again.
     pub key: IdempotencyKey,
     pub name: StockName,
     #[serde(rename = "type")]
     pub side: Side,
     pub quantity: Quantity,
-    /// A buy at a higher price, or a sell at a lower one, is rejected.
-    #[schema(value_type = Option<RequestedPrice>)]
     pub limit_price: Option<Cents>,
-    /// The trade is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
-    #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
     pub stock_version: Option<u64>,
-    /// The client's own text for the order.
     pub reference: Option<Reference>,
-    /// The account that buys or sells.
     pub account: Option<AccountId>,
+    /// The client has not named the account; its token is bound to it.
+    pub is_account_implied: bool,
 }
 
 impl Trade {
     /// A trade at any price.
     pub fn new(key: IdempotencyKey, name: StockName, side: Side, quantity: Quantity) -> Self {
-        Self { key, name, side, quantity, limit_price: None, stock_version: None, reference: None, account: None }
+        Self {
+            key,
+            name,
+            side,
+            quantity,
+            limit_price: None,
+            stock_version: None,
+            reference: None,
+            account: None,
+            is_account_implied: false,
+        }
     }
 
     pub fn line(&self) -> Line {
@@ -188,21 +191,21 @@ impl Trade {
 
     /// See [`Operation::fingerprint`].
     pub fn fingerprint(&self) -> u64 {
-        let Self { key: _, name, side, quantity, limit_price, stock_version, reference, account } = self;
+        let Self { key: _, name, side, quantity, limit_price, stock_version, reference, account, is_account_implied } =
+            self;
+        let account = account.as_ref().filter(|_| !is_account_implied);
         fingerprint(0, &(name, side, quantity, limit_price, stock_version, reference, account))
     }
 }
 
 /// A buy or a sell in a basket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Line {
     pub name: StockName,
     #[serde(rename = "type")]
     pub side: Side,
     pub quantity: Quantity,
     /// A buy at a higher price, or a sell at a lower one, is rejected.
-    #[schema(value_type = Option<RequestedPrice>)]
     pub limit_price: Option<Cents>,
 }
 
@@ -212,6 +215,8 @@ pub struct NewBasket {
     pub key: IdempotencyKey,
     pub lines: Vec<Line>,
     pub account: Option<AccountId>,
+    /// See [`Trade::is_account_implied`].
+    pub is_account_implied: bool,
     pub reference: Option<Reference>,
     /// Reserves quantities and prices for this long, instead of making orders at once.
     pub hold_seconds: Option<u32>,

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     basket::{Basket, RejectedLines},
     inventory::Rejection,
+    operation::Operation,
     values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp},
 };
 
@@ -35,7 +36,9 @@ pub struct Order {
 }
 
 /// The final outcome of the request with a key. Add new variants at the end, because their position is stored.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+///
+/// It has a small, fixed size, because any trade can name any key of its client, and apply then reads the outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The trade or the return became the order with this number.
     Accepted {
@@ -50,7 +53,8 @@ pub enum Outcome {
     Basket {
         id: u64,
     },
-    BasketRejected(RejectedLines),
+    /// The lines that failed have a record of their own.
+    BasketRejected,
 }
 
 /// The outcome stored for a key.
@@ -60,6 +64,14 @@ pub struct StoredOutcome {
     pub fingerprint: u64,
     pub log_index: u64,
     pub outcome: Outcome,
+}
+
+impl StoredOutcome {
+    /// The decision for a later operation with the same key. A retry gets the first outcome, even if it would be decided
+    /// differently by now. Any other operation is a mistake of the client, and changes nothing.
+    pub fn repeated_by(&self, operation: &Operation) -> Decision {
+        if self.fingerprint == operation.fingerprint() { Decision::Replayed(self.outcome) } else { Decision::KeyReused }
+    }
 }
 
 /// The result of applying one operation.
@@ -75,16 +87,21 @@ pub enum Decision {
     Ordered { number: u64, stock_version: u64, price: Cents, time: Timestamp },
     /// The key is new, and this is the basket afterwards.
     Basket(Box<Basket>),
+    /// The key is new, and these lines made its basket fail.
+    BasketRejected(RejectedLines),
+    /// The leader knows no outcome for the key, and has not put the operation into the log, because disks are full.
+    NoSpace,
 }
 
 impl Decision {
-    /// The outcome that is stored for this operation; `None` if its key belongs to another one.
+    /// The outcome that is stored for this operation; `None` if it was not executed.
     pub fn outcome(&self) -> Option<Outcome> {
         match self {
-            Self::Fresh(outcome) | Self::Replayed(outcome) => Some(outcome.clone()),
+            Self::Fresh(outcome) | Self::Replayed(outcome) => Some(*outcome),
+            Self::BasketRejected(_) => Some(Outcome::BasketRejected),
             Self::Basket(basket) => Some(Outcome::Basket { id: basket.id }),
             &Self::Ordered { number, stock_version, .. } => Some(Outcome::Accepted { number, stock_version }),
-            Self::KeyReused => None,
+            Self::KeyReused | Self::NoSpace => None,
         }
     }
 

@@ -8,7 +8,7 @@ use std::ops::Bound;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    basket::Basket,
+    basket::{Basket, RejectedLines},
     codec,
     error::{ApiError, ErrorKind},
     inventory::{AccountPosition, Stock},
@@ -67,9 +67,15 @@ pub struct FoundOrders {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BasketById(pub u64);
 
+/// Why the basket with this key was rejected.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejectedLinesOf(pub IdempotencyKey);
+
 /// Up to `limit` held baskets with ids above `after`. A page ends early when its baskets have many lines.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenHolds {
+    /// The name of the token that made them. If it is given, the account is ignored.
+    pub token: Option<String>,
     pub account: Option<AccountId>,
     pub after: u64,
     pub limit: usize,
@@ -155,6 +161,7 @@ queries! {
     Holds(OpenHolds) -> Page<Basket>,
     Positions(PositionsOf) -> Page<(StockName, AccountPosition)>,
     Changed(StocksChangedAfter) -> Option<Page<Stock>>,
+    Rejected(RejectedLinesOf) -> Option<RejectedLines>,
 }
 
 /// What a basket counts as, before its size is known. A response then has at most 64 baskets, or 10 MB.
@@ -170,7 +177,7 @@ impl Query {
             Self::Find(FindOrders { limit, .. }) | Self::Positions(PositionsOf { limit, .. }) => (*limit).max(1),
             // There can be more, so it gets a request to itself.
             Self::Changed(_) => READS_ORDERS_MAX,
-            Self::Basket(_) => BASKET_ITEMS,
+            Self::Basket(_) | Self::Rejected(_) => BASKET_ITEMS,
             Self::Holds(query) => query.limit.max(2 * BASKET_ITEMS),
         }
     }
@@ -181,6 +188,7 @@ impl Query {
         match self {
             Self::Order(_) | Self::Outcome(_) | Self::Orders(_) | Self::Newest(_) | Self::Stocks(_) => 1,
             Self::Find(_) | Self::Basket(_) | Self::Holds(_) | Self::Positions(_) | Self::Changed(_) => 1,
+            Self::Rejected(_) => 1,
         }
     }
 }

@@ -46,10 +46,8 @@ impl Caller {
         Connector::default().caller()
     }
 
-    fn with(connector: &Connector, headers: HeaderMap) -> Self {
-        let client = connector
-            .client_builder()
-            .default_headers(headers)
+    fn with(connector: &Connector, builder: reqwest::ClientBuilder) -> Self {
+        let client = builder
             .tcp_nodelay(true)
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
@@ -110,12 +108,20 @@ impl Tls {
 impl Connector {
     /// An HTTP client that opens its connections with this connector.
     pub fn caller(&self) -> Caller {
-        self.caller_with(HeaderMap::new())
+        Caller::with(self, self.client_builder())
     }
 
-    /// An HTTP client that sends these headers with each request.
-    pub fn caller_with(&self, headers: HeaderMap) -> Caller {
-        Caller::with(self, headers)
+    /// The HTTP client of a user's command. It sends these headers with each request, and honours `HTTPS_PROXY` and
+    /// `NO_PROXY`. A proxy never gets requests for this machine.
+    pub fn caller_for_user(&self, headers: HeaderMap) -> Caller {
+        let variable =
+            |name: &str| std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default();
+        let mut builder = self.client_builder().default_headers(headers);
+        if let Ok(proxy) = reqwest::Proxy::https(variable("HTTPS_PROXY")) {
+            let direct = reqwest::NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{}", variable("NO_PROXY")));
+            builder = builder.proxy(proxy.no_proxy(direct));
+        }
+        Caller::with(self, builder)
     }
 }
 

@@ -28,8 +28,14 @@ use crate::server::{
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
 /// The errors of an operation that goes through the log.
-pub const SUBMIT_ERRORS: [ErrorKind; 5] =
-    [ErrorKind::NoLeader, ErrorKind::NoQuorum, ErrorKind::Overloaded, ErrorKind::OutcomeUnknown, ErrorKind::Upgrading];
+pub const SUBMIT_ERRORS: [ErrorKind; 6] = [
+    ErrorKind::NoLeader,
+    ErrorKind::NoQuorum,
+    ErrorKind::Overloaded,
+    ErrorKind::OutcomeUnknown,
+    ErrorKind::Upgrading,
+    ErrorKind::NoSpace,
+];
 /// The reasons for which the leader rejects a trade.
 pub const TRADE_ERRORS: [ErrorKind; 10] = [
     ErrorKind::StockNotFound,

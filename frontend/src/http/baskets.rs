@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    AccountId, ApiError, ErrorKind, Operation, Outcome,
+    AccountId, ApiError, ErrorKind, KeyScope, Operation, Outcome,
     api::{
         Data, ErrorBody,
         baskets::{BasketBody, BasketPage, BasketView},
@@ -22,6 +22,7 @@ use bazaar_service::{
     ApiFailure, Query,
     openapi::{KeyHeader, SUBMIT_ERRORS},
     security::auth::Sender,
+    security::auth::tokens::Permission,
     server::{extract::json_line, fair::Share},
 };
 use serde::Deserialize;
@@ -65,7 +66,7 @@ pub(super) async fn create(State(app): State<Arc<App>>, request: Request) -> Res
     with_head(request, async |head, request| {
         let memory = app.batches.reserve(RESPONSE_GROWTH * announced_bytes(&request, BASKET_BODY_BYTES_MAX)).await?;
         let mut basket = read_large::<BasketBody, BASKET_BODY_BYTES_MAX>(request).await?.with_key(head.scoped_key());
-        basket.account = head.sender.choose_account(basket.account)?;
+        basket.is_account_implied = head.sender.imply_account(&mut basket.account)?;
         basket.validate()?;
         execute(&app, &head, Operation::Basket(basket), memory).await
     })
@@ -143,7 +144,10 @@ async fn execute(app: &App, head: &TradeHead, operation: Operation, memory: Shar
             let basket = basket.map_err(|failure| unreadable(&format!("basket {id}"), failure.0))?;
             Ok(if is_new { basket.as_made() } else { basket })
         }
-        (Some(Outcome::BasketRejected(lines)), _) => Err(lines.into()),
+        (_, Decision::BasketRejected(lines)) => Err(lines.into()),
+        (Some(Outcome::BasketRejected), _) => {
+            Err(Reader::of_any_cluster(app, &head.sender).rejected_lines(head.scoped_key()).await?.into())
+        }
         (Some(Outcome::Rejected(rejection)), _) => Err(rejection.into()),
         _ => Err(ApiError::key_reused()),
     };
@@ -185,6 +189,9 @@ pub(super) struct HoldsQuery {
     /// Return only baskets of this account.
     #[param(inline)]
     account: Option<AccountId>,
+    /// Return only baskets that were made with the token of this name. Needs the scope `admin`.
+    #[param(pattern = "^[A-Za-z0-9._-]{1,32}$")]
+    token: Option<String>,
 }
 
 /// List open holds
@@ -203,11 +210,22 @@ pub(super) async fn holds(
 ) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.basket_read);
     let account = sender.choose_account(query.account)?;
+    let token = query.token;
+    if let Some(name) = &token {
+        KeyScope::new(name)?;
+        if !sender.permits(Permission::Admin) {
+            return Err(ApiFailure::new(ErrorKind::Forbidden, "the parameter token needs the scope 'admin'"));
+        }
+    }
     let limit = page_limit(query.limit)?;
     let memory = app.pages.reserve(limit * ORDER_BYTES + 2 * BASKET_BYTES_MAX).await?;
-    let page = app.gateway.query(OpenHolds { account, after: query.after.unwrap_or(0), limit }).await?;
+    let page = app
+        .gateway
+        .query(OpenHolds { token, account: account.clone(), after: query.after.unwrap_or(0), limit })
+        .await?;
     let next_after = if page.more { page.items.last().map(|basket| basket.id) } else { None };
     let visible = page.items.into_iter().filter(|basket| sender.sees(basket.account.as_ref()));
+    let visible = visible.filter(|basket| account.is_none() || basket.account == account);
     let data = visible.map(|basket| BasketView::seen_by(basket, sender.scope())).collect();
     Ok(large_json(memory, &BasketPage { data, next_after }))
 }

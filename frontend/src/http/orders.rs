@@ -10,12 +10,13 @@ use axum::{
 use bazaar_domain::{
     AccountId, ErrorKind, IdempotencyKey, Order, StockName,
     api::{Data, KeyOutcome, OrderPage, OrderView, RejectionView, baskets::BasketView, schemas::order_example},
-    basket::Basket,
+    basket::{Basket, RejectedLines},
     internal::headers,
     limits::{BASKET_LINES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     order::Outcome,
     query::{
-        BasketById, FindOrders, FoundOrders, NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Page, TypedQuery,
+        BasketById, FindOrders, FoundOrders, NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Page,
+        RejectedLinesOf, TypedQuery,
     },
 };
 use bazaar_service::{
@@ -91,6 +92,12 @@ impl<'a> Reader<'a> {
     pub(super) async fn basket(&self, id: u64) -> Result<Basket, ApiFailure> {
         let visible = self.read(BasketById(id)).await?.filter(|basket| self.sender.sees(basket.account.as_ref()));
         visible.ok_or_else(|| ApiFailure::new(ErrorKind::BasketNotFound, "basket not found"))
+    }
+
+    /// For a key whose outcome is [`Outcome::BasketRejected`].
+    pub(super) async fn rejected_lines(&self, key: IdempotencyKey) -> Result<RejectedLines, ApiFailure> {
+        let lines = self.read(RejectedLinesOf(key)).await?;
+        lines.ok_or_else(|| ApiFailure::new(ErrorKind::Internal, "the leader lacks the lines of a rejected basket"))
     }
 
     async fn read<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output, ApiFailure> {
@@ -299,15 +306,8 @@ pub(super) async fn by_key(
     let reader = Reader::of_any_cluster(&app, &sender);
     let not_found = || ApiFailure::new(ErrorKind::KeyNotFound, "key not found");
     let (stored, order) = reader.read(OutcomeByKey(key.clone())).await?.ok_or_else(not_found)?;
-    let is_basket = matches!(stored.outcome, Outcome::Basket { .. } | Outcome::BasketRejected(_));
-    let memory = app.pages.reserve(if is_basket { BASKET_BYTES_MAX } else { ORDER_BYTES });
-    let (memory, (stored, order)) = if matches!(stored.outcome, Outcome::BasketRejected(_)) {
-        // The rejections of a basket are large, so they are not kept while the request waits for memory.
-        drop(stored);
-        (memory.await?, reader.read(OutcomeByKey(key)).await?.ok_or_else(not_found)?)
-    } else {
-        (memory.await?, (stored, order))
-    };
+    let is_basket = matches!(stored.outcome, Outcome::Basket { .. } | Outcome::BasketRejected);
+    let memory = app.pages.reserve(if is_basket { BASKET_BYTES_MAX } else { ORDER_BYTES }).await?;
     let data = match (stored.outcome, order) {
         // A token keeps its keys when it is bound to another account, but must not see their orders and baskets.
         (_, Some(order)) if !sender.sees(order.account.as_ref()) => return Err(not_found()),
@@ -321,7 +321,7 @@ pub(super) async fn by_key(
             return Err(ApiFailure::new(ErrorKind::Internal, message));
         }
         (Outcome::Rejected(rejection), _) => KeyOutcome::Rejected { rejection: rejection.into() },
-        (Outcome::BasketRejected(lines), _) => KeyOutcome::Rejected { rejection: lines.into() },
+        (Outcome::BasketRejected, _) => KeyOutcome::Rejected { rejection: reader.rejected_lines(key).await?.into() },
         (Outcome::Listed { stock_version }, _) => KeyOutcome::Listed { stock_version },
     };
     Ok(reader.add_cluster_header(large_json(memory, &Data { data })))

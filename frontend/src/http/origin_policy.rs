@@ -29,7 +29,7 @@ impl OriginPolicy {
             return Ok(());
         }
         let host = header_text(headers, &header::HOST);
-        if is_browser_post && (host.is_none() || origin(headers) != host) {
+        if is_browser_post && !is_same_origin(headers) {
             return Err(
                 "the Origin header names another website; omit it, or send the request from a page of this frontend",
             );
@@ -45,6 +45,14 @@ impl OriginPolicy {
         let is_public = self.public_name.as_deref().is_some_and(|name| name.eq_ignore_ascii_case(without_port(host)));
         !self.is_local || is_loopback(host) || is_public
     }
+}
+
+/// Whether `Origin` names the host of the request. A proxy may add the default port to `Host`, which browsers leave out.
+pub(crate) fn is_same_origin(headers: &HeaderMap) -> bool {
+    let Some((origin, host)) = origin(headers).zip(header_text(headers, &header::HOST)) else { return false };
+    let is_https = header_text(headers, &header::ORIGIN).is_some_and(|text| text.starts_with("https:"));
+    let plain = |name: &str| name.trim_end_matches(if is_https { ":443" } else { ":80" }).to_ascii_lowercase();
+    plain(origin) == plain(host)
 }
 
 /// The host in `Origin`. Its scheme can differ from ours if a proxy terminates TLS.

@@ -118,7 +118,7 @@ pub(crate) async fn readyz(
         }
     };
     if !ready {
-        let text = format!("replica {leader} leads, but no quorum stores new trades");
+        let text = format!("replica {leader} leads, but no quorum stores new trades, or has space for them");
         return Err(ApiFailure::new(ErrorKind::NoQuorum, text));
     }
     if !app.was_ready.load(Ordering::Relaxed) {

@@ -66,10 +66,8 @@ pub(super) async fn stream(
     let named = named_cluster(&headers)?;
     let after = from_header.transpose()?.or(from_query);
     let after = after.map(|Position { number, cluster }| Position { number, cluster: cluster.or(named) });
-    let filter = match sender.choose_account(query.account)? {
-        None if sender.sees_all() => Filter::All,
-        account => Filter::Account(account),
-    };
+    let account = Some(sender.choose_account(query.account)?).filter(|account| account.is_some() || !sender.sees_all());
+    let filter = Filter { account, scope: sender.scope().cloned() };
     let may_read = app.auth.still_permits(&headers, sender);
     let chunks = app.streams.subscribe(after, filter, may_read).await?.into_chunks();
     Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(chunks)).into_response())

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, IdempotencyKey, Position, Rejection,
+    ApiError, CommitStatus, ErrorKind, IdempotencyKey, Position, Rejection, Trade,
     api::{BatchResult, Data, OrderView, TradeBatchBody, TradeBody, baskets::ReturnBody},
     internal::headers,
     limits::{BATCH_BODY_BYTES_MAX, BATCH_TRADES_MAX, TRADE_BODY_BYTES_MAX},
@@ -143,14 +143,14 @@ pub(crate) async fn trade_once(
     mut body: TradeBody,
     render: fn(Result<OrderView, ApiError>) -> Response,
 ) -> Response {
-    body.account = match head.sender.choose_account(body.account) {
-        Ok(account) => account,
+    let is_account_implied = match head.sender.imply_account(&mut body.account) {
+        Ok(is_implied) => is_implied,
         Err(error) => return render(Err(head.undecided(error))),
     };
     let required = head.required_version.as_ref();
     let trade = body.clone().with_key(head.scoped_key(), required.map(|version| version.number));
     let named = required.and_then(|version| version.cluster.clone());
-    let decided = match versions::execute(&app.gateway, vec![trade], named).await {
+    let decided = match versions::execute(&app.gateway, vec![Trade { is_account_implied, ..trade }], named).await {
         Ok(decided) => decided,
         Err(error) => return render(Err(head.undecided(error))),
     };
@@ -283,18 +283,19 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
     reject_if_match(request.headers())?;
     let named = named_cluster(request.headers())?;
     let memory = app.batches.reserve(announced_bytes(&request, BATCH_BODY_BYTES_MAX)).await?;
-    let mut body = read_large::<TradeBatchBody, BATCH_BODY_BYTES_MAX>(request).await?;
+    let body = read_large::<TradeBatchBody, BATCH_BODY_BYTES_MAX>(request).await?;
     if !(1..=BATCH_TRADES_MAX).contains(&body.orders.len()) {
         return Err(ApiFailure::invalid(format!(
             "orders: expected 1 to {BATCH_TRADES_MAX} trades, got {}",
             body.orders.len()
         )));
     }
-    for trade in &mut body.orders {
+    let mut trades: Vec<Trade> = body.orders.into_iter().map(Trade::from).collect();
+    for trade in &mut trades {
         trade.key = trade.key.scoped(sender.scope());
-        trade.account = sender.choose_account(trade.account.take())?;
+        trade.is_account_implied = sender.imply_account(&mut trade.account)?;
     }
-    let decided = versions::execute(&app.gateway, body.orders, named).await?;
+    let decided = versions::execute(&app.gateway, trades, named).await?;
     app.streams.wake();
     let results = (0..decided.decisions.len()).map(|position| decided.receipt(position).1);
     let counted =

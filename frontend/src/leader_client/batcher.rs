@@ -42,6 +42,11 @@ pub trait Item: Clone {
     /// Addresses an output to the driver's lane for this kind of item.
     fn effect(output: Output<Self>) -> Effect;
 
+    /// The error for a request with these responses, if the leader has not executed all of it.
+    fn refusal(_responses: &[Self::Response]) -> Option<ApiError> {
+        None
+    }
+
     /// Updates the counts for the dashboard. `was_resent` says that an earlier call with the item may have been applied.
     fn count(_counts: &mut TradeCounts, _response: &Self::Response, _was_resent: bool) {}
 }
@@ -57,6 +62,10 @@ impl Item for Operation {
 
     fn effect(output: Output<Self>) -> Effect {
         Effect::Operations(output)
+    }
+
+    fn refusal(decisions: &[Decision]) -> Option<ApiError> {
+        decisions.contains(&Decision::NoSpace).then(ApiError::no_space)
     }
 
     fn count(counts: &mut TradeCounts, decision: &Decision, was_resent: bool) {
@@ -219,7 +228,8 @@ impl<I: Item> Batcher<I> {
             let own: Vec<I::Response> = rest.by_ref().take(request.items.len()).collect();
             own.iter().for_each(|response| I::count(&mut self.counts, response, request.maybe_applied));
             if position >= call.expired {
-                effects.push(I::effect(Output::Respond { id: request.id, result: Ok(own) }));
+                let result = I::refusal(&own).map_or(Ok(own), |error| Err(error.undecided(request.maybe_applied)));
+                effects.push(I::effect(Output::Respond { id: request.id, result }));
             }
         }
     }

@@ -103,7 +103,7 @@ impl Gateway {
     /// Executes each operation at most once, and returns one decision for each, in order. Retries until the deadline.
     ///
     /// # Errors
-    /// `overloaded`, `no_leader`, `no_quorum` or `upgrading` if this attempt had no effect; or `outcome_unknown`.
+    /// `overloaded`, `no_leader`, `no_quorum` or `upgrading` if this attempt had no effect; `no_space`; or `outcome_unknown`.
     pub(crate) async fn execute(&self, operations: Vec<Operation>) -> Result<Vec<Decision>, ApiError> {
         self.require_version(operations.iter().map(Operation::min_version).max().unwrap_or_default()).await?;
         self.submit(&self.inboxes.operations, operations).await
@@ -144,7 +144,7 @@ impl Gateway {
             leader,
             address: directory.address(leader).unwrap_or_default().to_owned(),
             term: report.term,
-            ready: !report.is_stalled,
+            ready: !report.is_stalled && !report.no_space,
             quorum_ack_age_ms: report.quorum_ack_age_ms,
             cluster_id: directory.cluster().map(ToString::to_string),
         })

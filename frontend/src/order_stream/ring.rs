@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use bazaar_domain::{AccountId, Order, Position, api::OrderView};
+use bazaar_domain::{AccountId, KeyScope, Order, Position, api::OrderView};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::json;
 
@@ -11,16 +11,17 @@ pub(super) const RING_ORDERS_MAX: usize = 8_192;
 /// Bounds the memory of a subscription, which holds one chunk at a time.
 pub(super) const CHUNK_ORDERS_MAX: usize = 256;
 
-/// Which orders a subscription sends.
-#[derive(Debug)]
-pub(crate) enum Filter {
-    All,
-    /// Those of this account, or those without one.
-    Account(Option<AccountId>),
+/// Which orders a subscription sends, and how. By default, all orders.
+#[derive(Debug, Default)]
+pub(crate) struct Filter {
+    /// Only the orders of this account, or those without one.
+    pub(crate) account: Option<Option<AccountId>>,
+    /// The name of the reader's token. It sees its own keys.
+    pub(crate) scope: Option<KeyScope>,
 }
 
-/// A serialized order with its account.
-type Event = (Option<AccountId>, Bytes);
+/// An order, and its event as all but its own token see it.
+type Event = (Order, Bytes);
 
 /// Consecutive events that are sent together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +66,7 @@ impl Ring {
         for order in orders {
             assert_eq!(order.number, self.last + 1, "orders have no gaps");
             self.last = order.number;
-            self.events.push_back(event(order, self.cluster.clone()));
+            self.events.push_back((order.clone(), event(order, self.cluster.clone(), None)));
         }
         self.events.drain(..self.events.len().saturating_sub(RING_ORDERS_MAX));
     }
@@ -79,26 +80,29 @@ impl Ring {
         let missing = usize::try_from(self.last - number).unwrap_or(usize::MAX);
         let Some(first) = self.events.len().checked_sub(missing) else { return RingRead::Behind };
         let events = self.events.iter().skip(first).take(CHUNK_ORDERS_MAX);
-        RingRead::Chunk(chunk(number + events.len() as u64, events, filter))
+        RingRead::Chunk(chunk(number + events.len() as u64, &self.cluster, events, filter))
     }
 }
 
-fn chunk<'a>(last: u64, events: impl Iterator<Item = &'a Event>, filter: &Filter) -> Chunk {
+fn chunk<'a>(last: u64, cluster: &Option<Arc<str>>, events: impl Iterator<Item = &'a Event>, filter: &Filter) -> Chunk {
     let mut bytes = BytesMut::new();
     let mut count = 0;
-    for (account, event) in events {
-        if matches!(filter, Filter::Account(wanted) if wanted != account) {
+    for (order, shared) in events {
+        if filter.account.as_ref().is_some_and(|wanted| *wanted != order.account) {
             continue;
         }
-        bytes.put_slice(event);
+        match &filter.scope {
+            Some(own) if order.key.scope() == Some(own.as_str()) => bytes.put(event(order, cluster.clone(), Some(own))),
+            _ => bytes.put_slice(shared),
+        }
         count += 1;
     }
     Chunk { bytes: bytes.freeze(), last, count }
 }
 
 pub(super) fn chunk_of(last: u64, cluster: Option<Arc<str>>, orders: &[Order], filter: &Filter) -> Chunk {
-    let events: Vec<Event> = orders.iter().map(|order| event(order, cluster.clone())).collect();
-    chunk(last, events.iter(), filter)
+    let events: Vec<Event> = orders.iter().map(|order| (order.clone(), event(order, cluster.clone(), None))).collect();
+    chunk(last, &cluster, events.iter(), filter)
 }
 
 /// The first chunk of a stream, so that a client that reconnects before the first order misses nothing.
@@ -118,9 +122,8 @@ pub(super) fn reset(cluster: Option<Arc<str>>, message: &str) -> Chunk {
 }
 
 /// Serializes an order as a server-sent event.
-fn event(order: &Order, cluster: Option<Arc<str>>) -> Event {
-    // All clients get the same bytes, so keys that belong to a token are hidden.
-    let data = serde_json::to_string(&OrderView::seen_by(order, None)).expect("an order can be serialized");
+fn event(order: &Order, cluster: Option<Arc<str>>, scope: Option<&KeyScope>) -> Bytes {
+    let data = serde_json::to_string(&OrderView::seen_by(order, scope)).expect("an order can be serialized");
     let position = Position { number: order.number, cluster };
-    (order.account.clone(), format!("event: order\nid: {position}\ndata: {data}\n\n").into())
+    format!("event: order\nid: {position}\ndata: {data}\n\n").into()
 }

@@ -19,8 +19,8 @@ use super::{
     ring::{CHUNK_ORDERS_MAX, Chunk, Filter, Ring, RingRead, chunk_of, reset, start},
 };
 
-/// Interval between comments on an idle stream.
-pub(crate) const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);
+/// Interval between comments on an idle stream. Well below the 5 seconds after which httpx gives up by default.
+pub(crate) const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(2);
 const KEEP_ALIVE: Bytes = Bytes::from_static(b": keep-alive\n\n");
 /// Pause after a failed read.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -155,7 +155,7 @@ impl Subscription {
         let cluster = self.streams.gateway.cluster();
         let _turn = self.streams.page_reads.take(1).await?;
         // A client resumes at its account's last order, which can be millions of orders ago. The index skips them.
-        if let Filter::Account(account @ Some(_)) = &self.filter {
+        if let Some(account @ Some(_)) = &self.filter.account {
             let account = account.clone();
             let query = FindOrders {
                 name: None,

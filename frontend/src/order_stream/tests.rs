@@ -32,7 +32,7 @@ fn orders(numbers: std::ops::RangeInclusive<u64>) -> Vec<Order> {
 
 #[test]
 fn an_event_has_the_orders_number_and_cluster_as_id() {
-    let chunk = chunk_of(7, Some("c".into()), &orders(7..=7), &Filter::All);
+    let chunk = chunk_of(7, Some("c".into()), &orders(7..=7), &Filter::default());
     let expected = "event: order\nid: 7@c\ndata: {\"number\":7,\"name\":\"GameStart\",\"type\":\"buy\",\"quantity\":3,\"price\":15.99,\"stock_version\":8,\"time\":\"1970-01-01T00:00:00.000Z\",\"key\":\"k7\"}\n\n";
     assert_eq!((std::str::from_utf8(&chunk.bytes).unwrap(), chunk.last, chunk.count), (expected, 7, 1));
 }
@@ -41,13 +41,16 @@ fn an_event_has_the_orders_number_and_cluster_as_id() {
 fn the_buffer_returns_the_orders_after_a_number() {
     let mut ring = Ring::starting_after(at(10));
     assert_eq!(
-        [9, 10, 11, u64::MAX].map(|after| ring.after(after, &Filter::All)),
+        [9, 10, 11, u64::MAX].map(|after| ring.after(after, &Filter::default())),
         [RingRead::Behind, RingRead::UpToDate, RingRead::UpToDate, RingRead::UpToDate]
     );
     ring.extend(&orders(11..=13));
-    assert_eq!(ring.after(11, &Filter::All), RingRead::Chunk(chunk_of(13, None, &orders(12..=13), &Filter::All)));
     assert_eq!(
-        [9, 13, 14].map(|after| ring.after(after, &Filter::All)),
+        ring.after(11, &Filter::default()),
+        RingRead::Chunk(chunk_of(13, None, &orders(12..=13), &Filter::default()))
+    );
+    assert_eq!(
+        [9, 13, 14].map(|after| ring.after(after, &Filter::default())),
         [RingRead::Behind, RingRead::UpToDate, RingRead::UpToDate]
     );
 }
@@ -58,8 +61,8 @@ fn the_buffer_and_its_chunks_are_bounded() {
     let chunk_max = u64::try_from(CHUNK_ORDERS_MAX).unwrap();
     let mut ring = Ring::starting_after(at(0));
     ring.extend(&orders(1..=ring_max + 5));
-    assert_eq!(ring.after(4, &Filter::All), RingRead::Behind);
-    let RingRead::Chunk(chunk) = ring.after(5, &Filter::All) else { panic!("no newer orders") };
+    assert_eq!(ring.after(4, &Filter::default()), RingRead::Behind);
+    let RingRead::Chunk(chunk) = ring.after(5, &Filter::default()) else { panic!("no newer orders") };
     assert_eq!((chunk.last, chunk.count), (5 + chunk_max, chunk_max));
 }
 

@@ -456,6 +456,7 @@ impl World {
             term: 5,
             ready: self.leader.is_some(),
             is_stalled: false,
+            no_space: false,
             quorum_ack_age_ms: Some(12),
             cluster_version: self.cluster_version,
             voters: self.replicas.clone(),
@@ -508,7 +509,7 @@ impl World {
     fn decide(&mut self, trade: &Trade) -> Decision {
         if let Some(stored) = self.outcomes.get(&trade.key) {
             let same = stored.fingerprint == trade.fingerprint();
-            return if same { Decision::Replayed(stored.outcome.clone()) } else { Decision::KeyReused };
+            return if same { Decision::Replayed(stored.outcome) } else { Decision::KeyReused };
         }
         let outcome = match decide(self.stocks.get(&trade.name), trade) {
             Err(rejection) => Outcome::Rejected(rejection),
@@ -532,8 +533,7 @@ impl World {
                 Outcome::Accepted { number: self.orders.len() as u64, stock_version: stock.version }
             }
         };
-        let stored =
-            StoredOutcome { fingerprint: trade.fingerprint(), log_index: self.log_index, outcome: outcome.clone() };
+        let stored = StoredOutcome { fingerprint: trade.fingerprint(), log_index: self.log_index, outcome };
         self.outcomes.insert(trade.key.clone(), stored);
         let Outcome::Accepted { number, stock_version } = outcome else { return Decision::Fresh(outcome) };
         Decision::Ordered { number, stock_version, price: self.stocks[&trade.name].price, time: order_time() }
@@ -545,6 +545,7 @@ impl World {
             // The fake has no index, baskets or accounts. The tests with real clusters cover them.
             Query::Find(query) => query.encode_output(&None),
             Query::Basket(query) => query.encode_output(&None),
+            Query::Rejected(query) => query.encode_output(&None),
             Query::Holds(query) => query.encode_output(&Page::new([], query.limit, self.log_index)),
             Query::Positions(query) => query.encode_output(&Page::new([], query.limit, self.log_index)),
             Query::Changed(query) => query.encode_output(&None),

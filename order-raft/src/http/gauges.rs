@@ -33,6 +33,7 @@ fn update_status(admin: &Admin) {
     TERM.gauge().set(status.term as f64);
     APPLIED_INDEX.gauge().set(health.applied.unwrap_or(0) as f64);
     READY.gauge().set(f64::from(u8::from(health.ready)));
+    NO_SPACE.gauge().set(f64::from(health.no_space));
     LEADER_ID.gauge().set(status.leader.unwrap_or(0) as f64);
     LAST_INDEX.gauge().set(status.last_log_index.unwrap_or(0) as f64);
     COMMITTED_INDEX.gauge().set(health.committed.unwrap_or(0) as f64);

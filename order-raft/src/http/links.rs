@@ -100,8 +100,9 @@ impl LinkedClient {
                 self.node.heard_frontend();
             }
             match message {
-                ToReplica::CheckHealth { frontend } => {
+                ToReplica::CheckHealth { frontend, warnings } => {
                     public = frontend.or(public);
+                    self.node.heard_warnings.lock().insert(self.name(public), warnings);
                     self.note(public, if self.link.is_unstable() { LinkState::Unstable } else { LinkState::Up });
                     self.link.offer(&self.node.report());
                 }
@@ -111,6 +112,11 @@ impl LinkedClient {
             }
         };
         self.note(public, last_state);
+        self.node.heard_warnings.lock().remove(&self.name(public));
+    }
+
+    fn name(&self, public: Option<SocketAddr>) -> String {
+        public.map_or_else(|| self.who.to_string(), |address| format!("frontend {address}"))
     }
 
     fn note(&self, public: Option<SocketAddr>, state: LinkState) {

@@ -200,7 +200,7 @@ async fn submit_json(node: &Arc<Node>, request_headers: &HeaderMap, body: &[u8])
         if orders.iter().any(|trade| trade.stock_version.is_some()) {
             check_versions(node, named_cluster(request_headers)?.as_deref())?;
         }
-        let submitted = submit(node, orders.into_iter().map(Operation::Trade).collect()).await?;
+        let submitted = submit(node, orders.into_iter().map(|body| Operation::Trade(body.into())).collect()).await?;
         let answers: Vec<BatchResult> =
             submitted.decisions.iter().map(|decision| trade_result(decision).1.into()).collect();
         return Ok(JsonResponse(Data { data: answers }).into_response());

@@ -93,6 +93,8 @@ pub struct PeerStatus {
     pub summary: Summary,
     /// It cannot read some of its old data, so it should not lead.
     pub is_damaged: bool,
+    /// It uses the reserve on its disk.
+    pub is_full: bool,
     /// The time in which it reaches a quorum.
     pub quorum_round_trip: Option<Duration>,
     pub lost_leader: Option<LostLeader>,

@@ -20,6 +20,7 @@ use bazaar_service::{
     link::{Hello, Link, LinkSender, ticks},
     security::tls::{Identity, Listener},
     serve,
+    storage::disk::Room,
 };
 use futures::{StreamExt, stream::FuturesOrdered};
 use openraft::{
@@ -244,6 +245,7 @@ impl<P: RaftPeer> Server<P> {
             program_version: version::NEWEST,
             summary: self.audit.state.summary(),
             is_damaged: self.audit.damage().is_some(),
+            is_full: self.audit.is_full(),
             quorum_round_trip: *self.peers.quorum_round_trip.lock(),
             lost_leader: *self.peers.lost_leader.borrow(),
         }
@@ -279,6 +281,10 @@ impl<P: RaftPeer> Server<P> {
         promises.lock().give(term, lease, clock.now());
         if let Some(committed) = request.leader_commit {
             self.audit.heard_commit(committed.index);
+        }
+        // A failed write would end the process. It still votes and hears heartbeats, and catches up when it has room.
+        if !request.entries.is_empty() && *self.audit.room.lock() == Room::Exhausted {
+            return Err(anyhow!("its disk is full"));
         }
         let response = self.peer.append(request).await?;
         // Only now does Raft reject earlier leaders.

@@ -169,6 +169,9 @@ impl Node {
             let obstacle = self.audit.repair_obstacle.get(&()).map(|why| format!(": {why}")).unwrap_or_default();
             add(own, format!("replica {own} has damaged data, and votes until it is repaired{obstacle}"));
         }
+        if self.audit.is_full() {
+            add(own, format!("the disk of replica {own} is full"));
+        }
         if let Some(problem) = self.state.snapshot_problem() {
             add(own, format!("replica {own} cannot create a snapshot: {problem}"));
         }

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bazaar_domain::{Command, version};
+use bazaar_service::storage::disk::Room;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +16,7 @@ const SWEEP_EVERY: Duration = Duration::from_millis(100);
 const INDEX_EVERY: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
-    let timed = async { tokio::join!(raise_version(&node), sweep_holds(&node)) };
+    let timed = async { tokio::join!(raise_version(&node), sweep_holds(&node), super::capacity::watch(&node)) };
     tokio::join!(shutdown.run_until_cancelled(timed), extend_index(&node, &shutdown));
 }
 
@@ -44,7 +45,10 @@ async fn raise_version(node: &Node) {
 /// confirmation, or comes from a deposed leader, does no harm. One sweep is in flight at a time, so trades pass in between.
 async fn sweep_holds(node: &Node) {
     loop {
-        if node.state.has_expired_holds(node.clock.now()) && node.admit().is_ok() {
+        if node.state.has_expired_holds(node.clock.now())
+            && node.admit().is_ok()
+            && *node.audit.room.lock() != Room::Exhausted
+        {
             let now = node.clock.now();
             let sweep = Command { version: node.state.cluster_version(), time: now, operations: Vec::new() };
             // Holds that have expired since `now` wait for the next round. Otherwise each could get its own entry.

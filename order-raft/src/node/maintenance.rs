@@ -75,15 +75,15 @@ async fn run_ticks(node: &Node) -> ! {
     unreachable!("2^64 ticks take longer than any process runs")
 }
 
-/// A damaged leader cannot answer some reads, nor send a snapshot.
+/// A damaged leader cannot answer some reads, nor send a snapshot. A full one would soon stop the writes of all.
 async fn hand_over_to_intact(node: &Node, report: &RaftMetrics) {
-    if !node.is_damaged() {
+    if !node.is_damaged() && !node.audit.is_full() {
         return;
     }
     let others = report.membership_config.voter_ids().filter(|id| *id != report.id);
     if let Some(to) = others.filter(|id| can_lead(node, report, *id)).max() {
         // A failure is recorded as an event, and a later tick tries again.
-        let _ = node.hand_over_to(to, "it has damaged data").await;
+        let _ = node.hand_over_to(to, if node.is_damaged() { "it has damaged data" } else { "its disk is full" }).await;
     }
 }
 
@@ -248,7 +248,7 @@ fn preferred(node: &Node, report: &RaftMetrics) -> Option<RaftId> {
 fn can_lead(node: &Node, report: &RaftMetrics, id: RaftId) -> bool {
     lag_entries(report, id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX)
         && node.answered_recently(report, id)
-        && !node.peers.get(id).status().is_some_and(|status| status.is_damaged)
+        && !node.peers.get(id).status().is_some_and(|status| status.is_damaged || status.is_full)
         && !node.frontends.is_avoided(id, Instant::now())
 }
 

@@ -4,6 +4,7 @@
 
 mod auditor;
 mod background;
+mod capacity;
 pub(crate) mod catch_up;
 mod handover;
 mod maintenance;
@@ -14,6 +15,7 @@ pub(crate) mod start;
 
 use std::{
     cmp::Reverse,
+    collections::BTreeMap,
     path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
@@ -86,6 +88,8 @@ pub struct Node {
     frontends: Arc<Frontends>,
     /// What [`Node::report`] said last, without the parts that change all the time.
     reported: watch::Sender<Option<StatusReport>>,
+    /// The warnings of the frontends and the catalog that are connected, by process.
+    pub(crate) heard_warnings: Mutex<BTreeMap<String, Vec<String>>>,
     /// The queue of the proposer.
     submissions: mpsc::Sender<Submission>,
     catalog: Arc<CatalogHolder>,
@@ -139,6 +143,7 @@ impl Node {
             term: status.term,
             ready: self.is_ready(status.role),
             is_stalled: self.is_stalled(status.role),
+            no_space: status.role == Role::Leader && self.lacks_space(),
             quorum_ack_age_ms: status.quorum_ack_age_ms(Instant::now()),
             cluster_version: self.state.cluster_version(),
             voters: status.voters,
@@ -245,6 +250,10 @@ impl Node {
                 basket.validate().map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
             }
         }
+        if self.lacks_space() { self.submit_without_space(operations).await } else { self.propose(operations).await }
+    }
+
+    async fn propose(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
         let (reply, answer) = oneshot::channel();
         let submission = Submission { operations, context: RequestContext::current(), reply };
         self.submissions.try_send(submission).map_err(|error| match error {
@@ -297,7 +306,8 @@ impl Node {
         leadership_lost: &impl Fn() -> ApiError,
     ) -> Result<Vec<QueryResult>, ApiError> {
         let items = reads.iter().map(Query::items_max).fold(0, usize::saturating_add);
-        let is_slow = items > INLINE_READS_MAX || reads.iter().any(|read| matches!(read, Query::Find(_)));
+        let is_slow = items > INLINE_READS_MAX
+            || reads.iter().any(|read| matches!(read, Query::Find(_) | Query::Positions(_) | Query::Holds(_)));
         let state = Arc::clone(&self.state);
         let reads = reads.to_vec();
         let read = move || -> Result<_, Fault> {
@@ -379,9 +389,18 @@ impl Node {
             frontends: self.roster().list(now),
             voters: status.voters,
             problems: self.problems(),
+            warnings: self.warnings(),
+            no_space: status.role == Role::Leader && self.lacks_space(),
             round_trips_ms: self.round_trips_ms(),
             damaged_copies: data_dir::copies(&self.data),
         }
+    }
+
+    fn warnings(&self) -> BTreeMap<String, Vec<String>> {
+        let mut all = self.heard_warnings.lock().clone();
+        all.insert(format!("replica {}", self.id()), bazaar_service::telemetry::warnings::all());
+        all.retain(|_, warnings| !warnings.is_empty());
+        all
     }
 
     /// Why this replica is not a follower on which the cluster can rely; `None` if it is one.

@@ -8,6 +8,7 @@ use std::{
 };
 
 use bazaar_domain::{ReplicaId, Timestamp};
+use bazaar_service::telemetry::warnings::{self, Topic};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -23,17 +24,17 @@ use crate::{
 const ROUND_EVERY: Duration = Duration::from_millis(50);
 /// The share of `leases.ttl_ms` for which a leader grants leases when its quorum is close.
 const NEARBY_TTL_PERCENT: u32 = 70;
+const CLOCK_WARNING_SECONDS: u64 = 5;
 
 pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: CancellationToken) {
     let mut _connections = Vec::new();
-    let mut was_clock_wrong = false;
     while !shutdown.is_cancelled() {
         let changed = node.peers.changed.notified();
         let members = node.membership();
         // An earlier incarnation of this replica has this replica's address.
         let others = members.nodes().filter(|(id, _)| id.replica != node.id());
         _connections = others.map(|(id, member)| network.connect(*id, member)).collect();
-        was_clock_wrong = compare_clocks(&node, &members, was_clock_wrong);
+        compare_clocks(&node, &members);
         let own = |id| if id == node.raft_id { Some(Duration::ZERO) } else { node.peers.get(id).round_trip() };
         let round_trip = quorum_value(&members, own);
         *node.peers.quorum_round_trip.lock() = round_trip;
@@ -46,9 +47,9 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
     }
 }
 
-/// Returns whether the clock of this machine is wrong. Followers do this too, so that they know the time as soon as they
+/// Warns if the clock of this machine is wrong. Followers do this too, so that they know the time as soon as they
 /// are elected.
-fn compare_clocks(node: &Node, members: &StoredMembership, was_wrong: bool) -> bool {
+fn compare_clocks(node: &Node, members: &StoredMembership) {
     node.clock.retain(|replica| members.voter_ids().any(|voter| voter.replica == replica));
     for voter in members.voter_ids() {
         if let Some((status, arrived)) = &node.peers.get(voter).state().status {
@@ -56,13 +57,10 @@ fn compare_clocks(node: &Node, members: &StoredMembership, was_wrong: bool) -> b
         }
     }
     let own = Timestamp::of(SystemTime::now());
-    let Some(time) = node.clock.correction(own) else { return false };
-    if !was_wrong {
-        tracing::warn!(
-            "this machine's clock says {own}, but the other replicas say {time}; using their time; check NTP"
-        );
-    }
-    true
+    let seconds = node.clock.correction(own).map(|time| own.millis().abs_diff(time.millis()) / 1_000);
+    // Readings that were delayed on their way look like a clock that is ahead, and a link closes after a few seconds.
+    let text = |seconds| format!("the clock is {seconds} s away from those of the other replicas; check NTP");
+    warnings::set(Topic::Clock, "", seconds.filter(|seconds| *seconds >= CLOCK_WARNING_SECONDS).map(text));
 }
 
 /// Tells the gate when the leases of earlier leaders end, once a quorum has reported that (R4).

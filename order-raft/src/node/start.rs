@@ -105,6 +105,7 @@ pub(crate) async fn start(
         caller: tls.caller(),
         handover: Handover::default(),
         followers: Mutex::default(),
+        heard_warnings: Mutex::default(),
         changing_members: tokio::sync::Mutex::new(()),
     });
     node.events.note(node.status().term, EventDetails::Started { starts: identity.starts });

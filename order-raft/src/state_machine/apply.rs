@@ -155,12 +155,8 @@ impl<'a, S: Store> Applier<'a, S> {
     ) -> Result<Decision, Fault> {
         // The store lacks the newest outcomes, such as those of earlier operations in this entry.
         let known = self.changes.outcomes.get(&key).cloned().or(stored);
-        let fingerprint = operation.fingerprint();
         match known {
-            // A retry. It gets the first outcome, even if it would be decided differently by now.
-            Some(known) if known.fingerprint == fingerprint => Ok(Decision::Replayed(known.outcome)),
-            // A mistake of the client. Nothing is stored, so that retries of the first request still get their outcome.
-            Some(_) => Ok(Decision::KeyReused),
+            Some(known) => Ok(known.repeated_by(operation)),
             // Rejections are stored too. Otherwise a delayed copy of the request could succeed after the client was
             // told that it has failed.
             None => {
@@ -170,6 +166,7 @@ impl<'a, S: Store> Applier<'a, S> {
                     Err(Failure::Store(fault)) => return Err(fault),
                 };
                 let outcome = decision.outcome().expect("an executed operation has an outcome");
+                let fingerprint = operation.fingerprint();
                 self.changes.outcomes.insert(key, StoredOutcome { fingerprint, log_index: self.index, outcome });
                 Ok(decision)
             }

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bazaar_service::storage::disk::Room;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::raft::fault::Fault;
@@ -40,6 +41,8 @@ pub struct Audit {
     pub(crate) old_log_damage: OnceLock<Fault>,
     /// Why the repair of [`Self::damage`] has not begun.
     pub(crate) repair_obstacle: Problems<()>,
+    /// On the disk of the data directory.
+    pub(crate) room: Mutex<Room>,
     peers: Mutex<BTreeMap<RaftId, PeerRecord>>,
     progress: Mutex<Progress>,
 }
@@ -51,6 +54,7 @@ impl Audit {
             is_leaving: false.into(),
             old_log_damage: OnceLock::new(),
             repair_obstacle: Problems::default(),
+            room: Mutex::default(),
             peers: Mutex::default(),
             progress: Mutex::default(),
         }
@@ -60,6 +64,10 @@ impl Audit {
     pub(crate) fn damage(&self) -> Option<(Part, Fault)> {
         let of_state = self.state.old_damage().map(|fault| (Part::State, fault));
         of_state.or_else(|| Some((Part::Log, self.old_log_damage.get()?.clone())))
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        *self.room.lock() != Room::Enough
     }
 
     pub(crate) fn peers(&self) -> MutexGuard<'_, BTreeMap<RaftId, PeerRecord>> {

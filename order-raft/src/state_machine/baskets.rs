@@ -6,10 +6,9 @@ use std::{
 };
 
 use bazaar_domain::{
-    AccountId, IdempotencyKey, Order, Outcome, Quantity, Rejection, Side, Timestamp,
+    AccountId, IdempotencyKey, Order, Quantity, Rejection, Side, Timestamp,
     basket::{Basket, BasketState, PricedLine, RejectedLines},
     inventory::{Balances, Movement},
-    limits::HOLDS_MAX,
     operation::{Actor, NewBasket, Return, Settle, Settlement},
     order::Decision,
 };
@@ -28,12 +27,13 @@ const EXPIRED_LINES_MAX: usize = 512;
 impl<S: Store> Applier<'_, S> {
     pub(super) fn basket(&mut self, key: &IdempotencyKey, request: &NewBasket) -> Result<Decision, Failure> {
         let expires = request.hold_seconds.map(|seconds| self.time.plus(Duration::from_secs(seconds.into())));
-        if expires.is_some() && self.state.holds.count() >= HOLDS_MAX {
+        if expires.is_some() && !self.state.holds.has_room_for(key.scope()) {
             return Err(Rejection::TooManyHolds.into());
         }
         let (steps, rejected) = self.try_lines(request)?;
         if !rejected.0.is_empty() {
-            return Ok(Decision::Fresh(Outcome::BasketRejected(rejected)));
+            self.put_row(rows::rejected(key), &rejected);
+            return Ok(Decision::BasketRejected(rejected));
         }
         // Nothing can fail from here on.
         self.state.last_basket += 1;
@@ -58,7 +58,8 @@ impl<S: Store> Applier<'_, S> {
             self.put_line(&mut basket, index, after);
         }
         if let Some(expires) = expires {
-            let hold = Hold { id: basket.id, made: basket.time, expires, account: basket.account.clone() };
+            let token = key.scope().map(str::to_owned);
+            let hold = Hold { id: basket.id, made: basket.time, expires, account: basket.account.clone(), token };
             self.put_row(rows::numbered(HOLD, hold.id), &hold);
             self.state.holds.insert(hold);
         }

@@ -1,12 +1,17 @@
 //! The open holds, and when they expire (ADR 0020). Their lines are on disk, with their baskets.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     ops::Bound::{Excluded, Included, Unbounded},
     time::Duration,
 };
 
-use bazaar_domain::{AccountId, Timestamp};
+use bazaar_domain::{
+    AccountId, Timestamp,
+    limits::HOLDS_MAX,
+    operation::{Actor, Settlement},
+    query::OpenHolds,
+};
 use serde::{Deserialize, Serialize};
 
 /// How far the time in the log may step back without ending holds, for example when another replica becomes the leader.
@@ -19,6 +24,8 @@ pub struct Hold {
     pub made: Timestamp,
     pub expires: Timestamp,
     pub account: Option<AccountId>,
+    /// The name of the token that made it.
+    pub token: Option<String>,
 }
 
 impl Hold {
@@ -29,13 +36,14 @@ impl Hold {
     }
 }
 
-/// Invariant: the three sets contain exactly the holds of `by_id`, the last one only those with an account.
+/// Invariant: the indexes contain exactly the holds of `by_id`, as far as these have an account or a token.
 #[derive(Debug, Clone, Default)]
 pub struct Holds {
     by_id: BTreeMap<u64, Hold>,
     by_deadline: BTreeSet<(Timestamp, u64)>,
     by_start: BTreeSet<(Timestamp, u64)>,
     by_account: BTreeSet<(AccountId, u64)>,
+    by_token: BTreeMap<String, BTreeSet<u64>>,
 }
 
 impl Holds {
@@ -43,7 +51,23 @@ impl Holds {
         self.by_id.len()
     }
 
+    /// Whether this token may open another hold. As with every shared resource (ADR 0015), one client gets at most seven
+    /// eighths of what the others have left.
+    pub(super) fn has_room_for(&self, token: Option<&str>) -> bool {
+        let own = token.and_then(|token| self.by_token.get(token)).map_or(0, BTreeSet::len);
+        own < 7 * HOLDS_MAX.saturating_sub(self.count())
+    }
+
+    /// Whether the request is for an open hold of its sender.
+    pub(super) fn is_ended_by(&self, request: &Settlement) -> bool {
+        let is_own = |hold: &Hold| request.actor == Actor::Admin || hold.token.as_deref() == request.key.scope();
+        request.lines > 0 && self.by_id.get(&request.id).is_some_and(is_own)
+    }
+
     pub(super) fn insert(&mut self, hold: Hold) {
+        if let Some(token) = &hold.token {
+            self.by_token.entry(token.clone()).or_default().insert(hold.id);
+        }
         self.by_deadline.insert((hold.expires, hold.id));
         self.by_start.insert((hold.made, hold.id));
         self.by_account.extend(hold.account.clone().map(|account| (account, hold.id)));
@@ -56,6 +80,12 @@ impl Holds {
         self.by_start.remove(&(hold.made, id));
         if let Some(account) = hold.account {
             self.by_account.remove(&(account, id));
+        }
+        if let Some(Entry::Occupied(mut ids)) = hold.token.map(|token| self.by_token.entry(token)) {
+            ids.get_mut().remove(&id);
+            if ids.get().is_empty() {
+                ids.remove();
+            }
         }
     }
 
@@ -70,9 +100,15 @@ impl Holds {
         candidates.map(|(_, id)| *id).find(|id| self.is_expired(*id, now))
     }
 
-    /// Up to `limit` ids above `after`, in order.
-    pub fn ids(&self, account: Option<&AccountId>, after: u64, limit: usize) -> Vec<u64> {
-        let Some(account) = account else {
+    /// The ids that the query asks for, in order, and the next one if there is one.
+    pub fn ids(&self, query: &OpenHolds) -> Vec<u64> {
+        let after = query.after;
+        let limit = query.limit.saturating_add(1);
+        if let Some(token) = &query.token {
+            let ids = self.by_token.get(token).into_iter().flat_map(|ids| ids.range((Excluded(after), Unbounded)));
+            return ids.copied().take(limit).collect();
+        }
+        let Some(account) = &query.account else {
             return self.by_id.range((Excluded(after), Unbounded)).map(|(id, _)| *id).take(limit).collect();
         };
         let range = (Excluded((account.clone(), after)), Included((account.clone(), u64::MAX)));
@@ -85,5 +121,24 @@ impl FromIterator<Hold> for Holds {
         let mut holds = Self::default();
         stored.into_iter().for_each(|hold| holds.insert(hold));
         holds
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_token_cannot_take_all_holds() {
+        let mut holds = Holds::default();
+        let mut fill = |token: &str| {
+            let before = holds.count();
+            while holds.has_room_for(Some(token)) {
+                let (id, time) = (holds.count() as u64, Timestamp::default());
+                holds.insert(Hold { id, made: time, expires: time, account: None, token: Some(token.into()) });
+            }
+            holds.count() - before
+        };
+        assert_eq!([fill("eve"), fill("shop")], [218_750, 27_344]);
     }
 }

@@ -122,8 +122,8 @@ impl Pass<'_> {
             self.basket(&basket, &mut add);
             Ok(())
         })?;
-        let holds = self.scan(ROWS, &[HOLD], codec::decode, |_, Hold { id, made, expires, account }| {
-            add(Subject::Hold { basket: id }, self.hasher.hash_one((made, Some(expires), account)).into(), 0);
+        let holds = self.scan(ROWS, &[HOLD], codec::decode, |_, Hold { id, made, expires, account, token }| {
+            add(Subject::Hold { basket: id }, self.hasher.hash_one((made, Some(expires), account, token)).into(), 0);
             Ok(())
         })?;
         let returns = self.scan(ROWS, &[RETURNED], codec::decode, |key, returned: u64| {
@@ -173,7 +173,11 @@ impl Pass<'_> {
                 }
             }
             BasketState::Held => {
-                add(Subject::Hold { basket: *id }, 0, self.hasher.hash_one((time, expires, account)).into());
+                add(
+                    Subject::Hold { basket: *id },
+                    0,
+                    self.hasher.hash_one((time, expires, account, key.scope())).into(),
+                );
                 for PricedLine { name, quantity, .. } in lines {
                     let units = quantity.get().into();
                     add(Subject::Held(*name), 0, units);

@@ -19,7 +19,7 @@ use std::{fs, ops::Bound, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use bazaar_domain::{
-    Order, Stock, StockName, Timestamp,
+    Operation, Order, Stock, StockName, Timestamp,
     basket::Basket,
     internal::InventorySnapshot,
     inventory::{AccountPosition, StockRecord},
@@ -267,6 +267,25 @@ impl State {
         self.inner().state.holds.count()
     }
 
+    /// The number of stocks, including removed ones.
+    pub fn stock_count(&self) -> usize {
+        self.inner().state.stocks.len()
+    }
+
+    /// What can be said about each operation without a log entry: its stored outcome, or else [`Decision::NoSpace`].
+    /// `None` for those that end an open hold. Also returns a log index that covers the outcomes. Blocks.
+    pub fn decide_without_log(&self, operations: &[Operation]) -> Result<(Vec<Option<Decision>>, u64), Fault> {
+        let keys: Vec<_> = operations.iter().map(|operation| operation.key().normalized()).collect();
+        let stored = self.flush_db()?.outcomes(keys.iter())?;
+        let inner = self.inner();
+        let decisions = operations.iter().zip(stored).map(|(operation, stored)| match (stored, operation) {
+            (Some(stored), _) => Some(stored.repeated_by(operation)),
+            (None, Operation::Settle(request)) if inner.state.holds.is_ended_by(request) => None,
+            (None, _) => Some(Decision::NoSpace),
+        });
+        Ok((decisions.collect(), index_of(inner.position.last_applied)))
+    }
+
     /// Whether an entry with this time and without operations would end a hold.
     pub fn has_expired_holds(&self, now: Timestamp) -> bool {
         self.inner().state.holds.next_expired(now).is_some()
@@ -353,6 +372,10 @@ impl State {
                 // A basket can change during the read, so only the index from afterwards is sure to cover it.
                 Ok((query.encode_output(&basket), self.progress().0))
             }
+            Query::Rejected(query) => {
+                let lines = self.flush_db()?.row(&rows::rejected(&query.0.normalized()))?;
+                Ok((query.encode_output(&lines), self.progress().0))
+            }
             Query::Holds(query) => self.holds(query).map(|page| (query.encode_output(&page), page.log_index)),
             Query::Positions(query) => self.positions(query).map(|page| (query.encode_output(&page), page.log_index)),
         }
@@ -367,7 +390,7 @@ impl State {
     fn holds(&self, query: &OpenHolds) -> Result<Page<Basket>, Fault> {
         let (ids, log_index) = {
             let inner = self.inner();
-            let ids = inner.state.holds.ids(query.account.as_ref(), query.after, query.limit.saturating_add(1));
+            let ids = inner.state.holds.ids(query);
             (ids, index_of(inner.position.last_applied))
         };
         let db = self.flush_db()?;

@@ -2,12 +2,14 @@
 //!
 //! Numbers are big-endian, so that they sort by value. A zero byte ends a name, because no name contains one.
 
-use bazaar_domain::{AccountId, StockName};
+use bazaar_domain::{AccountId, IdempotencyKey, StockName};
 
 /// Basket id -> [`bazaar_domain::basket::Basket`].
 pub const BASKET: u8 = b'b';
 /// Basket id -> [`super::holds::Hold`], while the basket is held.
 pub const HOLD: u8 = b'h';
+/// Idempotency key -> [`bazaar_domain::basket::RejectedLines`].
+pub const REJECTED: u8 = b'j';
 /// Account, stock -> [`bazaar_domain::inventory::AccountPosition`], unless it is all zero.
 pub const POSITION: u8 = b'p';
 /// Order number -> the quantity that has been returned, unless it is zero.
@@ -17,6 +19,10 @@ pub const INDEX: u8 = b'x';
 
 pub fn numbered(kind: u8, number: u64) -> Vec<u8> {
     [&[kind][..], &number.to_be_bytes()].concat()
+}
+
+pub fn rejected(key: &IdempotencyKey) -> Vec<u8> {
+    [&[REJECTED], key.as_str().as_bytes()].concat()
 }
 
 /// What the keys of all positions of an account begin with.

@@ -60,7 +60,7 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
         Decision::Replayed(Outcome::Rejected(Rejection::StockNotFound)),
         Decision::KeyReused,
         Decision::Basket(Box::new(samples::basket())),
-        Decision::Fresh(samples::rejected_basket()),
+        Decision::BasketRejected(samples::rejected_lines()),
         Decision::Ordered { number: 1, stock_version: 2, price: stock().price, time: order().time },
     ];
     let reads = vec![
@@ -77,7 +77,7 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
             limit: 5,
         }),
         Query::Basket(BasketById(1)),
-        Query::Holds(OpenHolds { account: Some(samples::account()), after: 0, limit: 5 }),
+        Query::Holds(OpenHolds { token: None, account: Some(samples::account()), after: 0, limit: 5 }),
         Query::Positions(PositionsOf { account: samples::account(), after: None, limit: 5 }),
         Query::Stocks(StocksFrom { from: Bound::Included(stock().name), limit: 1 }),
     ];
@@ -108,6 +108,7 @@ pub(crate) fn inner_message_seeds() -> Vec<Vec<u8>> {
             term: 3,
             ready: true,
             is_stalled: false,
+            no_space: false,
             quorum_ack_age_ms: Some(7),
             cluster_version: 1,
             voters,

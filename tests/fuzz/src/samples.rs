@@ -76,6 +76,7 @@ pub(crate) fn shop_operations() -> Vec<Operation> {
             key: key("hold"),
             lines,
             account: Some(account()),
+            is_account_implied: true,
             reference: None,
             hold_seconds: Some(600),
         }),
@@ -93,8 +94,8 @@ pub(crate) fn basket() -> Basket {
     Basket { id: 1, key, state, lines, account, reference, time, expires: Some(expires), first_order: Some(1) }
 }
 
-pub(crate) fn rejected_basket() -> Outcome {
-    Outcome::BasketRejected(RejectedLines(vec![(1, Rejection::AccountLimit { available: 2 })]))
+pub(crate) fn rejected_lines() -> RejectedLines {
+    RejectedLines(vec![(1, Rejection::AccountLimit { available: 2 })])
 }
 
 pub(crate) fn stock_with_rules() -> Stock {

@@ -115,9 +115,12 @@ pub(crate) fn stored_record_seeds() -> Vec<Vec<u8>> {
     let Basket { id, time, account, .. } = samples::basket();
     let of_shop = [
         with_selector(6, &codec::encode(&samples::order_with_account())),
-        with_selector(7, &codec::encode(&StoredOutcome { outcome: samples::rejected_basket(), ..outcome() })),
+        with_selector(
+            7,
+            &codec::encode(&StoredOutcome { outcome: bazaar_domain::Outcome::BasketRejected, ..outcome() }),
+        ),
         with_selector(7, &codec::encode(&samples::basket())),
-        with_selector(7, &codec::encode(&Hold { id, made: time, expires: time, account })),
+        with_selector(7, &codec::encode(&Hold { id, made: time, expires: time, account, token: None })),
         with_selector(7, &codec::encode(&AccountPosition { quantity: -3, held: 2 })),
         with_selector(12, &codec::encode(&samples::stock_with_rules())),
     ];

@@ -75,6 +75,7 @@ async fn get<T: DeserializeOwned>(client: &Client, url: String) -> Option<T> {
 fn operation(mut item: Value) -> Result<Operation> {
     let fields = item.as_object_mut().context("expected an object")?;
     fields.remove("text");
+    fields.entry("is_account_implied").or_insert(json!(false));
     if let Some(side) = fields.remove("side") {
         fields.insert("type".into(), side);
     }

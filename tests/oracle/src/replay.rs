@@ -89,12 +89,14 @@ impl Replay {
         };
         let result = match (decision, decision.outcome()) {
             (Decision::Replayed(_), _) | (_, None) => return,
+            (Decision::BasketRejected(lines), _) => error(lines.clone().into()),
             (Decision::Basket(basket), _) => basket_view(basket),
             (_, Some(Outcome::Accepted { number, .. })) => order_view(&self.model.orders[number as usize - 1]),
             (_, Some(Outcome::Listed { stock_version })) => json!({ "stock_version": stock_version }),
             (_, Some(Outcome::Rejected(rejection))) => error(rejection.into()),
-            (_, Some(Outcome::BasketRejected(lines))) => error(lines.into()),
-            (_, Some(Outcome::Basket { .. })) => unreachable!("a new outcome comes with its basket"),
+            (_, Some(Outcome::Basket { .. } | Outcome::BasketRejected)) => {
+                unreachable!("a new outcome comes with its lines")
+            }
         };
         let key = operation.key().seen_by(owner(operation.key()).as_ref(), 0).to_string();
         let mut request = match operation {

@@ -56,8 +56,20 @@ fn is_retry(first: &Operation, second: &Operation) -> bool {
     match (first, second) {
         (Operation::Settle(a), Operation::Settle(b)) => (a.id, a.action) == (b.id, b.action),
         (Operation::Return(a), Operation::Return(b)) => (a.number, a.quantity) == (b.number, b.quantity),
-        _ => first == second,
+        _ => as_sent(first) == as_sent(second),
     }
+}
+
+/// Without the account that a token has supplied.
+fn as_sent(operation: &Operation) -> Operation {
+    let mut sent = operation.clone();
+    if let Operation::Trade(Trade { account, is_account_implied, .. })
+    | Operation::Basket(NewBasket { account, is_account_implied, .. }) = &mut sent
+        && std::mem::take(is_account_implied)
+    {
+        *account = None;
+    }
+    sent
 }
 
 fn can_see(actor: &Actor, account: Option<&AccountId>) -> bool {
@@ -87,7 +99,7 @@ impl Model {
 
     fn decide(&mut self, operation: &Operation) -> Decision {
         if let Some((first, _, outcome)) = self.decided.get(operation.key()) {
-            return if is_retry(first, operation) { Decision::Replayed(outcome.clone()) } else { Decision::KeyReused };
+            return if is_retry(first, operation) { Decision::Replayed(*outcome) } else { Decision::KeyReused };
         }
         let result = match operation {
             Operation::Trade(trade) => self.trade(trade),
@@ -175,7 +187,7 @@ impl Model {
     }
 
     fn trade(&mut self, trade: &Trade) -> Result<Decision, Rejection> {
-        let Trade { key, name, side, quantity, limit_price, stock_version, reference, account } = trade.clone();
+        let Trade { key, name, side, quantity, limit_price, stock_version, reference, account, .. } = trade.clone();
         self.listed(name)?.check_version(stock_version)?;
         let line = self.check(&Line { name, side, quantity, limit_price }, account.as_ref(), 0)?;
         let order = self.fill(&key, line);
@@ -194,7 +206,7 @@ impl Model {
             }
         }
         if !failing.is_empty() {
-            return Decision::Fresh(Outcome::BasketRejected(RejectedLines(failing)));
+            return Decision::BasketRejected(RejectedLines(failing));
         }
         let id = self.baskets.len() as u64 + 1;
         let time = Timestamp::from_millis(self.now());
@@ -321,7 +333,7 @@ impl Model {
     pub fn outcomes(&self) -> impl Iterator<Item = (IdempotencyKey, StoredOutcome)> {
         self.decided.iter().map(|(key, (operation, log_index, outcome))| {
             let fingerprint = operation.fingerprint();
-            (key.clone(), StoredOutcome { fingerprint, log_index: *log_index, outcome: outcome.clone() })
+            (key.clone(), StoredOutcome { fingerprint, log_index: *log_index, outcome: *outcome })
         })
     }
 }

@@ -34,7 +34,7 @@ pub enum TokensAction {
 
 #[derive(Debug, Clone, Args)]
 pub struct NewArgs {
-    /// Name of the token. Idempotency keys belong to the name, so a new token with the same name can replace an old one.
+    /// Name of the token. Tokens with the same name are one client: they share idempotency keys, holds and orders.
     #[arg(value_parser = parse_name)]
     pub name: KeyScope,
     /// Permission: read, trade or admin. Each includes read. Can be repeated.

@@ -7,18 +7,20 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow};
 use bazaar_domain::{
-    AccountId, IdempotencyKey, Reference,
-    api::baskets::{BasketBody, BasketPage, BasketView},
+    AccountId, IdempotencyKey, KeyScope, Reference,
+    api::baskets::{BasketBody, BasketPage, BasketView, LineBody},
     basket::{BasketState, PricedLine},
     limits::{HOLD_SECONDS_MAX, PAGE_ORDERS_MAX},
-    operation::{Line, Settle},
+    operation::Settle,
 };
 use clap::{Args, Subcommand};
+use futures::future::join_all;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{change::Change, trade::parse_quantity};
 use crate::{
+    api::frontend::fresh_key,
     api::frontend::{Receipt, explained},
     context::Context,
     output::{
@@ -44,6 +46,7 @@ Examples:
 
 If the command ends without a result, also after Ctrl-C, its error names the key. Run it again with that --key.";
 
+const CANCELS_AT_ONCE: usize = 64;
 const LINE_FORM: &str = "expected 'buy|sell NAME QUANTITY[@LIMIT_PRICE]'";
 
 #[derive(Debug, Args)]
@@ -71,7 +74,9 @@ enum Action {
     #[command(after_help = "Examples:\n  bazaar basket cancel 5")]
     Cancel(SettleArgs),
     /// List the open holds, oldest first.
-    #[command(after_help = "Examples:\n  bazaar basket holds\n  bazaar basket holds --account ann")]
+    #[command(
+        after_help = "Examples:\n  bazaar basket holds\n  bazaar basket holds --account ann\n  bazaar basket holds --made-by app-17 --cancel"
+    )]
     Holds(HoldsArgs),
 }
 
@@ -111,6 +116,12 @@ struct HoldsArgs {
     /// Show only holds of this account.
     #[arg(long, value_name = "ID")]
     account: Option<AccountId>,
+    /// Show only holds that were made with the token of this name. Needs the scope admin.
+    #[arg(long, value_name = "NAME", value_parser = KeyScope::new)]
+    made_by: Option<KeyScope>,
+    /// Cancel all these holds instead, for example after the token was revoked.
+    #[arg(long, requires = "made_by", conflicts_with = "limit")]
+    cancel: bool,
     /// Show holds after this basket.
     #[arg(long, value_name = "ID", default_value_t = 0)]
     after: u64,
@@ -153,7 +164,7 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
     // The response identifies rejected lines only by their index.
     for rejected in error.fields.get_mut("lines").and_then(Value::as_array_mut).into_iter().flatten() {
         let index = rejected["index"].as_u64().unwrap_or(u64::MAX) as usize;
-        let Some(Line { side, name, quantity, .. }) = body.lines.get(index) else { continue };
+        let Some(LineBody { side, name, quantity, .. }) = body.lines.get(index) else { continue };
         rejected["name"] = json!(name);
         if context.printer.format == Format::Table {
             let reason = rejected["message"].as_str().unwrap_or_default();
@@ -164,7 +175,7 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
 }
 
 /// Returns the lines that are not blank, and their numbers in the text, from 1.
-fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<Line>), CliError> {
+fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<LineBody>), CliError> {
     let numbered = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
     let parsed = numbered.filter(|(_, line)| !line.is_empty()).map(|(number, line)| match parse_line(line) {
         Ok(line) => Ok((number, line)),
@@ -174,11 +185,11 @@ fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<Line>), CliError> {
 }
 
 /// The name is everything between the first word and the last, because it can contain spaces.
-fn parse_line(line: &str) -> Result<Line> {
+fn parse_line(line: &str) -> Result<LineBody> {
     let (side, rest) = line.split_once(char::is_whitespace).context(LINE_FORM)?;
     let (name, amount) = rest.rsplit_once(char::is_whitespace).context(LINE_FORM)?;
     let (quantity, limit) = amount.split_once('@').map_or((amount, None), |(quantity, limit)| (quantity, Some(limit)));
-    Ok(Line {
+    Ok(LineBody {
         side: side.parse().context(LINE_FORM)?,
         name: name.trim().parse()?,
         quantity: parse_quantity(quantity).map_err(|error| anyhow!("{error}; {LINE_FORM}"))?,
@@ -226,14 +237,55 @@ struct HoldsReport {
 }
 
 async fn holds(context: &Context, args: HoldsArgs) -> Result<()> {
+    if args.cancel {
+        return cancel_all(context, &args).await;
+    }
     let frontend = &context.frontend;
     let limit = args.limit as usize;
     let mut report = HoldsReport { holds: Vec::new(), next_after: Some(args.after) };
     while let Some(after) = report.next_after.filter(|_| report.holds.len() < limit) {
-        let page = frontend.holds(args.account.as_ref(), after, (limit - report.holds.len()).min(PAGE_ORDERS_MAX));
+        let page = frontend.holds(
+            args.account.as_ref(),
+            args.made_by.as_ref(),
+            after,
+            (limit - report.holds.len()).min(PAGE_ORDERS_MAX),
+        );
         let BasketPage { data, next_after } = context.wait_for(page).await.map_err(|why| explained(frontend, &why))?;
         report.holds.extend(data);
         report.next_after = next_after;
+    }
+    context.printer.print(&report);
+    Ok(())
+}
+
+#[derive(Serialize)]
+struct CancelReport {
+    cancelled: u64,
+}
+
+impl Report for CancelReport {
+    fn to_text(&self, _colour: bool) -> String {
+        format!("cancelled {}", counted(self.cancelled, "hold"))
+    }
+}
+
+async fn cancel_all(context: &Context, args: &HoldsArgs) -> Result<()> {
+    let frontend = &context.frontend;
+    let mut report = CancelReport { cancelled: 0 };
+    let mut next = Some(args.after);
+    while let Some(after) = next {
+        let page = frontend.holds(args.account.as_ref(), args.made_by.as_ref(), after, CANCELS_AT_ONCE);
+        let BasketPage { data, next_after } = context.wait_for(page).await.map_err(|why| explained(frontend, &why))?;
+        let cancels = data.iter().map(async |hold| frontend.settle(&fresh_key(), hold.id, Settle::Cancel).await);
+        for result in context.wait_for(join_all(cancels)).await {
+            match result {
+                Ok(_) => report.cancelled += 1,
+                // It has ended meanwhile.
+                Err(failure) if failure.status() == Some(409) => {}
+                Err(failure) => return Err(explained(frontend, &failure)),
+            }
+        }
+        next = next_after;
     }
     context.printer.print(&report);
     Ok(())
@@ -270,7 +322,7 @@ mod tests {
             {"type": "buy", "name": "BANK  CHARGES 2", "quantity": 3},
             {"type": "sell", "name": "a@b:1", "quantity": 4, "limit_price": 1.5},
         ]);
-        assert_eq!(lines, serde_json::from_str::<Vec<Line>>(&expected.to_string()).unwrap());
+        assert_eq!(lines, serde_json::from_str::<Vec<LineBody>>(&expected.to_string()).unwrap());
     }
 
     #[test]

@@ -99,7 +99,8 @@ pub enum ListingRequest {
         #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
         quantity: u64,
         /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
-        #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
         version: Option<u64>,
     },
     /// Changes the given fields together. Null removes a maximum.
@@ -119,7 +120,8 @@ pub enum ListingRequest {
         #[schema(value_type = Option<u64>, minimum = 1, maximum = 1_000_000_000_000_000_u64)]
         max_per_account: Option<Option<u64>>,
         /// The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
-        #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
         version: Option<u64>,
     },
 }

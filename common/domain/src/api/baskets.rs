@@ -3,10 +3,14 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::not_null;
 use crate::{
     basket::{Basket, BasketState, PricedLine},
     operation::{Line, NewBasket},
-    values::{AccountId, IdempotencyKey, KeyScope, Quantity, Reference, StockName, Timestamp, Total},
+    values::{
+        AccountId, Cents, IdempotencyKey, KeyScope, Quantity, Reference, RequestedPrice, Side, StockName, Timestamp,
+        Total,
+    },
 };
 
 /// Trades that happen together or not at all.
@@ -15,22 +19,44 @@ use crate::{
 pub struct BasketBody {
     /// Decided in order, so lines with the same stock add up.
     #[schema(min_items = 1, max_items = 2048)]
-    pub lines: Vec<Line>,
+    pub lines: Vec<LineBody>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<AccountId>,
     /// Your own text for the basket and its orders.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reference: Option<Reference>,
     /// Reserves the quantities and prices for this long, instead of buying at once. Only for buys.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(minimum = 1, maximum = 604_800)]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(minimum = 1, maximum = 604_800, nullable = false)]
     pub hold_seconds: Option<u32>,
 }
 
 impl BasketBody {
     pub fn with_key(self, key: IdempotencyKey) -> NewBasket {
         let Self { lines, account, reference, hold_seconds } = self;
-        NewBasket { key, lines, account, reference, hold_seconds }
+        let lines = lines.into_iter().map(Line::from).collect();
+        NewBasket { key, lines, account, is_account_implied: false, reference, hold_seconds }
+    }
+}
+
+/// A buy or a sell in a basket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = Line)]
+pub struct LineBody {
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// A buy at a higher price, or a sell at a lower one, is rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub limit_price: Option<Cents>,
+}
+
+impl From<LineBody> for Line {
+    fn from(LineBody { name, side, quantity, limit_price }: LineBody) -> Self {
+        Self { name, side, quantity, limit_price }
     }
 }
 
@@ -84,7 +110,8 @@ pub struct BasketPage {
 #[serde(deny_unknown_fields)]
 pub struct ReturnBody {
     /// Default: all that has not been returned yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(nullable = false)]
     pub quantity: Option<Quantity>,
 }
 

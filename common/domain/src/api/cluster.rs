@@ -65,6 +65,12 @@ pub struct Health {
     /// What this replica knows to be wrong with itself or with other replicas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ReplicaProblem>,
+    /// What will run out or was not loaded, by process: this replica, and the frontends and the catalog that it hears.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub warnings: BTreeMap<String, Vec<String>>,
+    /// On the leader: whether it refuses new writes because disks are nearly full.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_space: bool,
     /// The number of folders with the files of earlier repairs, which an operator should look at and delete.
     pub damaged_copies: usize,
     /// The measured round trip to each other replica, by its id, in milliseconds.
@@ -98,6 +104,8 @@ impl Health {
             cluster_id: None,
             voters: Vec::new(),
             problems: Vec::new(),
+            warnings: BTreeMap::new(),
+            no_space: false,
             damaged_copies: 0,
             round_trips_ms: BTreeMap::new(),
             uptime_ms: 0,

@@ -105,8 +105,8 @@ pub struct TradeBody {
     pub side: Side,
     pub quantity: Quantity,
     /// A buy at a higher price, or a sell at a lower one, is rejected.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<RequestedPrice>)]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
     pub limit_price: Option<Cents>,
     /// Your own text for the order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -125,8 +125,47 @@ impl TradeBody {
     /// `stock_version` is the version that the stock must have.
     pub fn with_key(self, key: IdempotencyKey, stock_version: Option<u64>) -> Trade {
         let Self { name, side, quantity, limit_price, reference, account } = self;
-        Trade { key, name, side, quantity, limit_price, stock_version, reference, account }
+        Trade { key, name, side, quantity, limit_price, stock_version, reference, account, is_account_implied: false }
     }
+}
+
+/// A trade with its idempotency key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KeyedTradeBody {
+    /// Ensures that the trade happens at most once, even if the client sends it again.
+    pub key: IdempotencyKey,
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// A buy at a higher price, or a sell at a lower one, is rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub limit_price: Option<Cents>,
+    /// The trade is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
+    pub stock_version: Option<u64>,
+    /// Your own text for the order.
+    pub reference: Option<Reference>,
+    /// The account that buys or sells.
+    pub account: Option<AccountId>,
+}
+
+impl From<KeyedTradeBody> for Trade {
+    fn from(body: KeyedTradeBody) -> Self {
+        let KeyedTradeBody { key, name, side, quantity, limit_price, stock_version, reference, account } = body;
+        TradeBody { name, side, quantity, limit_price, reference, account }.with_key(key, stock_version)
+    }
+}
+
+/// Reads a field whose absence makes a request do more. JavaScript writes `NaN` as null, so null is likely a mistake.
+pub fn not_null<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    let value = Option::deserialize(deserializer)?;
+    value
+        .map(Some)
+        .ok_or_else(|| serde::de::Error::custom("null is not allowed here; send a value, or leave the field out"))
 }
 
 /// A batch of trades.
@@ -134,7 +173,7 @@ impl TradeBody {
 #[serde(deny_unknown_fields)]
 pub struct TradeBatchBody {
     #[schema(min_items = 1, max_items = 8192)]
-    pub orders: Vec<Trade>,
+    pub orders: Vec<KeyedTradeBody>,
 }
 
 /// An accepted trade in a batch.
@@ -171,6 +210,7 @@ impl From<Result<TradeReceipt, ApiError>> for BatchResult {
 /// Whether the decision is a replay of an earlier one, and the result for the client.
 pub fn trade_result(decision: &Decision) -> (bool, Result<TradeReceipt, ApiError>) {
     let result = match decision.outcome() {
+        None if *decision == Decision::NoSpace => Err(ApiError::no_space().undecided(true)),
         Some(Outcome::Accepted { number, stock_version }) => {
             Ok(TradeReceipt { transaction_number: number, stock_version })
         }

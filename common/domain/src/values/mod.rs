@@ -94,7 +94,21 @@ impl IdempotencyKey {
     }
 
     /// Parses the value of a header. Quotes and escapes do not count towards the length of the key.
+    ///
+    /// # Errors
+    /// Also for what libraries and proxies make of a key: one with parameters (`"k";v=1`, RFC 8941), and two headers
+    /// joined into a list (`"k", "k"` or `k, k`). Taken as text, they would be new keys.
     pub fn from_header(text: &str) -> Result<Self, InvalidValue> {
+        if text.len() > 2 * KEY_BYTES_MAX + 2 {
+            return Self::new(text);
+        }
+        let is_item = |end: usize| unquote(text[..end].trim_end()).is_some();
+        let goes_on = text.match_indices([';', ',']).any(|(end, _)| is_item(end));
+        let parts: Vec<&str> = text.split(',').map(str::trim).collect();
+        let is_repeated = parts.len() > 1 && !parts[0].is_empty() && parts.iter().all(|part| *part == parts[0]);
+        if (goes_on && unquote(text).is_none()) || is_repeated {
+            return Err(InvalidValue("idempotency key has parameters or is a list; send only the key, once".into()));
+        }
         Self::new(text).or_else(|invalid| Self::new(&unquote(text).ok_or(invalid)?))
     }
 

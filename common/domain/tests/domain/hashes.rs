@@ -6,6 +6,9 @@ use bazaar_domain::{Cents, IdempotencyKey, Order, Quantity, Side, StockName, Tim
 fn a_fingerprint_covers_every_field_of_a_trade_but_its_key() {
     let trade = Trade::new("k".parse().unwrap(), "GameStart".parse().unwrap(), Side::Buy, Quantity::new(7).unwrap());
     assert_eq!(Trade { key: "other".parse().unwrap(), ..trade.clone() }.fingerprint(), trade.fingerprint());
+    // The token may be bound to another account before the retry.
+    let implied = Trade { account: "a".parse().ok(), is_account_implied: true, ..trade.clone() };
+    assert_eq!(implied.fingerprint(), trade.fingerprint());
     for other in [
         Trade { name: "BoarCo".parse().unwrap(), ..trade.clone() },
         Trade { side: Side::Sell, ..trade.clone() },

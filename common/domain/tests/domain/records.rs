@@ -95,7 +95,7 @@ fn error_kinds_have_the_same_name_as_in_json() {
 #[test]
 fn a_replay_gets_the_same_answer() {
     let outcome = Outcome::Accepted { number: 7, stock_version: 12 };
-    let (fresh, first) = trade_result(&Decision::Fresh(outcome.clone()));
+    let (fresh, first) = trade_result(&Decision::Fresh(outcome));
     let (replayed, again) = trade_result(&Decision::Replayed(outcome));
     assert_eq!((fresh, replayed), (false, true));
     assert_eq!(first, again);

@@ -200,6 +200,7 @@ mod tests {
             term,
             ready: true,
             is_stalled: false,
+            no_space: false,
             quorum_ack_age_ms: Some(1),
             cluster_version: 1,
             voters: addresses(&[1, 2, 3]),

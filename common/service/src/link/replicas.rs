@@ -187,7 +187,7 @@ impl Replicas {
     }
 
     fn health_check(&self) -> ToReplica {
-        ToReplica::CheckHealth { frontend: self.public() }
+        ToReplica::CheckHealth { frontend: self.public(), warnings: crate::telemetry::warnings::all() }
     }
 
     /// The address of a frontend's public listener, as far as possible one that tells it from those on other hosts.

@@ -57,3 +57,8 @@ pub fn failure() -> Option<anyhow::Error> {
 fn report_failure() -> bool {
     failure().inspect(print_error).is_some()
 }
+
+/// Whether the terminal understands no escape sequences, as in an editor's shell.
+pub fn is_dumb_terminal() -> bool {
+    std::env::var_os("TERM").is_some_and(|name| name == "dumb")
+}

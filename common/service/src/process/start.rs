@@ -102,7 +102,11 @@ impl CommonArgs {
             .with_writer(|| &LOGS)
             // They would block if standard error does.
             .log_internal_errors(false)
-            .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none());
+            .with_ansi(
+                std::io::stderr().is_terminal()
+                    && std::env::var_os("NO_COLOR").is_none()
+                    && !super::output::is_dumb_terminal(),
+            );
         match self.log_format {
             LogFormat::Text => logs.with_target(false).init(),
             LogFormat::Json => logs.json().flatten_event(true).init(),

@@ -3,17 +3,17 @@
 use std::{
     io,
     sync::{Arc, Weak},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use anyhow::Result;
 use parking_lot::{Mutex, RwLock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use crate::telemetry::warnings::{self, Topic};
+
 /// SIGHUP reloads the files immediately.
 const RELOAD_EVERY: Duration = Duration::from_secs(5);
-/// How often to log an error that persists.
-const LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// Calls `reload`, which may block, regularly until the last other reference is dropped.
 pub(crate) fn keep_fresh<T: Send + Sync + 'static>(files: &Arc<T>, reload: fn(&T)) -> io::Result<()> {
@@ -36,26 +36,20 @@ async fn reload_loop<T: Send + Sync + 'static>(files: Weak<T>, reload: fn(&T), m
 /// A value `T` that was parsed from the content `C` of files.
 #[derive(Debug)]
 pub(crate) struct Reloaded<C, T> {
-    loaded: Mutex<Loaded<C>>,
+    loaded: Mutex<C>,
     current: RwLock<T>,
-}
-
-#[derive(Debug)]
-struct Loaded<C> {
-    content: C,
-    error: ReloadError,
 }
 
 impl<C: PartialEq, T: Clone> Reloaded<C, T> {
     pub(crate) fn new(content: C, value: T) -> Self {
-        Self { loaded: Mutex::new(Loaded { content, error: ReloadError::default() }), current: RwLock::new(value) }
+        Self { loaded: Mutex::new(content), current: RwLock::new(value) }
     }
 
     pub(crate) fn current(&self) -> T {
         self.current.read().clone()
     }
 
-    /// Parses the content again if it has changed. If it is invalid, logs the error and keeps the previous value.
+    /// Parses the content again if it has changed. If it is invalid, warns and keeps the previous value.
     pub(crate) fn reload(
         &self,
         what: &str,
@@ -65,55 +59,23 @@ impl<C: PartialEq, T: Clone> Reloaded<C, T> {
     ) {
         let mut loaded = self.loaded.lock();
         let result = read().and_then(|content| {
-            if content != loaded.content {
+            if content != *loaded {
                 let value = parse(&content)?;
                 *self.current.write() = value;
-                loaded.content = content;
+                *loaded = content;
                 tracing::info!(file, "reloaded the {what}");
             }
             Ok(())
         });
-        match result {
-            Ok(()) => loaded.error = ReloadError::default(),
-            Err(error) => loaded.error.log(what, &error),
-        }
+        let text =
+            |error| format!("the {what} in {file} did not load, so the previous content stays in use: {error:#}");
+        warnings::set(Topic::File, file, result.err().map(text));
     }
 }
 
-/// The last error of a reload and when it was logged. A persistent error is logged again now and then, but not at each
-/// attempt.
-#[derive(Debug, Default)]
-struct ReloadError(Option<(String, Instant)>);
-
-impl ReloadError {
-    fn log(&mut self, what: &str, error: &anyhow::Error) {
-        if self.is_due(format!("{error:#}"), Instant::now()) {
-            tracing::error!("cannot reload the {what}, the previous content stays in use: {error:#}");
-        }
-    }
-
-    fn is_due(&mut self, error: String, now: Instant) -> bool {
-        let is_recent = |(last, at): &(String, Instant)| *last == error && now.duration_since(*at) < LOG_EVERY;
-        let is_due = !self.0.as_ref().is_some_and(is_recent);
-        if is_due {
-            self.0 = Some((error, now));
-        }
-        is_due
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_persistent_error_is_logged_once_a_minute() {
-        let mut error = ReloadError::default();
-        let start = Instant::now();
-        let mut is_due = |text: &str, seconds| error.is_due(text.to_owned(), start + Duration::from_secs(seconds));
-        assert!(is_due("gone", 0));
-        assert!(!is_due("gone", 5) && !is_due("gone", 59));
-        assert!(is_due("broken", 59) && is_due("gone", 59));
-        assert!(is_due("gone", 59 + 60));
-    }
+/// Warns about the entries of a file that were left out. A mistake in one entry must not keep the others from loading:
+/// whoever was removed in the same edit would stay trusted.
+pub(crate) fn warn_of_skipped(file: &str, mistakes: &[anyhow::Error]) {
+    let text = |first| format!("{file} was loaded without {} of its entries: {first:#}", mistakes.len());
+    warnings::set(Topic::File, &format!("entries of {file}"), mistakes.first().map(text));
 }

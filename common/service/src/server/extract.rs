@@ -128,16 +128,25 @@ pub fn is_media_type(content_type: &[u8], wanted: &str) -> bool {
     essence.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes())
 }
 
-/// The key in the header `Idempotency-Key`.
+/// The key in the header `Idempotency-Key`, or in `X-Idempotency-Key`, as some libraries call it.
+///
+/// # Errors
+/// Whenever the client may have meant another key than the one that this would return. Its retry could buy twice.
 pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, ApiFailure> {
-    let mut keys = headers.get_all(names::IDEMPOTENCY_KEY).iter();
-    match (keys.next(), keys.next()) {
-        (None, _) => Ok(None),
-        (Some(key), None) => IdempotencyKey::from_header(key.to_str().unwrap_or_default())
-            .map(Some)
-            .map_err(|_| ApiFailure::invalid("invalid idempotency key: expected 1 to 255 printable ASCII characters")),
-        (Some(_), Some(_)) => Err(ApiFailure::invalid("the request has more than one Idempotency-Key header")),
+    let mut found = None;
+    for (name, value) in headers.iter().filter(|(name, _)| name.as_str().contains("idempoten")) {
+        if name.as_str().trim_start_matches("x-") != names::IDEMPOTENCY_KEY {
+            return Err(ApiFailure::invalid(format!("unknown header {name}; send the key as Idempotency-Key")));
+        }
+        let key = IdempotencyKey::from_header(value.to_str().unwrap_or_default())?;
+        match found.replace((name, key.clone())) {
+            Some((other_name, other)) if other_name == name || other.normalized() != key.normalized() => {
+                return Err(ApiFailure::invalid("the request has more than one Idempotency-Key header"));
+            }
+            _ => {}
+        }
     }
+    Ok(found.map(|(_, key)| key))
 }
 
 /// The header `X-Cluster-Id`: the cluster that issued the order numbers and versions in a message.

@@ -161,6 +161,7 @@ pub fn begin(tables: &[&[&'static Metric]]) {
         }
     }
     BUILD_INFO.gauge_of(&[env!("CARGO_PKG_VERSION")]).set(1.0);
+    super::warnings::begin();
 }
 
 /// Declares a static [`Metric`] for each row, and a table of all rows.
@@ -202,6 +203,7 @@ metric_table! {
             "Requests rejected by the token check (unauthenticated, forbidden).";
         CERTIFICATE_NOT_AFTER: gauge_named "bazaar_tls_certificate_not_after_seconds" ["file"]
             "When the certificate expires, in seconds since 1970.";
+        WARNINGS: gauge_named "bazaar_warnings" ["topic"] "What will run out or was not loaded: disk, certificate, token, file, clock, stocks, holds. `bazaar status` has the text.";
         SUPPRESSED_LOG_LINES: counter_named "bazaar_suppressed_log_lines_total"
             "Log lines about slow and failed requests that were suppressed by the limit per second.";
         DROPPED_LOG_LINES: counter_named "bazaar_dropped_log_lines_total"

@@ -7,3 +7,4 @@ pub mod process;
 pub mod request_context;
 pub mod request_log;
 pub mod traces;
+pub mod warnings;

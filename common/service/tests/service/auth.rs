@@ -85,7 +85,7 @@ async fn anonymous_reads_need_no_token_but_reject_an_invalid_one() {
 }
 
 #[tokio::test]
-async fn a_changed_file_is_reloaded_if_it_is_valid() {
+async fn a_changed_file_is_reloaded_and_no_mistake_keeps_a_token_alive() {
     let dir = TempDir::new().unwrap();
     let auth = auth(&dir, false);
     let file = dir.path().join("tokens.toml");
@@ -95,17 +95,16 @@ async fn a_changed_file_is_reloaded_if_it_is_valid() {
         auth.reload();
         checked(&auth, &[&reader], Permission::Read)
     };
-    assert!(again("[[token]]\nname = 1".into()).is_ok(), "the previous tokens stay in use");
-    assert_eq!(again(entry("till", TRADER, "\"trade\"", "")), Err(ErrorKind::Unauthenticated), "the token was removed");
-    assert!(again(content()).is_ok());
+    let mistake = "[[token]]\nname = 1\n";
+    let without_reader = entry("till", TRADER, "\"trade\"", "");
+    assert_eq!(again(without_reader + mistake), Err(ErrorKind::Unauthenticated));
+    assert!(again(content() + mistake).is_ok());
 }
 
 #[test]
 fn invalid_files_are_rejected() {
-    let duplicate = entry("a", "x", "\"read\"", "") + &entry("a", "y", "\"read\"", "");
     let short = "[[token]]\nname = \"a\"\nhash = \"abc\"\nscopes = [\"read\"]\n".to_owned();
     for (text, why) in [
-        (duplicate, "two tokens have the name a"),
         (entry("a", "x", "", ""), "token a: scopes: expected"),
         (entry("a b", "x", "\"read\"", ""), "token name must be"),
         (entry("a", "x", "\"admin\"", "account = \"b\""), "token a: the scope admin acts for all accounts"),

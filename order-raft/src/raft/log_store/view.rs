@@ -97,7 +97,9 @@ fn item(operation: &Operation) -> Value {
     // Serde wraps the fields in an object with the name of the variant.
     let wrapped = json!(operation);
     let fields = wrapped.as_object().and_then(|wrapper| wrapper.values().next()?.as_object());
-    for (name, value) in fields.into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+    let is_set =
+        |(name, value): &(&String, &Value)| !value.is_null() && (*name != "is_account_implied" || **value == true);
+    for (name, value) in fields.into_iter().flatten().filter(is_set) {
         // What requests call `type` is `side` in the log.
         item[if name == "type" { "side" } else { name }] = value.clone();
     }

@@ -29,7 +29,14 @@ fn problems(spoil: impl FnOnce(&StateDb)) -> Vec<String> {
     apply(&state, 1, &listed());
     let basket = |text, hold_seconds| {
         let lines = vec![trade("k", "A", Side::Buy, 3).line(), trade("k", "B", Side::Buy, 2).line()];
-        Operation::Basket(NewBasket { key: key(text), lines, account: Some(ann()), reference: None, hold_seconds })
+        Operation::Basket(NewBasket {
+            key: key(text),
+            lines,
+            account: Some(ann()),
+            is_account_implied: false,
+            reference: None,
+            hold_seconds,
+        })
     };
     let back = Return { key: key("back"), number: 1, quantity: Quantity::new(1).ok(), actor: Actor::Admin };
     apply(&state, 2, &Command::new(vec![basket("bought", None), basket("held", Some(60)), Operation::Return(back)]));

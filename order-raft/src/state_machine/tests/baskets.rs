@@ -5,7 +5,7 @@ use bazaar_domain::{
     basket::{BasketState, RejectedLines},
     limits::{HOLDS_MAX, PRICE_CENTS_MAX, TRADE_QUANTITY_MAX},
     operation::{Actor, NewBasket, QuantityChange, Return, Settle, Settlement, Update},
-    query::{BasketById, FindOrders},
+    query::{BasketById, FindOrders, RejectedLinesOf},
 };
 
 use super::*;
@@ -56,6 +56,7 @@ impl Shop {
             key: self.key(),
             lines,
             account: "ann".parse().ok(),
+            is_account_implied: false,
             reference: None,
             hold_seconds,
         }))
@@ -123,7 +124,9 @@ fn a_rejected_basket_names_every_failing_line_and_changes_nothing() {
         (2, Rejection::StockNotFound),
         (4, Rejection::QuantityLimit { max: 200 }),
     ];
-    assert_eq!(shop.basket(&lines, None), Ok(Outcome::BasketRejected(RejectedLines(failed))));
+    let key = shop.key();
+    assert_eq!(shop.basket(&lines, None), Ok(Outcome::BasketRejected));
+    assert_eq!(query(&shop.state, RejectedLinesOf(key)).0, Some(RejectedLines(failed)));
     assert_eq!((shop.state.inventory().unwrap().1, shop.units()), (before, (100, 0, 0)));
 
     assert_eq!(shop.basket(&[("A", Buy, 60), ("B", Sell, 1), ("A", Buy, 40)], None), Ok(Outcome::Basket { id: 1 }));
@@ -204,7 +207,13 @@ fn sweeps_and_the_number_of_holds_are_bounded() {
     let made = Timestamp::from_millis(0);
     let expires = Timestamp::from_millis(u64::MAX);
     for id in 600..HOLDS_MAX as u64 {
-        shop.state.inner.write().state.holds.insert(holds::Hold { id: id + 1_000, made, expires, account: None });
+        shop.state.inner.write().state.holds.insert(holds::Hold {
+            id: id + 1_000,
+            made,
+            expires,
+            account: None,
+            token: None,
+        });
     }
     assert_eq!(shop.basket(&[("A", Buy, 1)], Some(1)), Err(Rejection::TooManyHolds));
     shop.now_ms += 10_000;

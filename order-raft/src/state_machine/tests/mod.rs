@@ -2,6 +2,7 @@
 
 mod audit;
 mod baskets;
+mod costs;
 mod storage;
 
 use std::collections::BTreeMap;
@@ -86,7 +87,7 @@ fn a_replayed_key_returns_its_outcome_and_changes_nothing() {
     apply(&state, 1, &listed());
     let buy = Command::new(vec![trade("k", "A", Side::Buy, 30)]);
     let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
-    assert_eq!(apply(&state, 2, &buy), [ordered(accepted.clone())]);
+    assert_eq!(apply(&state, 2, &buy), [ordered(accepted)]);
     let before = state.inventory().unwrap().1;
     assert_eq!(apply(&state, 3, &buy), [Decision::Replayed(accepted)]);
     let other = Command::new(vec![trade("k", "A", Side::Buy, 31)]);
@@ -112,7 +113,7 @@ fn a_key_repeated_within_one_entry_is_decided_once() {
     let buy = trade("k", "A", Side::Buy, 1);
     let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
     let decisions = apply(&state, 2, &Command::new(vec![buy.clone(), buy]));
-    assert_eq!(decisions, [ordered(accepted.clone()), Decision::Replayed(accepted)]);
+    assert_eq!(decisions, [ordered(accepted), Decision::Replayed(accepted)]);
 }
 
 #[test]

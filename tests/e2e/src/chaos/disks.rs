@@ -41,26 +41,20 @@ impl Chaos {
             expect_recovery(&self.traffic, self.cluster.transfer(SMALL_DISK_REPLICA)).await?;
         }
         let leads = self.leader().await? == SMALL_DISK_REPLICA;
-        let mut ballast = self.small_disk.as_ref().context("no replica has a small disk")?.fill()?;
+        let ballast = self.small_disk.as_ref().context("no replica has a small disk")?.fill()?;
         sleep(FULL_FOR).await;
         let name = Name::Replica(SMALL_DISK_REPLICA);
-        if !self.cluster.has_exited(name)? {
-            // It can still write where it has reserved space. A start needs more.
-            self.cluster.kill(name);
-            self.cluster.launch(name, false)?;
+        // Usually it lives on its reserve. But a write can fail before it has looked at the disk.
+        if self.cluster.has_exited(name)? {
+            let words = self.exit_error(SMALL_DISK_REPLICA).await?;
+            happened(words.contains("No space left on device"), || words.clone())?;
+            drop(ballast);
+            self.launch(name)?;
+        } else {
+            let said = self.cluster.process(name)?.output();
+            happened(said.contains("are free on the disk"), || "no warning about the disk".to_owned())?;
+            drop(ballast);
         }
-        for _ in 0..POLLS_MAX {
-            // A start may free some space.
-            ballast.fill();
-            if self.cluster.has_exited(name)? {
-                break;
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        let words = self.exit_error(SMALL_DISK_REPLICA).await?;
-        happened(words.contains("No space left on device"), || words.clone())?;
-        drop(ballast);
-        self.launch(name)?;
         Ok(format!("replica {SMALL_DISK_REPLICA} as {}", if leads { "leader" } else { "follower" }))
     }
 

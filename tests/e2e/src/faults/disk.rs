@@ -38,9 +38,11 @@ impl SmallDisk {
     /// Writes a file that leaves no free space.
     pub fn fill(&self) -> Result<Ballast> {
         let path = self.0.join("incoming").join("ballast");
-        let mut ballast = Ballast { file: File::create(&path)?, path };
-        ballast.fill();
-        Ok(ballast)
+        let mut file = File::create(&path)?;
+        for bytes in FILL_WRITE_BYTES {
+            while file.write_all(&vec![0; bytes]).is_ok() {}
+        }
+        Ok(Ballast { path })
     }
 }
 
@@ -54,17 +56,7 @@ impl Drop for SmallDisk {
 /// A file that fills a disk. Dropping it removes the file.
 #[derive(Debug)]
 pub struct Ballast {
-    file: File,
     path: PathBuf,
-}
-
-impl Ballast {
-    /// Uses up space that has become free since.
-    pub fn fill(&mut self) {
-        for bytes in FILL_WRITE_BYTES {
-            while self.file.write_all(&vec![0; bytes]).is_ok() {}
-        }
-    }
 }
 
 impl Drop for Ballast {

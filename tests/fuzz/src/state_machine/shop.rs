@@ -62,7 +62,14 @@ impl Shop {
                 let line = Line { name: name("large"), limit_price: None, ..line(u, true)? };
                 let lines = vec![line; LARGE_HOLD_LINES];
                 let hold_seconds = Some(u.int_in_range(1..=2)?);
-                let hold = NewBasket { key: key(text), lines, account: None, reference: None, hold_seconds };
+                let hold = NewBasket {
+                    key: key(text),
+                    lines,
+                    account: None,
+                    is_account_implied: false,
+                    reference: None,
+                    hold_seconds,
+                };
                 self.sent.push(Operation::Basket(hold));
             }
         }
@@ -72,6 +79,7 @@ impl Shop {
     fn operation(&self, u: &mut Unstructured<'_>) -> Result<Operation> {
         let key = self.key(u)?;
         let account = if u.ratio(1_u8, 6)? { None } else { Some(account(u)?) };
+        let is_account_implied = account.is_some() && self.sent.len().is_multiple_of(3);
         let reference = sometimes(u, 4, |_| Ok(Reference::new("cart 17").expect("a valid reference")))?;
         Ok(match u.int_in_range(0..=15)? {
             0 => u.choose(&self.sent)?.clone(),
@@ -82,13 +90,14 @@ impl Shop {
             4 | 5 => {
                 let Line { name, side, quantity, limit_price } = line(u, false)?;
                 let stock_version = self.version(u, name)?;
-                Trade { key, name, side, quantity, limit_price, stock_version, reference, account }.into()
+                Trade { key, name, side, quantity, limit_price, stock_version, reference, account, is_account_implied }
+                    .into()
             }
             6..=10 => {
                 let hold_seconds = *u.choose(&[None, None, Some(1), Some(2), Some(HOLD_SECONDS_MAX)])?;
                 let lines =
                     (0..u.int_in_range(1..=3)?).map(|_| line(u, hold_seconds.is_some())).collect::<Result<_>>()?;
-                Operation::Basket(NewBasket { key, lines, account, reference, hold_seconds })
+                Operation::Basket(NewBasket { key, lines, account, is_account_implied, reference, hold_seconds })
             }
             11..=13 => {
                 let action = *u.choose(&[Settle::Confirm, Settle::Confirm, Settle::Cancel])?;

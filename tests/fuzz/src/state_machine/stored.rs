@@ -152,7 +152,10 @@ impl Replica for Stored {
         for account in shop::accounts().map(Some).into_iter().chain([None]) {
             let holds: Vec<_> =
                 model.holds().filter(|hold| account.is_none() || hold.account == account).cloned().collect();
-            assert_eq!(self.query(&OpenHolds { account: account.clone(), after: 0, limit: 1_000 }).items, holds);
+            assert_eq!(
+                self.query(&OpenHolds { token: None, account: account.clone(), after: 0, limit: 1_000 }).items,
+                holds
+            );
             for name in names.iter().copied().map(Some).chain([None]) {
                 let orders = model.orders.iter().filter(|order| account.is_none() || order.account == account);
                 let mut orders: Vec<_> =

@@ -49,6 +49,8 @@ pub enum Fault {
     Reset,
     /// Syncs are slow or hang.
     SlowDisk,
+    /// Some disks, or all, are down to their reserve.
+    LowDisk,
     /// A disk is full.
     FullDisk,
     /// Syncs fail.
@@ -209,6 +211,7 @@ impl<'a> Faults<'a> {
                 let calls = [time, HEALTHY_SYNC].map(|time| Call::Set(node.host(), Setting::SyncTime(time)));
                 self.between(fault, node, Resource::Disk, format_args!(", {time:?} for a sync"), calls).await
             }
+            Fault::LowDisk => self.fill_disks().await,
             Fault::FullDisk | Fault::FailingSync => self.break_disk(fault, self.pick_replica()).await,
             Fault::DamagedState | Fault::DamagedLog | Fault::LostSnapshot => self.damage(fault).await,
             Fault::DeletedLogs => self.delete_logs().await,
@@ -311,6 +314,21 @@ impl<'a> Faults<'a> {
         self.last().await;
         self.context.tell(format_args!("  end of link fault {id}"));
         Call::Mend(id).send().await.map(drop)
+    }
+
+    /// No process may exit for this.
+    async fn fill_disks(&self) -> Result<()> {
+        let first = self.pick_replica();
+        let rarity = self.context.random(1..4);
+        let mut nodes = self.cluster.replicas.clone();
+        nodes.retain(|node| *node == first || self.context.one_in(rarity));
+        let filling = nodes.into_iter().map(|node| {
+            // The smaller amount is less than half of the reserve.
+            let megabytes = self.context.pick(&[200, 200, 100]);
+            let calls = [Some(megabytes << 20), None].map(|free| Call::Set(node.host(), Setting::FreeBytes(free)));
+            self.between(Fault::LowDisk, node, Resource::Disk, format!(", {megabytes} MiB free"), calls)
+        });
+        try_join_all(filling).await.map(drop)
     }
 
     async fn break_disk(&self, fault: Fault, node: Node) -> Result<()> {

@@ -210,7 +210,14 @@ impl Draft {
         match output.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => bail!("another backup is being written to {shown}"),
-            Err(TryLockError::Error(error)) => return Err(error).with_context(|| format!("cannot lock {shown}")),
+            // Some network file systems have no locks. Two backups must still not write into one file.
+            Err(TryLockError::Error(_)) => {
+                let _ = fs::remove_file(&partial);
+                let own = partial.with_extension(format!("{:08x}.partial", rand::random::<u32>()));
+                let output = File::options().create_new(true).write(true).mode(PRIVATE).open(&own);
+                let output = output.with_context(|| format!("cannot write {}", own.display()))?;
+                return Ok(Self { partial: own, file: file.to_owned(), output, is_kept: false });
+            }
         }
         // An existing file may have another mode.
         output

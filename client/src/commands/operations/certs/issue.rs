@@ -54,6 +54,12 @@ impl Issuer {
         Ok(Self { params, key })
     }
 
+    /// Whether a certificate in DER is that of this authority.
+    pub(crate) fn owns(&self, certificate: &[u8]) -> bool {
+        let key = self.key.public_key_raw();
+        certificate.windows(key.len()).any(|part| part == key)
+    }
+
     pub(crate) fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }

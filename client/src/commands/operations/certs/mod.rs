@@ -2,6 +2,7 @@
 
 pub(super) mod files;
 pub(super) mod issue;
+pub(super) mod rotate;
 mod show;
 
 use std::{
@@ -28,6 +29,7 @@ Examples:
   bazaar certs init --host shop.example             also valid for this host name
   bazaar certs show                                 list certificates with their expiry
   bazaar certs renew                                replace all keys and certificates, keep the authority
+  bazaar certs rotate trust                         begin to replace the authority
 
 For several machines, 'bazaar setup' creates and renews the certificates.";
 
@@ -42,6 +44,14 @@ Examples:
   bazaar certs renew --dir certs --host 10.0.0.4    add a host
 
 New certificates are valid for the hosts of the old ones. To drop a host, delete the .pem file of the process first.";
+
+const ROTATE_EXAMPLES: &str = "\
+Examples:
+  bazaar certs rotate trust --dir certs
+  bazaar certs rotate sign --dir certs
+  bazaar certs rotate retire --dir certs
+
+After each step, copy the files to all machines, and give the processes ten seconds to load them.";
 
 const SHOW_EXAMPLES: &str = "\
 Examples:
@@ -62,6 +72,14 @@ pub enum CertsAction {
     /// Replace all keys and certificates, signed by the same authority.
     #[command(after_help = RENEW_EXAMPLES)]
     Renew(IssueArgs),
+    /// Replace the authority while clients trade, in three steps.
+    #[command(after_help = ROTATE_EXAMPLES)]
+    Rotate {
+        /// What to do now.
+        step: rotate::Step,
+        #[command(flatten)]
+        args: IssueArgs,
+    },
     /// List the certificates and when they expire.
     #[command(after_help = SHOW_EXAMPLES)]
     Show(FolderArgs),
@@ -109,6 +127,15 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
     match &args.action {
         CertsAction::Init(args) => context.printer.print(&init(&context.cluster()?, args)?),
         CertsAction::Renew(args) => context.printer.print(&renew(&context.cluster()?, args)?),
+        CertsAction::Rotate { step, args } => {
+            let config = context.cluster()?;
+            step.apply(&args.folder.dir.join(AUTHORITY_KEY), &args.folder.dir.join(AUTHORITY))?;
+            match step {
+                rotate::Step::Sign => context.printer.print(&renew(&config, args)?),
+                _ => show::run(context, &args.folder.dir)?,
+            }
+            crate::output::terminal::print_note(step.advice());
+        }
         CertsAction::Show(args) => show::run(context, &args.dir)?,
     }
     Ok(())

@@ -49,6 +49,7 @@ pub(super) struct Source {
     issuer: Issuer,
     config: ClusterConfig,
     operator: OperatorConfig,
+    new_keys: bool,
 }
 
 impl Source {
@@ -60,6 +61,7 @@ impl Source {
         let operator = OperatorConfig::beside(&path(CONFIG))?;
         let source = Self {
             dir: dir.to_owned(),
+            new_keys: false,
             issuer: Issuer::of_key(&key)?,
             config: read_cluster_config(&path(CONFIG))?,
             operator: operator.with_context(|| format!("{} is missing; put it back first", shown(OPERATOR_FILE)))?,
@@ -103,8 +105,9 @@ impl Source {
         Ok(())
     }
 
-    /// Writes the bundles of all hosts, and the operator's certificate. Existing keys stay.
-    pub(super) fn write_bundles(&self) -> Result<Vec<Bundle>> {
+    /// Writes the bundles of all hosts, and the operator's certificate. Existing keys stay, unless `new_keys`.
+    pub(super) fn write_bundles(mut self, new_keys: bool) -> Result<Vec<Bundle>> {
+        self.new_keys = new_keys;
         let mut files = self.credentials(&self.dir.join(OPERATOR), Identity::Operator, &[])?;
         let mut bundles = Vec::new();
         for replica in &self.config.replicas {
@@ -158,7 +161,7 @@ impl Source {
     fn credentials(&self, bundle: &Path, identity: Identity, hosts: &[&str]) -> Result<Vec<NewFile>> {
         let path = bundle.join(format!("certs/{identity}.key"));
         let mut files = Vec::new();
-        let key = if path.symlink_metadata().is_ok() {
+        let key = if !self.new_keys && path.symlink_metadata().is_ok() {
             KeyPair::from_pem(&read_config_file(&path)?).with_context(|| format!("invalid key {}", path.display()))?
         } else {
             let key = KeyPair::generate().context("cannot generate a key")?;

@@ -61,8 +61,14 @@ package=${1:+$(realpath "$1")}
 cd "$(dirname "$0")"
 umask 022
 
+# Prints each certificate of a file as one line.
+authorities() { tr -d '\r\n' <"$1" | sed 's/-----END CERTIFICATE-----/&\n/g'; }
+
+# While the authority is replaced, each step has one in common with the step before.
 for key in /etc/bazaar/certs/replica-*.key; do
-  if [ -e "$key" ] && ! cmp -s "$key" "certs/${key##*/}"; then
+  [ -e "$key" ] || continue
+  if [ ! -e "certs/${key##*/}" ] ||
+    ! authorities certs/authority.pem | grep -qxF -e "$(authorities /etc/bazaar/certs/authority.pem)"; then
     fail "$key belongs to another host or cluster than this bundle; to replace it, move /etc/bazaar/certs away first"
   fi
 done
@@ -98,12 +104,13 @@ put() {
   install -D --owner="$1" --mode="$2" "$3" "/etc/bazaar/$3.new"
   mv "/etc/bazaar/$3.new" "/etc/bazaar/$3"
 }
+put root 644 certs/authority.pem
 for process in $processes; do
   put bazaar 600 "certs/$process.key"
   put root 644 "certs/$process.pem"
 done
 put bazaar 600 tokens.toml
-for file in certs/authority.pem ${catalog:+stocks.toml} listen.environment cluster.toml; do
+for file in ${catalog:+stocks.toml} listen.environment cluster.toml; do
   put root 644 "$file"
 done
 

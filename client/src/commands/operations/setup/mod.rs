@@ -21,6 +21,7 @@ use self::{
     bundles::{Bundle, CONFIG, OPERATOR, STOCKS, Source, TOKENS},
     hosts::{Host, parse_network},
 };
+use super::certs::rotate::Step;
 use super::{
     certs::{
         AUTHORITY, AUTHORITY_KEY,
@@ -44,7 +45,8 @@ Examples:
   bazaar setup 10.0.0.1=a.example 10.0.0.2=b.example 10.0.0.3=c.example --allow 203.0.113.0/24
   bazaar setup       update the bundles from the files in bundles/operator, and renew the certificates
 
-Each host runs a replica and a frontend; the first also runs the catalog. Existing keys and tokens are never replaced.";
+Each host runs a replica and a frontend; the first also runs the catalog. Existing keys and tokens stay, except with
+--rotate.";
 
 const SECURITY: &str = r#"[tls]
 authority = "certs/authority.pem"
@@ -69,10 +71,14 @@ pub struct SetupArgs {
     /// Directory of the bundles.
     #[arg(long, default_value = "bundles", value_name = "DIR")]
     dir: PathBuf,
+    /// Take one step of replacing the authority and all keys. Install the bundles after each.
+    #[arg(long, value_name = "STEP", conflicts_with = "hosts")]
+    rotate: Option<Step>,
 }
 
 pub fn run(context: &Context, args: &SetupArgs) -> Result<()> {
     context.printer.print(&setup(args)?);
+    args.rotate.map(Step::advice).into_iter().for_each(crate::output::terminal::print_note);
     Ok(())
 }
 
@@ -92,7 +98,12 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
             bail!(CliError::new(Exit::Usage, format!("{shown} does not exist; {next}")))
         }
     }
-    let hosts = Source::read(&args.dir)?.write_bundles()?;
+    if let Some(step) = args.rotate {
+        // Finds mistakes in the operator's files before anything changes.
+        Source::read(&args.dir)?;
+        step.apply(&args.dir.join(AUTHORITY_KEY), &args.dir.join(OPERATOR).join("certs").join(AUTHORITY))?;
+    }
+    let hosts = Source::read(&args.dir)?.write_bundles(args.rotate == Some(Step::Sign))?;
     Ok(SetupReport { config, authority_key: args.dir.join(AUTHORITY_KEY), hosts, is_new })
 }
 

@@ -102,6 +102,8 @@ pub struct StatusReport {
     pub silent: Vec<String>,
     /// What the operator should do.
     pub next_steps: Vec<String>,
+    /// What will run out or was not loaded. Each begins with the processes that say it.
+    pub warnings: Vec<String>,
     #[serde(skip)]
     leader: Option<ReplicaId>,
     #[serde(skip)]
@@ -191,6 +193,7 @@ impl Report for StatusReport {
             // Not wrapped, so that the commands can be copied.
             lines.extend(self.next_steps.iter().cloned());
         }
+        lines.extend(self.warnings.iter().map(|warning| format!("Warning from {warning}")));
         let parts = [Some(table_text(&processes)), self.round_trips(colour), Some(lines.join("\n"))];
         parts.into_iter().flatten().collect::<Vec<_>>().join("\n\n")
     }
@@ -317,10 +320,11 @@ pub(crate) async fn collect(
     let silent = silent.map(|(name, _)| name.clone()).collect();
     let mut next_steps = next_steps(blocker, &outages);
     // Without a leader, a quorum or a catalog all frontends have problems, and the cause is elsewhere.
-    if leader.is_some() && !lacks_quorum && catalog.is_none() {
+    if leader.is_some() && !lacks_quorum && blocker != Some(Blocker::NoSpace) && catalog.is_none() {
         let faulty = frontends.iter().filter(|row| row.outage.is_none() && row.report.problem.is_some());
         next_steps.extend(faulty.map(|row| format!("check frontend {} and its network", row.report.address)));
     }
+    let warnings = warnings(&reports);
     let rows = reports.into_iter().zip(&replicas).zip(digests).zip(problems);
     let rows = rows.map(|(((report, replica), digest), problem)| {
         let removed = report.health.as_ref().is_ok_and(|health| is_removed(health, &voters));
@@ -338,9 +342,23 @@ pub(crate) async fn collect(
         sentence,
         silent,
         next_steps,
+        warnings,
         leader,
         wide: false,
     }
+}
+
+/// Each warning once. Every replica repeats those of the frontends and the catalog.
+fn warnings(reports: &[ReplicaReport]) -> Vec<String> {
+    let own = BTreeMap::from([("this command".to_owned(), bazaar_service::telemetry::warnings::all())]);
+    let heard = reports.iter().filter_map(|report| report.health.as_ref().ok()).flat_map(|health| &health.warnings);
+    let mut processes: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (process, texts) in heard.chain(&own) {
+        for text in texts {
+            processes.entry(text).or_default().insert(process);
+        }
+    }
+    processes.into_iter().map(|(text, names)| format!("{}: {text}", Vec::from_iter(names).join(", "))).collect()
 }
 
 /// The number of orders that all voters have. Ignores voters without any, which would prevent a comparison of the others.
@@ -455,6 +473,7 @@ mod tests {
                 .into(),
             silent: vec!["replica-2".into(), "catalog".into()],
             next_steps: vec!["start replica-2, catalog, for example with: bazaar cluster start".into()],
+            warnings: Vec::new(),
             wide: false,
         };
         let text = status.to_text(false);

@@ -66,7 +66,7 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
     match blocker {
         Some(Blocker::NotBootstrapped) => return vec!["create the cluster with: bazaar init".into()],
         Some(Blocker::Leader) => return vec!["try again in a second".into()],
-        Some(Blocker::Quorum | Blocker::Stalled | Blocker::Frontend) | None => {}
+        Some(Blocker::Quorum | Blocker::Stalled | Blocker::NoSpace | Blocker::Frontend) | None => {}
     }
     let mut steps = Vec::new();
     if outages.iter().any(|(_, outage)| *outage == Outage::NotPermitted) {
@@ -103,6 +103,7 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
                     .into(),
             );
         }
+        Some(Blocker::NoSpace) => steps.push("make space on the disks; trades then resume by themselves".into()),
         Some(Blocker::Stalled) => steps.push("check the network between the replicas, and their disks".into()),
         Some(Blocker::Frontend) if !outages.iter().any(|(name, _)| name.starts_with("frontend")) => {
             steps.push("the frontend is looking for the leader; try again in a second".into());

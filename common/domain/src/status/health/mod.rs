@@ -77,6 +77,8 @@ pub enum Blocker {
     Quorum,
     /// Enough are, but too few of them store the leader's entries.
     Stalled,
+    /// Too few replicas have room on their disks.
+    NoSpace,
     /// An election is in progress, or the new leader is not ready.
     Leader,
     /// No frontend accepts trades.
@@ -168,6 +170,10 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         problems.push("try again in a second".into());
         let reason = format!("replica {} leads term {} but does not accept trades yet", leader.id, leader.term);
         return unavailable(Blocker::Leader, reason, &problems);
+    }
+    if leader.no_space {
+        let reason = format!("replica {} leads, but too few replicas have space on their disks", leader.id);
+        return unavailable(Blocker::NoSpace, reason, &problems);
     }
     // From here on the replicas accept trades. What remains is how many of them the cluster could lose.
     let mut unreliable = unreliable(&reports, leader);

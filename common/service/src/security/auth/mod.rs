@@ -12,6 +12,7 @@ use axum::{
 use bazaar_domain::{AccountId, ApiError, ErrorKind, KeyScope, config::AuthConfig};
 
 use self::tokens::{Permission, Token, Tokens};
+use crate::telemetry::warnings::{self, Topic};
 use crate::{
     security::{reload, reload::Reloaded},
     telemetry::metrics::AUTH_REFUSALS,
@@ -64,6 +65,13 @@ impl Sender {
         self.sees_all() || self.account() == account
     }
 
+    /// Like [`Self::choose_account`], in place. Returns whether the token has supplied the account.
+    pub fn imply_account(&self, account: &mut Option<AccountId>) -> Result<bool, ApiError> {
+        let was_missing = account.is_none();
+        *account = self.choose_account(account.take())?;
+        Ok(was_missing && account.is_some())
+    }
+
     /// The account of a request: the one that it names, or else the one to which its token is bound.
     ///
     /// # Errors
@@ -106,14 +114,19 @@ impl Auth {
     pub fn load(config: Option<&AuthConfig>) -> Result<Self> {
         let Some(AuthConfig { tokens: file, anonymous_reads }) = config else { return Ok(Self::default()) };
         let content = read(file)?;
-        let tokens = parse(file, &content)?;
+        let tokens = parse(file, &content);
+        if tokens.is_empty() {
+            // Nobody could use this process. With some valid entries it starts, because it may be restarting unattended.
+            Tokens::parse(&content).with_context(|| file.clone())?;
+        }
+        warnings::set(Topic::Token, file, tokens.expiry_warning());
         let tokens = Reloaded::new(content, tokens);
         let file = Arc::new(TokensFile { file: file.clone(), anonymous_reads: *anonymous_reads, tokens });
         reload::keep_fresh(&file, TokensFile::reload).context("cannot install the handler for SIGHUP")?;
         Ok(Self(Some(file)))
     }
 
-    /// Reloads a changed file now. If it is invalid, logs the error and keeps the previous tokens.
+    /// Reloads a changed file now, without its invalid entries. If it cannot be read, the previous tokens stay.
     pub fn reload(&self) {
         if let Some(file) = &self.0 {
             file.reload();
@@ -176,16 +189,25 @@ fn bearer(header: &[u8]) -> Option<&[u8]> {
 }
 
 fn read(file: &str) -> Result<String> {
-    std::fs::read_to_string(file).with_context(|| format!("cannot read the tokens file {file}"))
+    let bytes = std::fs::read(file).with_context(|| format!("cannot read the tokens file {file}"))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-fn parse(file: &str, content: &str) -> Result<Arc<Tokens>> {
-    Tokens::parse(content).map(Arc::new).with_context(|| file.to_owned())
+fn parse(file: &str, content: &str) -> Arc<Tokens> {
+    let (tokens, mistakes) = Tokens::parse_entries(content);
+    reload::warn_of_skipped(file, &mistakes);
+    Arc::new(tokens)
+}
+
+/// Fails at any mistake in the file.
+pub(crate) fn check_file(AuthConfig { tokens: file, .. }: &AuthConfig) -> Result<()> {
+    Tokens::parse(&read(file)?).map(drop).with_context(|| file.clone())
 }
 
 impl TokensFile {
     fn reload(&self) {
         let file = self.file.as_str();
-        self.tokens.reload("tokens", file, || read(file), |content| parse(file, content));
+        self.tokens.reload("tokens", file, || read(file), |content| Ok(parse(file, content)));
+        warnings::set(Topic::Token, file, self.tokens.current().expiry_warning());
     }
 }

@@ -1,13 +1,13 @@
 //! The file with the tokens. It contains only their hashes, so nobody who reads it can use them.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap},
     fmt,
     str::FromStr,
     sync::Arc,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use bazaar_domain::{AccountId, KeyScope, config::parse_toml};
 use serde::{Deserialize, Serialize};
 use time::{Date, Duration, OffsetDateTime};
@@ -16,6 +16,7 @@ use utoipa::ToSchema;
 
 /// Bounds the file, which each process reads again every few seconds.
 const TOKENS_MAX: usize = 1_000;
+const EXPIRY_WARNING: Duration = Duration::days(14);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
@@ -55,7 +56,7 @@ pub fn hash(token: &str) -> String {
     blake3::hash(token.as_bytes()).to_hex().to_string()
 }
 
-/// An entry of the file.
+/// An entry of the file: one secret of a client. Entries with the same name are the same client.
 #[derive(Debug)]
 pub struct Token {
     pub(super) name: KeyScope,
@@ -100,15 +101,52 @@ struct Entry {
 }
 
 impl Tokens {
+    /// Fails at any mistake. For commands that check a file before it is used.
     pub fn parse(text: &str) -> Result<Self> {
         let File { tokens } = parse_toml(text)?;
         ensure!(tokens.len() <= TOKENS_MAX, "too many tokens: {} of at most {TOKENS_MAX}", tokens.len());
-        let tokens: Vec<Token> = tokens.into_iter().map(token).collect::<Result<_>>()?;
-        let mut names = HashSet::new();
-        if let Some(duplicate) = tokens.iter().find(|token| !names.insert(token.name.as_str())) {
-            bail!("token.name: two tokens have the name {}", duplicate.name);
+        Ok(Self(tokens.into_iter().map(|entry| token(entry).map(|it| (it.hash, Arc::new(it)))).collect::<Result<_>>()?))
+    }
+
+    /// Parses each entry on its own. Returns the valid ones, and the mistakes in the others.
+    pub(super) fn parse_entries(text: &str) -> (Self, Vec<anyhow::Error>) {
+        if let Ok(tokens) = Self::parse(text) {
+            return (tokens, Vec::new());
         }
-        Ok(Self(tokens.into_iter().map(|token| (token.hash, Arc::new(token))).collect()))
+        let mut entries = vec![(1, String::new())];
+        for (number, line) in (1..).zip(text.split_inclusive('\n')) {
+            if line.trim_start().starts_with('[') {
+                entries.push((number, String::new()));
+            }
+            entries.last_mut().expect("there is a first one").1 += line;
+        }
+        let mut tokens = HashMap::new();
+        let mut mistakes = Vec::new();
+        for (line, entry) in entries {
+            match Self::parse(&entry) {
+                Ok(_) if tokens.len() >= TOKENS_MAX => mistakes.push(anyhow!("more than {TOKENS_MAX} tokens")),
+                Ok(Self(valid)) => tokens.extend(valid),
+                Err(error) => mistakes.push(error.context(format!("in the entry that begins at line {line}"))),
+            }
+        }
+        (Self(tokens), mistakes)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Names the clients whose last valid token expires soon. Bound tokens are left out: customers come and go.
+    pub(super) fn expiry_warning(&self) -> Option<String> {
+        let mut ends = BTreeMap::new();
+        for token in self.0.values().filter(|token| token.is_valid() && token.account.is_none()) {
+            let end = ends.entry(token.name.as_str()).or_insert(Date::MIN);
+            *end = token.expires.unwrap_or(Date::MAX).max(*end);
+        }
+        ends.retain(|_, end| *end - today() <= EXPIRY_WARNING);
+        let (name, end) = ends.iter().min_by_key(|(_, end)| **end)?;
+        let others = if ends.len() > 1 { format!(", and {} more soon after", ends.len() - 1) } else { String::new() };
+        Some(format!("the token {name} expires on {end}{others}; add a new one with the same name"))
     }
 
     /// Finds a valid token by its text.
@@ -154,6 +192,32 @@ pub fn date_in(days: u32) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn entry(name: &str, secret: &str, rest: &str) -> String {
+        format!("[[token]]\nname = \"{name}\"\nhash = \"{}\"\nscopes = [\"trade\"]\n{rest}\n", hash(secret))
+    }
+
+    #[test]
+    fn a_mistake_costs_only_its_own_entry() {
+        let good = [entry("shop", "old", ""), entry("shop", "new", "")];
+        let mistakes =
+            [entry("a", "x", "scope = 1"), entry("a", "x", "\"unclosed"), entry("a b", "x", ""), "[[tokn]]\n".into()];
+        for mistake in mistakes {
+            let text = format!("{}{mistake}{}", good[0], good[1]);
+            let (tokens, mistakes) = Tokens::parse_entries(&text);
+            let found = ["old", "new", "x"].map(|secret| tokens.find(secret.as_bytes()).is_some());
+            assert_eq!((found, mistakes.len()), ([true, true, false], 1), "{text}");
+            assert!(Tokens::parse(&text).is_err());
+        }
+    }
+
+    #[test]
+    fn only_the_last_token_of_a_client_warns_of_its_end() {
+        let ending = |secret, days| entry("shop", secret, &format!("expires = {}", date_in(days)));
+        let warning = |text: String| Tokens::parse(&text).unwrap().expiry_warning();
+        assert!(warning(ending("old", 3)).is_some_and(|text| text.contains("shop")));
+        assert_eq!(warning(ending("old", 3) + &ending("new", 90)), None);
+    }
 
     #[test]
     fn tokens_expire_on_a_date_without_a_time() {

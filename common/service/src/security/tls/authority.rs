@@ -1,23 +1,23 @@
 //! The CA certificates that all processes trust, reloaded when their file changes.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::SystemTime};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
     client::{
         WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
     server::{
         WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
 
-use super::{pem, provider};
-use crate::security::reload::Reloaded;
+use super::{expiry, pem, provider};
+use crate::security::reload::{Reloaded, warn_of_skipped};
 
 /// Verifies the certificates of servers and clients against the CA certificates of one file.
 #[derive(Debug)]
@@ -30,18 +30,39 @@ pub(super) struct Authority {
 struct Verifiers {
     of_servers: Arc<dyn ServerCertVerifier>,
     of_clients: Arc<dyn ClientCertVerifier>,
+    /// When the first of the certificates expires, if that can be read.
+    not_after: Option<SystemTime>,
 }
 
 impl Verifiers {
+    fn report_expiry(&self, file: &str) {
+        if let Some(not_after) = self.not_after {
+            expiry::report(file, not_after);
+        }
+    }
+
     fn read(file: &str, content: &[u8]) -> Result<Self> {
         let mut roots = RootCertStore::empty();
-        for certificate in pem::certificates(file, content)? {
-            roots.add(certificate).with_context(|| format!("invalid CA certificate in {file}"))?;
+        let mut ends = Vec::new();
+        let mut mistakes = Vec::new();
+        for certificate in CertificateDer::pem_slice_iter(content) {
+            let added = certificate.map_err(anyhow::Error::from).and_then(|certificate| {
+                ends.extend(expiry::not_after(&certificate).ok());
+                Ok(roots.add(certificate)?)
+            });
+            mistakes.extend(added.context("invalid CA certificate").err());
         }
+        ensure!(!roots.is_empty(), "no certificate in {file}");
+        warn_of_skipped(file, &mistakes);
+        let not_after = ends.into_iter().min();
         let roots = Arc::new(roots);
         let of_servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider()).build();
         let of_clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
-        Ok(Self { of_servers: of_servers.context(file.to_owned())?, of_clients: of_clients.context(file.to_owned())? })
+        Ok(Self {
+            of_servers: of_servers.context(file.to_owned())?,
+            of_clients: of_clients.context(file.to_owned())?,
+            not_after,
+        })
     }
 }
 
@@ -49,14 +70,16 @@ impl Authority {
     pub(super) fn load(file: String) -> Result<Self> {
         let content = pem::read(&file)?;
         let verifiers = Verifiers::read(&file, &content)?;
+        verifiers.report_expiry(&file);
         Ok(Self { file, verifiers: Reloaded::new(content, verifiers) })
     }
 
-    /// If the file is invalid, logs the error and keeps the previous certificates.
+    /// If the file has no valid certificate, warns and keeps the previous ones.
     pub(super) fn reload(&self) {
         let file = self.file.as_str();
         let parse = |content: &Vec<u8>| Verifiers::read(file, content);
         self.verifiers.reload("CA certificates", file, || pem::read(file), parse);
+        self.verifiers.current().report_expiry(file);
     }
 }
 

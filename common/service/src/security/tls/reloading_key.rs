@@ -1,9 +1,6 @@
 //! A certificate with its private key, reloaded when their files change.
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use rustls::{
@@ -15,10 +12,7 @@ use rustls::{
 };
 
 use super::{Identity, expiry, pem, provider};
-use crate::{security::reload::Reloaded, telemetry::metrics::CERTIFICATE_NOT_AFTER};
-
-/// Log a warning this long before a certificate expires.
-const EXPIRY_WARNING: Duration = Duration::from_secs(30 * 24 * 3_600);
+use crate::security::reload::Reloaded;
 
 /// Used by servers, and by clients of servers that request a certificate.
 #[derive(Debug)]
@@ -42,14 +36,22 @@ impl ReloadingKey {
         let content = files.read()?;
         pem::warn_if_readable(&files.key);
         let pair = files.parse(&content)?;
-        Ok(Self { files, pair: Reloaded::new(content, pair) })
+        let loaded = Self { files, pair: Reloaded::new(content, pair) };
+        loaded.report_expiry();
+        Ok(loaded)
     }
 
-    /// If the files are invalid, logs the error and keeps the previous pair. This also happens while only one of the two
+    /// If the files are invalid, warns and keeps the previous pair. This also happens while only one of the two
     /// files has been replaced.
     pub(super) fn reload(&self) {
         let Self { files, pair } = self;
         pair.reload("certificate", &files.certificate, || files.read(), |content| files.parse(content));
+        self.report_expiry();
+    }
+
+    fn report_expiry(&self) {
+        let not_after = expiry::not_after(&self.pair.current().cert[0]).expect("it was checked when it was loaded");
+        expiry::report(&self.files.certificate, not_after);
     }
 }
 
@@ -62,12 +64,10 @@ impl Files {
         let Self { certificate, key: key_file, .. } = self;
         let chain = pem::certificates(certificate, chain)?;
         let private = pem::key(key_file, key)?;
-        let not_after =
-            expiry::not_after(&chain[0]).with_context(|| format!("invalid certificate in {certificate}"))?;
+        expiry::not_after(&chain[0]).with_context(|| format!("invalid certificate in {certificate}"))?;
         self.require_identity(&chain[0])?;
         let pair = CertifiedKey::from_der(chain, private, &provider())
             .with_context(|| format!("the private key {key_file} does not match the certificate {certificate}"))?;
-        self.report_expiry(not_after);
         Ok(Arc::new(pair))
     }
 
@@ -81,18 +81,6 @@ impl Files {
             process.dns_name()
         );
         Ok(())
-    }
-
-    fn report_expiry(&self, not_after: SystemTime) {
-        let file = self.certificate.as_str();
-        let since_1970 = not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        CERTIFICATE_NOT_AFTER.gauge_of(&[file]).set(since_1970.as_secs_f64());
-        if not_after < SystemTime::now() + EXPIRY_WARNING {
-            tracing::warn!(
-                file,
-                "the certificate has expired or expires within 30 days; check it with: bazaar certs show"
-            );
-        }
     }
 }
 

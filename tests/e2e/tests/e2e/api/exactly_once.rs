@@ -139,3 +139,36 @@ fn same_answers(answers: &[(reqwest::StatusCode, Value)]) -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn a_key_is_honoured_or_refused_however_it_is_spelled_and_null_selects_no_default() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let line = serde_json::json!({"name": "S0", "type": "buy", "quantity": 1});
+    let post = |path: &str| cluster.client().post(format!("{}{path}", cluster.url()));
+    for (header, key, status) in [
+        ("Idempotency-Key", "k", 200),
+        ("X-Idempotency-Key", "k", 200),
+        ("Idempotency-Key", "\"k\"", 200),
+        ("Idempotency-Key", "\"k\";v=1", 400),
+        ("Idempotency-Key", "\"k\", \"k\"", 400),
+        ("Idempotency-Key", "k, k", 400),
+        ("Idempotence-Key", "k", 400),
+        ("Idempotency_Key", "k", 400),
+    ] {
+        assert_eq!(post("/orders").header(header, key).json(&line).send().await?.status(), status, "{header}: {key}");
+    }
+    let with = |field: &str| format!(r#"{{"name": "S0", "type": "buy", "quantity": 1, {field}: null}}"#);
+    for (path, body) in [
+        ("/orders", with(r#""limit_price""#)),
+        ("/orders/batch", format!(r#"{{"orders": [{}]}}"#, with(r#""key": "a", "limit_price""#))),
+        ("/orders/batch", format!(r#"{{"orders": [{}]}}"#, with(r#""key": "a", "stock_version""#))),
+        ("/baskets", format!(r#"{{"lines": [{}]}}"#, with(r#""limit_price""#))),
+        ("/baskets", format!(r#"{{"lines": [{line}], "hold_seconds": null}}"#)),
+        ("/orders/1/returns", r#"{"quantity": null}"#.to_owned()),
+    ] {
+        let response = post(path).body(body.clone()).send().await?.text().await?;
+        assert!(response.contains("null is not allowed"), "{body}: {response}");
+    }
+    assert_eq!(cluster.stock("S0").await?["trade_volume"], 1);
+    Ok(())
+}

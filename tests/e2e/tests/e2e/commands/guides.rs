@@ -1,4 +1,4 @@
-//! Runs the `sh` blocks of the README and of the shop and operations guides as they are written. Only the ports are
+//! Runs the `sh` blocks of the README and of the shop, operations and security guides as they are written. Only the ports are
 //! replaced, by free ones.
 
 use std::{fs, os::unix::fs::symlink, process::Command};
@@ -184,6 +184,41 @@ fn the_commands_of_the_operations_guide_work_and_lose_no_order() -> Result<()> {
         );
         Checkout::new()?.run(&script).with_context(|| format!("in the section '{heading}'"))?;
     }
+    Ok(())
+}
+
+/// Buys with a new connection each time, so that every certificate is used, and repeats each trade.
+const TRADER: &str = r#"
+trade() {
+  bazaar buy GameStart 1 --key "load-$1" --token "$(cat client.token)" --output json | jq --exit-status ".number == $1 + 1"
+}
+(set +x; n=0; until [ -e stop ]; do n=$((n + 1)); trade $n >/dev/null; trade $n >/dev/null; sleep 0.1; done; echo $n >trades) &
+"#;
+
+#[test]
+fn tokens_certificates_and_the_authority_are_replaced_while_a_client_trades() -> Result<()> {
+    let text = fs::read_to_string(project().join("docs/security.md"))?;
+    let [("TLS", tls), ("Tokens", tokens), ("Replace credentials", rotation)] = &sections(&text)?[..] else {
+        bail!("the guide has other sections than this test knows");
+    };
+    let output = Checkout::new()?.run(&format!(
+        r#"export PATH=$PWD/target/release:$PATH; bazaar cluster start
+        ({tls})
+        {tokens}
+        cp -r config/certs old; old=$(cat client.token)
+        {TRADER}
+        trap 'touch stop' EXIT
+        {rotation}
+        touch stop; wait $!
+        echo "trades: $(cat trades)"
+        if bazaar stocks --token "$old"; then exit 1; fi
+        if bazaar members list --certificate old/operator.pem --certificate-key old/operator.key; then exit 1; fi
+        bazaar cluster restart 3
+        bazaar check --token "$(cat client.token)"
+        echo 'mistake' >>config/tokens.toml
+        until bazaar status --output json | jq --exit-status '.warnings[] | contains("tokens.toml")'; do sleep 0.2; done"#
+    ))?;
+    println!("{}", output.lines().find(|line| line.starts_with("trades: ")).context("the trader has not ended")?);
     Ok(())
 }
 

@@ -14,8 +14,11 @@ pub(crate) struct Compose {
     pub(crate) services: BTreeMap<String, Service>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Service {
+    /// With any, `up` does not start the service.
+    #[serde(default)]
+    pub(crate) profiles: Vec<String>,
     pub(crate) command: Vec<String>,
     /// In addition to the image's environment.
     #[serde(default)]
@@ -36,13 +39,13 @@ pub(crate) struct Service {
     pub(crate) healthcheck: Option<HealthCheck>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Dependency {
     /// `service_started` or `service_completed_successfully`.
     pub(crate) condition: String,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 pub(crate) struct HealthCheck {
     /// `CMD`, the program, its arguments.
     pub(crate) test: Vec<String>,
@@ -69,6 +72,7 @@ impl Compose {
             });
             order.push(next.context("the services have a circular or missing dependency")?.0);
         }
+        order.retain(|name| self.services[*name].profiles.is_empty());
         Ok(order)
     }
 

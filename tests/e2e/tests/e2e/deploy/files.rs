@@ -54,7 +54,7 @@ fn services_have_health_checks_and_separate_data_folders() -> Result<()> {
     let mut folders = BTreeSet::new();
     for (name, service) in &compose.services {
         ensure!(
-            compose.is_one_shot(name) != service.healthcheck.is_some(),
+            (compose.is_one_shot(name) || service.profiles == ["tools"]) != service.healthcheck.is_some(),
             "{name}: every service needs a health check, except those that run once"
         );
         let own = service.volumes.iter().filter(|volume| volume.ends_with(":/var/lib/bazaar"));
@@ -62,7 +62,7 @@ fn services_have_health_checks_and_separate_data_folders() -> Result<()> {
             ensure!(folders.insert(folder.clone()), "{name} shares the folder {folder} with another service");
         }
     }
-    ensure!(folders.len() == 4, "expected data folders for three replicas and the catalog, got {folders:?}");
+    ensure!(folders.len() == 5, "expected folders for three replicas, the catalog and the operator, got {folders:?}");
     Ok(())
 }
 

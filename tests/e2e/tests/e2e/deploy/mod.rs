@@ -79,6 +79,15 @@ impl Project {
         Ok(())
     }
 
+    /// Like `docker compose run`.
+    async fn run(&self, name: &str, command: &str) -> Result<()> {
+        let service =
+            Service { command: command.split(' ').map(str::to_owned).collect(), ..self.service(name)?.clone() };
+        let mut container = self.engine.start(name, &service, &self.network.command_prefix(self.host(name)?)).await?;
+        ensure!(container.wait().await? == Some(0), "'{command}' failed:\n{}", self.engine.output(name));
+        Ok(())
+    }
+
     fn container(&mut self, name: &str) -> Result<&mut Container> {
         self.running.get_mut(name).with_context(|| format!("{name} is not running"))
     }
@@ -213,6 +222,9 @@ async fn containers_stop_cleanly_and_restart_with_their_data() -> Result<()> {
     project.up().await?;
     project.wait_all_healthy().await?;
     let number = project.bought("kept").await?;
+    for command in ["backup backups --keep 2", "backup orders.backup", "restore orders.backup --data restored"] {
+        project.run("operator", &format!("bazaar {command}")).await?;
+    }
     for (name, mut container) in std::mem::take(&mut project.running) {
         container.signal("TERM")?;
         let code = container.wait().await?;

@@ -36,34 +36,53 @@ async fn a_leader_that_cannot_write_exits_and_can_be_restarted() -> Result<()> {
     limit_file_size(true).await
 }
 
-async fn fill_disk(leads: bool) -> Result<()> {
+/// Starts a cluster whose first `count` replicas have small disks. Drop these before the cluster.
+async fn start_on_small_disks(count: usize) -> Result<Option<(Cluster, Vec<SmallDisk>)>> {
     let mut cluster = Cluster::prepare("")?;
-    let id = 1;
-    // Dropped before the cluster, in whose folder it is mounted.
-    let Some(disk) = SmallDisk::mount(&cluster.data(Name::Replica(id)), 16)? else { return Ok(()) };
+    let disks = REPLICAS[..count].iter().map(|id| SmallDisk::mount(&cluster.data(Name::Replica(*id)), 64));
+    let Some(disks) = disks.collect::<Result<_>>()? else { return Ok(None) };
     cluster.launch_all().await?;
-    trade(&cluster, "50").await?;
-    let elsewhere = REPLICAS.into_iter().find(|other| *other != id).context("there is no other replica")?;
-    cluster.transfer(if leads { id } else { elsewhere }).await?;
-    let ballast = disk.fill()?;
-    let (error, records) = trade_until_exit(&mut cluster, id, &[1, 70]).await?;
-    ensure!(error.contains("No space left on device"), "{error}");
-    ensure!(error.contains("make room on the disk and start the replica again"), "{error}");
-    check_the_rest(&cluster, &records).await?;
+    Ok(Some((cluster, disks)))
+}
+
+#[tokio::test]
+async fn a_leader_with_a_full_disk_hands_over_and_stays_up() -> Result<()> {
+    let Some((mut cluster, disks)) = start_on_small_disks(1).await? else { return Ok(()) };
+    cluster.transfer(1).await?;
+    let ballast = disks[0].fill()?;
+    cluster.wait_role(1, "follower").await?;
+    let records = trade(&cluster, "50").await?;
+    let status = cluster.wait_status("the disk of replica 1 is full").await?;
+    ensure!(status.contains("Degraded") && status.contains("Warning from replica 1: only"), "{status}");
     drop(ballast);
-    cluster.restart(Name::Replica(id)).await?;
-    trade(&cluster, "50").await?;
+    cluster.wait_status("Healthy").await?;
+    ensure!(!cluster.has_exited(Name::Replica(1))?);
     cluster.check(Some(&records)).await.map(drop)
 }
 
 #[tokio::test]
-async fn a_follower_with_a_full_disk_exits_and_can_be_restarted() -> Result<()> {
-    fill_disk(false).await
-}
-
-#[tokio::test]
-async fn a_leader_with_a_full_disk_exits_and_can_be_restarted() -> Result<()> {
-    fill_disk(true).await
+async fn with_all_disks_full_only_new_writes_fail_until_there_is_room() -> Result<()> {
+    let Some((mut cluster, disks)) = start_on_small_disks(3).await? else { return Ok(()) };
+    let first = cluster.trade("first", "S0", "buy", 1).await?;
+    cluster.run_bazaar("hold", &["basket", "new", "buy", "S0", "2", "--hold-seconds", "600"]).await?;
+    let ballast = disks.iter().map(SmallDisk::fill).collect::<Result<Vec<_>>>()?;
+    cluster.wait_status("too few replicas have space").await?;
+    // A restart needs room too.
+    let follower = Name::Replica(cluster.follower().await?);
+    cluster.kill(follower);
+    cluster.restart(follower).await?;
+    let (status, body) = cluster.trade("second", "S0", "buy", 1).await?;
+    ensure!(status == 507 && body["error"]["kind"] == "no_space", "{status} {body}");
+    ensure!(cluster.trade("first", "S0", "buy", 1).await? == first);
+    ensure!(cluster.trade("first", "S0", "buy", 2).await?.0 == 422);
+    ensure!(cluster.get(&format!("{}/readyz", cluster.url())).await?.0 == 503);
+    cluster.run_bazaar("confirm", &["basket", "confirm", "1"]).await?;
+    cluster.run_bazaar("read", &["order", "2"]).await?;
+    cluster.run_bazaar("backup", &["backup", &cluster.folder().join("orders.backup").to_string_lossy()]).await?;
+    drop(ballast);
+    cluster.wait_status("Healthy").await?;
+    ensure!(cluster.trade("second", "S0", "buy", 1).await?.1["data"]["number"] == 3);
+    cluster.check(None).await.map(drop)
 }
 
 async fn fail_syncs(leads: bool) -> Result<()> {

@@ -146,3 +146,28 @@ async fn a_token_that_is_bound_anew_loses_its_earlier_account() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn an_admin_cancels_what_one_token_holds() -> Result<()> {
+    let (cluster, _folder) = &start().await?;
+    for token in ["alice", "till", "alice"] {
+        data(post(cluster, "/baskets").bearer_auth(token).json(&hold(None))).await?;
+    }
+    error(403, get(cluster, "/baskets?token=alice").bearer_auth("till")).await?;
+    let said =
+        cluster.run_bazaar("cancel", &["basket", "holds", "--made-by", "alice", "--cancel", "--token", "boss"]).await?;
+    assert_eq!(said.trim(), "cancelled 2 holds");
+    assert_eq!(column(&data(get(cluster, "/baskets").bearer_auth("boss")).await?, "id"), json!([2]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stream_shows_a_token_only_its_own_keys() -> Result<()> {
+    let (cluster, _folder) = &start().await?;
+    let mut stream = Followed::of(get(cluster, "/orders/stream?after=0").bearer_auth("till").timeout(WAIT_MAX)).await?;
+    for (token, shown) in [("till", "cart-7"), ("shop", "hidden:2")] {
+        data(keyed(cluster, "/orders", "cart-7").bearer_auth(token).json(&trade(None))).await?;
+        stream.until(shown).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,131 @@
+//! Keeps a reserve on the disk of a data directory, so that running out of space is not a crash.
+//!
+//! The reserve is a file that is allocated but never written, like CockroachDB's ballast, so other programs cannot use
+//! it up. It has no name: when the process ends, its space is free for the next start.
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+};
+
+use crate::telemetry::warnings::{self, Topic};
+
+const RESERVE_BYTES_MAX: u64 = 256 << 20;
+/// The most that one compaction of RocksDB writes before it deletes its input, with our settings.
+const COMPACTION_BYTES_MAX: u64 = 1 << 30;
+/// Even a large disk needs no warning while it has this much: more than 20 million orders fit.
+const PLENTY_BYTES: u64 = 5 << 30;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Room {
+    #[default]
+    Enough,
+    /// The reserve is in use. It is for finishing what has begun.
+    Reserve,
+    /// Half of the reserve is gone too. The rest is for flushes and backups.
+    Exhausted,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Space {
+    size: u64,
+    free: u64,
+}
+
+impl Space {
+    /// `None` if the file system does not report its size.
+    fn of(folder: &Path) -> Option<Self> {
+        let disk = rustix::fs::statvfs(folder).ok().filter(|disk| disk.f_blocks > 0)?;
+        Some(Self {
+            size: disk.f_blocks.saturating_mul(disk.f_frsize),
+            free: disk.f_bavail.saturating_mul(disk.f_frsize),
+        })
+    }
+
+    fn reserve(self) -> u64 {
+        RESERVE_BYTES_MAX.min(self.size / 8)
+    }
+
+    /// What must stay free beside the reserve.
+    fn margin(self, stored: u64) -> u64 {
+        self.reserve() + stored.min(COMPACTION_BYTES_MAX)
+    }
+
+    fn room(self, stored: u64, has_reserve: bool) -> Room {
+        // A quarter more than the reserve takes, or the next few writes would give it up again.
+        let needed = self.margin(stored) + if has_reserve { 0 } else { self.reserve() / 4 * 5 };
+        if self.free >= needed {
+            Room::Enough
+        } else if has_reserve || self.free >= self.reserve() / 2 {
+            Room::Reserve
+        } else {
+            Room::Exhausted
+        }
+    }
+
+    fn warning(self, stored: u64) -> Option<String> {
+        let is_low = self.free < (2 * self.margin(stored) + self.reserve()).max(PLENTY_BYTES.min(self.size / 10));
+        let [free, size] = [self.free, self.size].map(|bytes| bytes / 1_000_000);
+        is_low.then(|| format!("only {free} of {size} MB are free on the disk; make space or enlarge it"))
+    }
+}
+
+/// Warns if the disk is nearly full. For a process that keeps no reserve. Blocks.
+pub fn warn_if_low(folder: &Path) {
+    warnings::set(Topic::Disk, "", Space::of(folder).and_then(|space| space.warning(0)));
+}
+
+#[derive(Debug)]
+pub struct Disk {
+    folder: PathBuf,
+    reserve: Option<File>,
+}
+
+impl Disk {
+    pub fn new(folder: &Path) -> Self {
+        Self { folder: folder.to_owned(), reserve: None }
+    }
+
+    /// Takes or gives up the reserve, and warns in time. `stored` is the size of the database in bytes. Blocks.
+    pub fn check(&mut self, stored: u64) -> Room {
+        let Some(space) = Space::of(&self.folder) else { return Room::Enough };
+        warnings::set(Topic::Disk, "", space.warning(stored));
+        let room = space.room(stored, self.reserve.is_some());
+        if room != Room::Enough {
+            self.reserve = None;
+        } else if self.reserve.is_none() {
+            self.reserve = self.allocate(space.reserve());
+        }
+        room
+    }
+
+    fn allocate(&self, bytes: u64) -> Option<File> {
+        let path = self.folder.join("reserve");
+        let file = File::create(&path).ok()?;
+        fs::remove_file(path).ok()?;
+        // Not every file system can. The margin still protects against the writes of this process.
+        let _ = rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes);
+        Some(file)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_comes_before_the_refusal_and_the_reserve_does_not_flap() {
+        for (size, stored) in [(64 << 20, 0), (1 << 30, 300 << 20), (4 << 40, 1 << 40)] {
+            let at = |free| Space { size, free };
+            let reserve = at(0).reserve();
+            let margin = at(0).margin(stored);
+            assert_eq!(at(margin).room(stored, true), Room::Enough);
+            assert!(at(2 * margin).warning(stored).is_some() && at(size).warning(stored).is_none());
+            assert_eq!(at(margin - 1).room(stored, true), Room::Reserve);
+            // Giving the reserve up frees it, but does not end the shortage.
+            assert_eq!(at(margin - 1 + reserve).room(stored, false), Room::Reserve);
+            assert_eq!(at(reserve / 4).room(stored, false), Room::Exhausted);
+            assert_eq!(at(margin + 2 * reserve).room(stored, false), Room::Enough);
+        }
+    }
+}

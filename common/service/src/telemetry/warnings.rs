@@ -1,0 +1,65 @@
+//! What this process knows will run out, has drifted or was not loaded, while it still works.
+//!
+//! Whoever finds such a condition calls [`set`], and again when it has ended. That is all it takes to have it in the log,
+//! in the metric `bazaar_warnings` with its alert, and in `bazaar status`.
+
+use std::collections::BTreeMap;
+
+use metrics::Gauge;
+use parking_lot::Mutex;
+
+use super::metrics::WARNINGS;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    Disk,
+    Certificate,
+    Token,
+    /// A file was not loaded, or only in part.
+    File,
+    Clock,
+    Stocks,
+    Holds,
+}
+
+impl Topic {
+    fn gauge(self) -> Gauge {
+        WARNINGS.gauge_of(&[&format!("{self:?}").to_lowercase()])
+    }
+}
+
+/// Exports a 0 for each topic, because a series that is missing looks like a process that is not scraped.
+pub(super) fn begin() {
+    use Topic::{Certificate, Clock, Disk, File, Holds, Stocks, Token};
+    for topic in [Disk, Certificate, Token, File, Clock, Stocks, Holds] {
+        topic.gauge().increment(0);
+    }
+}
+
+static CURRENT: Mutex<BTreeMap<(Topic, String), String>> = Mutex::new(BTreeMap::new());
+
+/// Begins, updates or ends a warning. `subject` tells several of one topic apart, such as two files.
+pub fn set(topic: Topic, subject: &str, text: Option<String>) {
+    let mut current = CURRENT.lock();
+    let key = (topic, subject.to_owned());
+    // Numbers, such as the free space of a disk, change all the time, and would fill the log.
+    let words = |text: &str| text.replace(|letter: char| letter.is_ascii_digit(), "");
+    match text {
+        Some(text) => {
+            if current.get(&key).is_none_or(|before| words(before) != words(&text)) {
+                tracing::warn!("{text}");
+            }
+            current.insert(key, text);
+        }
+        None => {
+            let Some(text) = current.remove(&key) else { return };
+            tracing::info!("no longer true: {text}");
+        }
+    }
+    let count = current.keys().filter(|(other, _)| *other == topic).count();
+    topic.gauge().set(count as f64);
+}
+
+pub fn all() -> Vec<String> {
+    CURRENT.lock().values().cloned().collect()
+}

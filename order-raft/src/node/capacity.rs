@@ -1,0 +1,96 @@
+//! What runs out: disks, and the numbers of stocks and holds.
+//!
+//! All replicas store the same data, so their disks fill together. While no quorum has room, the leader refuses new
+//! writes, as etcd does under its alarm NOSPACE. The reserve on each disk pays for everything else.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bazaar_domain::{
+    ApiError, CommitStatus, ErrorKind, Operation,
+    internal::Submitted,
+    limits::{HOLDS_MAX, STOCKS_MAX},
+    order::Decision,
+};
+use bazaar_service::{
+    storage::disk::{Disk, Room},
+    telemetry::warnings::{self, Topic},
+};
+use tokio::{task::spawn_blocking, time::sleep};
+
+use super::Node;
+use crate::{membership::is_quorum, state_machine::audit::STALL_MAX};
+
+/// At 100,000 orders a second, a disk loses about 6 MB in this time.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// Never ends.
+pub(super) async fn watch(node: &Node) {
+    let mut disk = Disk::new(&node.data);
+    loop {
+        let state = Arc::clone(&node.state);
+        let checked = spawn_blocking(move || (disk.check(state.file_bytes().unwrap_or(0)), disk)).await;
+        // It fails only while the runtime shuts down.
+        let Ok((room, same)) = checked else { return std::future::pending().await };
+        disk = same;
+        *node.audit.room.lock() = room;
+        for (topic, used, max, what) in [
+            (
+                Topic::Stocks,
+                node.state.stock_count(),
+                STOCKS_MAX,
+                "stocks are listed or removed; list removed names again",
+            ),
+            (Topic::Holds, node.state.open_holds(), HOLDS_MAX, "holds are open; see: bazaar basket holds"),
+        ] {
+            // Below the seven eighths at which a single client has its share of the holds.
+            warnings::set(topic, "", (used >= max / 5 * 4).then(|| format!("{used} of at most {max} {what}")));
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
+
+impl Node {
+    /// Whether this replica, as the leader, must refuse new writes. With a quorum that has room, it goes on, and
+    /// `maintenance` moves the leadership there.
+    pub(super) fn lacks_space(&self) -> bool {
+        let own = *self.audit.room.lock();
+        let members = self.membership();
+        let mut is_any_full = false;
+        let mut with_room = BTreeSet::new();
+        for id in members.voter_ids() {
+            let is_full = if id == self.raft_id {
+                own != Room::Enough
+            } else {
+                match &self.peers.get(id).state().status {
+                    Some((status, arrived)) if arrived.elapsed() < STALL_MAX => status.is_full,
+                    _ => continue,
+                }
+            };
+            is_any_full |= is_full;
+            with_room.extend((!is_full).then_some(id));
+        }
+        own == Room::Exhausted || (is_any_full && !is_quorum(&members, &with_room))
+    }
+
+    /// Answers retries from the state, and puts only the ends of holds into the log: their customers may have paid.
+    pub(super) async fn submit_without_space(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
+        let retry = || ApiError::new(ErrorKind::NoLeader, "the leader has changed or failed; try again");
+        let state = Arc::clone(&self.state);
+        let read = spawn_blocking(move || state.decide_without_log(&operations).map(|known| (known, operations))).await;
+        let Ok(Ok(((known, log_index), operations))) = read else {
+            return Err(retry().with_outcome(CommitStatus::NotApplied));
+        };
+        // A stored outcome is final, so it needs no quorum. But caches must not show the stock from before it (R5).
+        self.gate.pass(log_index).await.map_err(|_| retry().with_outcome(CommitStatus::NotApplied))?;
+        let ends = operations.into_iter().zip(&known).filter(|(_, known)| known.is_none());
+        let ends: Vec<Operation> = ends.map(|(operation, _)| operation).collect();
+        let logged = if ends.is_empty() || *self.audit.room.lock() == Room::Exhausted {
+            Submitted { log_index, decisions: Vec::new() }
+        } else {
+            self.propose(ends).await?
+        };
+        let mut decided = logged.decisions.into_iter();
+        let decisions = known.into_iter().map(|known| known.or_else(|| decided.next()).unwrap_or(Decision::NoSpace));
+        Ok(Submitted { log_index: logged.log_index, decisions: decisions.collect() })
+    }
+}

@@ -1,0 +1,161 @@
+//! A request costs no more than it is charged: every operation and query, against the largest records that a client can
+//! have prepared. Costs are bytes, as RocksDB counts them. The test prints the table.
+
+use std::{
+    collections::{BTreeSet, HashSet},
+    fmt,
+    mem::discriminant,
+};
+
+use bazaar_domain::{
+    AccountId, codec,
+    limits::{BASKET_LINES_MAX, PAGE_ORDERS_MAX},
+    operation::{Actor, NewBasket, Return, Settle, Settlement},
+    query::*,
+};
+use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
+
+use super::*;
+
+/// For each unit of an operation's weight. An order with the longest texts has about 500 bytes.
+const OPERATION_BYTES_MAX: usize = 2_048;
+/// For each item of a query. Large reads run on another thread, and one call has at most 1,024 items.
+const QUERY_BYTES_MAX: usize = 12_288;
+
+fn stock(number: usize) -> String {
+    format!("{number:0>64}")
+}
+
+fn long_key(text: &str) -> IdempotencyKey {
+    key(&format!("{text:->255}"))
+}
+
+fn account() -> AccountId {
+    "a".repeat(64).parse().unwrap()
+}
+
+fn buy(text: &str) -> Trade {
+    let reference = Reference::new(&"x".repeat(64)).ok();
+    Trade { key: long_key(text), account: Some(account()), reference, ..trade("k", &stock(0), Side::Buy, 1) }
+}
+
+fn basket(text: &str, quantity: u64, hold_seconds: Option<u32>) -> Operation {
+    let lines = (0..BASKET_LINES_MAX).map(|line| trade("k", &stock(line), Side::Buy, quantity).line()).collect();
+    let Trade { key, account, reference, .. } = buy(text);
+    Operation::Basket(NewBasket { key, lines, account, is_account_implied: false, reference, hold_seconds })
+}
+
+fn settle(text: &str, id: u64, action: Settle, lines: usize) -> Operation {
+    Operation::Settle(Settlement { key: long_key(text), id, action, actor: Actor::Token, lines: lines as u16 })
+}
+
+/// Basket 1 is confirmed, and the baskets 2 to 4 are held.
+fn prepared() -> (tempfile::TempDir, Arc<State>) {
+    let (folder, state) = open();
+    apply(&state, 1, &Command::new((0..BASKET_LINES_MAX).map(|line| listing(&stock(line), 100)).collect()));
+    let holds = ["a", "b", "c"].map(|text| basket(text, 1, Some(60)));
+    let baskets = [basket("bought", 1, None), basket("rejected", 1_000, None)].into_iter().chain(holds);
+    apply(&state, 2, &Command::new(baskets.collect()));
+    while state.flush_db().and_then(|_| state.extend_index()).unwrap() {}
+    (folder, state)
+}
+
+fn operations() -> Vec<(&'static str, Operation)> {
+    let back = Return { key: long_key("back"), number: 1, quantity: None, actor: Actor::Token };
+    vec![
+        ("trade", buy("new").into()),
+        ("trade, repeated", buy("new").into()),
+        ("trade with the key of a rejected basket", buy("rejected").into()),
+        ("trade with the key of a basket", buy("bought").into()),
+        ("listing", listing("new", 1).into()),
+        ("basket", basket("basket", 1, None)),
+        ("basket, rejected", basket("again", 1_000, None)),
+        ("basket, rejected and repeated", basket("rejected", 1_000, None)),
+        ("hold", basket("hold", 1, Some(60))),
+        ("confirm", settle("confirm", 2, Settle::Confirm, BASKET_LINES_MAX)),
+        ("confirm again", settle("twice", 2, Settle::Confirm, BASKET_LINES_MAX)),
+        ("cancel", settle("cancel", 3, Settle::Cancel, BASKET_LINES_MAX)),
+        ("confirm with a guessed id", settle("guess", 4, Settle::Confirm, 0)),
+        ("return of a basket's line", Operation::Return(back)),
+    ]
+}
+
+fn queries() -> Vec<(&'static str, Query)> {
+    let limit = PAGE_ORDERS_MAX;
+    let account = account();
+    let find = |name, account| FindOrders { name, account, after: 0, before: u64::MAX, newest_first: true, limit: 1 };
+    vec![
+        ("order", OrderByNumber(1).into()),
+        ("newest order", NewestOrder.into()),
+        ("outcome of a rejected basket", OutcomeByKey(long_key("rejected")).into()),
+        ("lines of a rejected basket", RejectedLinesOf(long_key("rejected")).into()),
+        ("orders", OrdersAfter { after: 0, limit }.into()),
+        ("orders of an account", find(None, Some(account.clone())).into()),
+        ("orders of an account, none with that stock", find(Some(name("none")), Some(account.clone())).into()),
+        ("stocks", StocksFrom { from: Bound::Unbounded, limit }.into()),
+        ("changed stocks", StocksChangedAfter(0).into()),
+        ("basket", BasketById(1).into()),
+        ("holds", OpenHolds { token: None, account: None, after: 0, limit: 1 }.into()),
+        ("positions", PositionsOf { account, after: None, limit }.into()),
+    ]
+}
+
+/// The bytes that `work` reads from RocksDB and writes to it, and the size of the response that it returns.
+fn cost(state: &State, work: impl FnOnce() -> usize) -> [usize; 3] {
+    let stored = || state.flush_db().unwrap().dump().unwrap().into_iter().collect::<BTreeSet<_>>();
+    let before = stored();
+    set_perf_stats(PerfStatsLevel::EnableCount);
+    let mut counts = PerfContext::default();
+    counts.reset();
+    let response = work();
+    let read = [PerfMetric::GetReadBytes, PerfMetric::MultigetReadBytes, PerfMetric::IterReadBytes];
+    let read = read.into_iter().map(|metric| counts.metric(metric) as usize).sum();
+    [read, stored().difference(&before).map(|(key, record)| key.len() + record.len()).sum(), response]
+}
+
+/// How many variants `T` has: the first code that does not begin one, whatever follows it.
+fn variants<T: serde::de::DeserializeOwned + fmt::Debug>() -> usize {
+    let start = codec::encode(&());
+    let is_unknown = |code: &u8| {
+        let error = |rest: &[u8]| format!("{:?}", codec::decode::<T>(&[&start[..], rest].concat()));
+        error(&[*code]) == error(&[127])
+    };
+    (0..127).find(is_unknown).unwrap().into()
+}
+
+#[test]
+fn no_request_costs_more_than_its_weight() {
+    let (_folder, state) = prepared();
+    let mut table =
+        String::from("| request | weight | bytes read | written | in the response |\n|---|---|---|---|---|\n");
+    let mut too_dear = Vec::new();
+    let mut add = |what: &str, weight: usize, bytes: [usize; 3], each_max: usize| {
+        table += &format!("| {what} | {weight} | {} | {} | {} |\n", bytes[0], bytes[1], bytes[2]);
+        if bytes.iter().any(|bytes| *bytes > weight * each_max) {
+            too_dear.push(what.to_owned());
+        }
+    };
+    for (what, query) in queries() {
+        let bytes = cost(&state, || codec::encode(&state.read(&query).unwrap().0).len());
+        add(what, query.items_max(), bytes, QUERY_BYTES_MAX);
+    }
+    let run =
+        |command: Command| cost(&state, || codec::encode(&apply(&state, state.applied_index() + 1, &command)).len());
+    for (what, operation) in operations() {
+        add(what, operation.weight(), run(Command::new(vec![operation])), OPERATION_BYTES_MAX);
+    }
+    // A sweep ends one of the two expired holds, because that has used up its lines.
+    let sweep = Command { time: Timestamp::from_millis(60_000), ..Command::new(Vec::<Operation>::new()) };
+    add("sweep", BASKET_LINES_MAX, run(sweep), OPERATION_BYTES_MAX);
+    assert_eq!(state.open_holds(), 1);
+    println!("{table}");
+    assert_eq!(too_dear, [""; 0]);
+}
+
+#[test]
+fn the_table_has_every_operation_and_query() {
+    let kinds: HashSet<_> = operations().iter().map(|(_, operation)| discriminant(operation)).collect();
+    assert_eq!(kinds.len(), variants::<Operation>());
+    let kinds: HashSet<_> = queries().iter().map(|(_, query)| discriminant(query)).collect();
+    assert_eq!(kinds.len(), variants::<Query>());
+}
