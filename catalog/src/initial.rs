@@ -10,13 +10,10 @@ use bazaar_domain::{
     order::{Decision, Outcome},
 };
 use bazaar_service::link::replicas::Replicas;
+use bazaar_service::server::listings::new_key;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    catalog::Catalog,
-    leader::{self, new_key},
-    ledger::Serving,
-};
+use crate::{catalog::Catalog, leader, ledger::Serving};
 
 /// Most listing changes in one log entry.
 const CHUNK_LISTINGS_MAX: usize = 1_000;
@@ -107,6 +104,7 @@ mod tests {
 
     fn listings(count: usize) -> Vec<Listing> {
         let listing = |number: usize| Listing {
+            reference: None,
             key: IdempotencyKey::new(&format!("k{number}")).unwrap(),
             name: StockName::new(&format!("s{number}")).unwrap(),
             change: ListingChange::Reprice { price: Cents::new(1).unwrap() },

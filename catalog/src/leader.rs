@@ -3,14 +3,13 @@
 use std::time::Duration;
 
 use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, IdempotencyKey, Listing, Operation,
+    ApiError, CommitStatus, ErrorKind, Listing, Operation,
     internal::{Submitted, ToReplica},
     order::Decision,
 };
 use bazaar_service::{RequestContext, link::replicas::Replicas};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use uuid::Uuid;
 
 /// How long a change is retried, for example during an election.
 const SUBMIT_DEADLINE: Duration = Duration::from_secs(10);
@@ -65,11 +64,6 @@ pub(crate) async fn submit(
         _ if maybe_applied => Err(unknown()),
         _ => Err(no_leader()),
     }
-}
-
-/// A key for a listing change that has none.
-pub(crate) fn new_key() -> IdempotencyKey {
-    IdempotencyKey::new(&Uuid::now_v7().to_string()).expect("a UUID is a short ASCII text")
 }
 
 fn is_temporary(error: &ApiError) -> bool {

@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub(crate) const DATA_KIND: &str = "catalog";
-pub(crate) const DATA_FORMAT: u32 = 3;
+pub(crate) const DATA_FORMAT: u32 = 4;
 /// Trades do not wait for the catalog's disk, and a stock that changes many times meanwhile is written once.
 const FLUSH_EVERY: Duration = Duration::from_secs(1);
 

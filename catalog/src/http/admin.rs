@@ -1,106 +1,25 @@
-//! `POST /admin/stocks`: lists, changes or removes a stock. The change goes through the order log.
+//! `POST /admin/stocks`, for operators.
 
-use axum::{
-    extract::State,
-    http::{HeaderMap, HeaderName, HeaderValue, header},
-    response::{IntoResponse, Response},
-};
+use std::sync::Arc;
+
+use axum::{extract::State, http::HeaderMap, response::Response};
 use bazaar_domain::{
-    ApiError, Cents, ErrorKind, IdempotencyKey, Listing, ListingChange, Sellers, StockName,
+    ApiError, ErrorKind, Listing,
     api::{
         Data,
         admin::{ListingReceipt, ListingRequest},
-        position::{NO_VERSION, is_own},
     },
-    internal::headers as names,
-    limits::{STOCK_QUANTITY_MAX, TRADE_BODY_BYTES_MAX},
-    operation::{QuantityChange, Update},
-    order::{Decision, Outcome},
+    order::Decision,
 };
 use bazaar_service::{
-    ApiFailure, Json, JsonResponse,
+    ApiFailure,
     openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},
-    server::extract::{idempotency_key, named_cluster},
+    security::auth::Sender,
+    server::listings::{self, Body, LISTING_ERRORS, Leader},
 };
-use serde::{Deserialize, Deserializer};
 
 use super::AppState;
-use crate::leader::{self, new_key};
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Action {
-    List,
-    Reprice,
-    Restock,
-    Remove,
-    Lower,
-    Set,
-}
-
-/// A [`ListingRequest`] with the fields of all actions, so that an error can say which ones its action needs.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ListingBody {
-    key: Option<IdempotencyKey>,
-    name: StockName,
-    action: Action,
-    price: Option<Cents>,
-    quantity: Option<u64>,
-    #[serde(default, deserialize_with = "nullable")]
-    max_quantity: Option<Option<u64>>,
-    sellers: Option<Sellers>,
-    #[serde(default, deserialize_with = "nullable")]
-    max_per_account: Option<Option<u64>>,
-    #[serde(default, deserialize_with = "bazaar_domain::api::not_null")]
-    version: Option<u64>,
-}
-
-/// Tells null, which becomes `Some(None)`, from a missing field.
-fn nullable<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<u64>>, D::Error> {
-    Option::deserialize(deserializer).map(Some)
-}
-
-impl ListingBody {
-    fn change(&self) -> Result<ListingChange, ApiFailure> {
-        let Self { action, price, quantity, max_quantity, sellers, max_per_account, version, .. } = *self;
-        let max = max_quantity.flatten();
-        let max_each = max_per_account.flatten();
-        if [max, max_each].into_iter().flatten().any(|max| !(1..=STOCK_QUANTITY_MAX).contains(&max)) {
-            let message = format!("max_quantity and max_per_account must be null or from 1 to {STOCK_QUANTITY_MAX}");
-            return Err(ApiFailure::invalid(message));
-        }
-        let has_rules = max.is_some() || max_each.is_some() || sellers.is_some();
-        let set = quantity.map(QuantityChange::Set);
-        let values = Update { price, quantity: set, max_quantity, sellers, max_per_account, version: None };
-        match (action, price, quantity, version) {
-            (Action::List, Some(price), Some(quantity), None) => {
-                self.name.check_listable()?;
-                let sellers = sellers.unwrap_or_default();
-                Ok(ListingChange::List { price, quantity, max_quantity: max, sellers, max_per_account: max_each })
-            }
-            (Action::Reprice, Some(price), None, None) if !has_rules => Ok(ListingChange::Reprice { price }),
-            (Action::Restock, None, Some(quantity @ 1..), None) if !has_rules => {
-                Ok(ListingChange::Restock { quantity })
-            }
-            (Action::Remove, None, None, None) if !has_rules => Ok(ListingChange::Remove),
-            (Action::Lower, None, Some(by @ 1..), _) if !has_rules => Ok(ListingChange::Update(Update {
-                quantity: Some(QuantityChange::Lower(by)),
-                version,
-                ..Update::default()
-            })),
-            (Action::Set, ..) if values != Update::default() => Ok(ListingChange::Update(Update { version, ..values })),
-            _ => Err(ApiFailure::invalid(match action {
-                Action::List => "the action 'list' needs price and quantity, and accepts no version",
-                Action::Reprice => "the action 'reprice' needs price and no other value",
-                Action::Restock => "the action 'restock' needs a quantity of at least 1 and no other value",
-                Action::Remove => "the action 'remove' needs no other value",
-                Action::Lower => "the action 'lower' needs a quantity of at least 1 and no other value but version",
-                Action::Set => "the action 'set' needs price, quantity, max_quantity, sellers or max_per_account",
-            })),
-        }
-    }
-}
+use crate::leader;
 
 /// List, change or remove a stock
 ///
@@ -118,115 +37,36 @@ impl ListingBody {
             ("reprice" = (value = json!({"action": "reprice", "name": "NewCo", "price": 10.49}))),
             ("restock" = (value = json!({"action": "restock", "name": "NewCo", "quantity": 100}))),
             ("lower" = (value = json!({"action": "lower", "name": "NewCo", "quantity": 3}))),
-            ("set" = (value = json!({"action": "set", "name": "NewCo", "quantity": 80, "sellers": "owners", "version": 4}))),
+            ("set" = (value = json!({"action": "set", "name": "NewCo", "on_hand": 80, "sellers": "owners", "version": 4}))),
             ("remove" = (value = json!({"action": "remove", "name": "NewCo"}))),
         ),
     ),
     responses((
         status = 200, description = "The change was applied.", body = Data<ListingReceipt>,
         headers(("Idempotency-Key"), ("Idempotency-Replayed")),
-        example = json!({"data": {"name": "NewCo", "stock_version": 1}}),
+        example = json!({"data": {"name": "NewCo", "stock_version": 1, "shortfall": 0}}),
     )),
-    extensions(("x-errors" = json!([
-        SUBMIT_ERRORS, ErrorKind::StockNotFound, ErrorKind::QuantityLimit, ErrorKind::AlreadyListed,
-        ErrorKind::TooManyStocks, ErrorKind::KeyReused, ErrorKind::InsufficientQuantity, ErrorKind::StockChanged,
-        ErrorKind::StockHeld, ErrorKind::CatalogUnavailable,
-    ]))),
+    extensions(("x-errors" = json!([SUBMIT_ERRORS, LISTING_ERRORS, ErrorKind::CatalogUnavailable]))),
 )]
 pub(super) async fn change_listing(
     State(app): State<AppState>,
+    sender: Sender,
     headers: HeaderMap,
-    body: Result<Json<ListingBody, TRADE_BODY_BYTES_MAX>, ApiFailure>,
+    body: Body,
 ) -> Result<Response, ApiFailure> {
-    // A body that cannot be read may contain a key.
-    let Json(body) = body.map_err(|failure| failure.undecided(true))?;
-    let has_key = body.key.is_some() || headers.contains_key(names::IDEMPOTENCY_KEY);
-    if headers.contains_key(header::IF_MATCH) {
-        let message = "a change of a stock cannot have If-Match; send version with the action 'set' or 'lower'";
-        return Err(ApiFailure::invalid(message).undecided(has_key));
-    }
-    let named = named_cluster(&headers).map_err(|failure| failure.undecided(has_key))?;
-    let change = body.change().map_err(|failure| failure.undecided(has_key))?;
-    let key = request_key(&headers, body.key).map_err(|failure| failure.undecided(has_key))?;
-    let returned_key = HeaderValue::from_str(key.as_str().trim()).expect("a key is printable ASCII");
-    let listing = Listing { key, name: body.name, change };
-    let decided = execute(&app, listing, named.as_deref()).await;
-    let (is_replay, answer) = decided.unwrap_or_else(|error| (false, Err(error.undecided(has_key))));
-    let mut response = match answer {
-        Ok(receipt) => JsonResponse(Data { data: receipt }).into_response(),
-        Err(error) => ApiFailure(error).into_response(),
-    };
-    response.headers_mut().insert(HeaderName::from_static(names::IDEMPOTENCY_KEY), returned_key);
-    if is_replay {
-        let yes = HeaderValue::from_static("true");
-        response.headers_mut().insert(HeaderName::from_static(names::IDEMPOTENCY_REPLAYED), yes);
-    }
-    Ok(response)
+    listings::change(&app, &sender, headers, body).await
 }
 
-/// Whether the key had been decided before, and the result.
-type Decided = (bool, Result<ListingReceipt, ApiError>);
-
-/// Submits a change. `named` is the cluster from which the client has the version that it requires (ADR 0016).
-async fn execute(app: &AppState, listing: Listing, named: Option<&str>) -> Result<Decided, ApiError> {
-    let ListingChange::Update(update @ Update { version: Some(_), .. }) = listing.change else {
-        return submit(app, listing).await;
-    };
-    let Some(current) = app.replicas.cluster() else {
-        return Err(ApiError::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again"));
-    };
-    if is_own(named, Some(&current)) {
-        return submit(app, listing).await;
+impl Leader for AppState {
+    async fn cluster(&self) -> Result<Arc<str>, ApiError> {
+        let no_stocks = || ApiError::new(ErrorKind::CatalogUnavailable, "the catalog has no stocks yet; try again");
+        self.replicas.cluster().ok_or_else(no_stocks)
     }
-    let change = ListingChange::Update(Update { version: Some(NO_VERSION), ..update });
-    match submit(app, Listing { change, ..listing.clone() }).await? {
-        // The key already has an outcome, so the original change cannot be applied now. But if it was decided before the
-        // backup, its retry must get the first result.
-        (_, Err(error)) if error.kind == ErrorKind::KeyReused => submit(app, listing).await,
-        // The usual message could name the very version that the client has sent.
-        (is_replay, Err(error)) if error.kind == ErrorKind::StockChanged => {
-            let message = format!(
-                "the stock may have changed: the cluster was restored or replaced; look the stock up again, and name the \
-                 cluster in X-Cluster-Id or with --if-version VERSION@{current}"
-            );
-            Ok((is_replay, Err(ApiError { message, ..error })))
-        }
-        decided => Ok(decided),
+
+    async fn submit(&self, listing: Listing) -> Result<Decision, ApiError> {
+        let decision = leader::submit(&self.replicas, &[listing], &self.shutdown).await?.decisions.pop();
+        decision.ok_or_else(|| {
+            ApiError::new(ErrorKind::Internal, "the leader's response contains no result").undecided(true)
+        })
     }
-}
-
-async fn submit(app: &AppState, listing: Listing) -> Result<Decided, ApiError> {
-    let name = listing.name;
-    let submitted = leader::submit(&app.replicas, &[listing], &app.shutdown).await?;
-    match submitted.decisions.into_iter().next() {
-        Some(decision) => Ok(listing_answer(name, decision)),
-        None => Err(ApiError::new(ErrorKind::Internal, "the leader's response contains no result").undecided(true)),
-    }
-}
-
-/// Returns the key from the header or the body, or a new one. If both have a key, they must be equal.
-fn request_key(headers: &HeaderMap, in_body: Option<IdempotencyKey>) -> Result<IdempotencyKey, ApiFailure> {
-    match (idempotency_key(headers)?, in_body) {
-        (Some(header), Some(body)) if header.normalized() != body.normalized() => {
-            Err(ApiFailure::invalid("the idempotency keys in the header and in the body differ"))
-        }
-        (Some(key), _) | (None, Some(key)) => Ok(key),
-        (None, None) => Ok(new_key()),
-    }
-}
-
-fn listing_answer(name: StockName, decision: Decision) -> Decided {
-    let result = match decision.outcome() {
-        Some(Outcome::Listed { stock_version }) => Ok(ListingReceipt { name, stock_version }),
-        Some(Outcome::Rejected(rejection)) => Err(rejection.into()),
-        // The key belongs to another operation.
-        _ => Err(listing_key_reused()),
-    };
-    (decision.is_replay(), result)
-}
-
-fn listing_key_reused() -> ApiError {
-    let mut error = ApiError::key_reused();
-    error.message = "the idempotency key belongs to another request; use a new key for this change".into();
-    error
 }

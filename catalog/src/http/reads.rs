@@ -71,7 +71,8 @@ pub(super) async fn query(
     Query(query): Query<LegacyQuery>,
 ) -> Result<Response, ApiFailure> {
     stock_response(&app, &query.stock_name, query.consistency, |stock| {
-        let Stock { name, price, trade_volume, quantity, .. } = *stock;
+        let Stock { name, price, trade_volume, .. } = *stock;
+        let quantity = stock.quantity();
         axum::Json(Data { data: LegacyStock { stock_name: name, price, trade_volume, quantity } }).into_response()
     })
 }

@@ -84,5 +84,5 @@ impl Ledger {
 }
 
 fn is_in_range(stock: &Stock) -> bool {
-    stock.check_maximum().is_ok() && stock.trade_volume <= STOCK_QUANTITY_MAX && stock.version <= STOCK_VERSION_MAX
+    stock.on_hand.max(stock.held).max(stock.trade_volume) <= STOCK_QUANTITY_MAX && stock.version <= STOCK_VERSION_MAX
 }

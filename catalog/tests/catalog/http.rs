@@ -40,6 +40,7 @@ async fn the_first_start_lists_the_stocks_and_lookups_show_published_trades() {
     assert_eq!((header(&response, "etag"), header(&response, "x-log-index")), ("\"2@c1\"", "2"));
     let stock = json!({
         "name": "GameStart", "price": 15.99, "quantity": 70, "trade_volume": 30, "version": 2, "held": 0, "sellers": "anyone",
+        "on_hand": 70, "open": true,
     });
     assert_eq!(body(response).await, json!({ "data": stock }));
 
@@ -126,7 +127,7 @@ async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
     link.send(&FrontendToCatalog::Acknowledge { prefetch: vec![name] }, None);
     assert_eq!(publish.await.unwrap().exposed, 2);
     let Some((CatalogToFrontend::Prefetched(stocks), _)) = link.receive().await else { panic!("no prefetch") };
-    assert_eq!(stocks[0].quantity, 70);
+    assert_eq!(stocks[0].on_hand, 70);
     assert_eq!(quantity(&catalog, "/stocks/GameStart?consistency=stale").await, 70);
     catalog.stop().await;
 }

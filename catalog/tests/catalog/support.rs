@@ -96,7 +96,7 @@ impl FakeLeader {
     pub(crate) async fn buy(&self, name: &str, quantity: u64) -> PublishReply {
         let change = self.change(name.parse().unwrap(), |stock| {
             let mut stock = *stock.unwrap();
-            stock.quantity -= quantity;
+            stock.on_hand -= quantity;
             stock.trade_volume += quantity;
             stock.version += 1;
             Ok(stock)
@@ -196,7 +196,10 @@ async fn take_listings(leader: &FakeLeader, operations: Vec<Operation>) -> Submi
     let results: Vec<_> = operations.iter().map(decide).collect();
     let reply = leader.publish(StockChange::merge(results.iter().flatten().copied())).await;
     let decisions = results.into_iter().map(|result| match result {
-        Ok(change) => Decision::Fresh(Outcome::Listed { stock_version: change.stock.version }),
+        Ok(change) => Decision::Fresh(Outcome::Listed {
+            stock_version: change.stock.version,
+            shortfall: change.stock.shortfall(),
+        }),
         Err(rejection) => Decision::Fresh(Outcome::Rejected(rejection)),
     });
     Submitted { log_index: reply.applied, decisions: decisions.collect() }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    Address, Listing, ListingChange, ReplicaId,
+    Address, Listing, ReplicaId,
     api::{
         BootstrapStep, BootstrapView, Data, DigestView, Health, MemberChange, Members, Role, ServiceAddress, StockView,
         admin::{Finding, Inventory, ListingReceipt, ListingRequest, Transfer},
@@ -12,7 +12,6 @@ use bazaar_domain::{
     },
     config::{ClusterConfig, ReadConsistency, ReplicaConfig},
     internal::headers,
-    operation::{QuantityChange, Update},
     status::raft_view::{EntryView, RaftView},
 };
 use bazaar_service::{Caller, dns};
@@ -171,15 +170,15 @@ pub fn must_be_permitted<'a, T: 'a>(
     }
 }
 
-/// `GET /stocks` of the catalog, without the frontend and its cache. Also returns the cluster of the versions.
-pub async fn catalog_stocks(
+/// `GET /stocks` of the catalog or the frontend at a base URL. Also returns the cluster of the versions.
+pub async fn stocks_at(
     caller: &Caller,
-    catalog: &Address,
+    base: &str,
     consistency: ReadConsistency,
 ) -> Result<(Vec<StockView>, Option<String>), Failure> {
     let url = match consistency {
-        ReadConsistency::Strong => caller.url(catalog, "/stocks"),
-        ReadConsistency::StaleOk => caller.url(catalog, "/stocks?consistency=stale"),
+        ReadConsistency::Strong => format!("{base}/stocks"),
+        ReadConsistency::StaleOk => format!("{base}/stocks?consistency=stale"),
     };
     let response = send(caller.http().get(url).timeout(CONTENT_TIMEOUT)).await?;
     Ok((response.json::<Data<_>>()?.data, response.header(headers::CLUSTER_ID).map(str::to_owned)))
@@ -189,43 +188,29 @@ pub async fn catalog_stocks(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ChangeReceipt {
     pub stock_version: u64,
+    /// How many more units are held than exist.
+    pub shortfall: u64,
     /// Whether an earlier request with the same key made this change.
     pub replayed: bool,
 }
 
-/// `POST /admin/stocks` of the catalog. `cluster` is the one from which a required version is.
+/// `POST /admin/stocks` of the catalog or the frontend at a base URL. `cluster` is the one from which a required version is.
 pub async fn change_stock(
     caller: &Caller,
-    catalog: &Address,
+    base: &str,
     listing: &Listing,
     cluster: Option<&str>,
 ) -> Result<ChangeReceipt, Failure> {
-    let key = Some(listing.key.clone());
-    let name = listing.name;
-    let body = match listing.change {
-        ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => {
-            ListingRequest::List { key, name, price, quantity, max_quantity, sellers: Some(sellers), max_per_account }
-        }
-        ListingChange::Reprice { price } => ListingRequest::Reprice { key, name, price },
-        ListingChange::Restock { quantity } => ListingRequest::Restock { key, name, quantity },
-        ListingChange::Remove => ListingRequest::Remove { key, name },
-        ListingChange::Update(Update { quantity: Some(QuantityChange::Lower(quantity)), version, .. }) => {
-            ListingRequest::Lower { key, name, quantity, version }
-        }
-        ListingChange::Update(Update { price, quantity, max_quantity, sellers, max_per_account, version }) => {
-            let quantity = if let Some(QuantityChange::Set(quantity)) = quantity { Some(quantity) } else { None };
-            ListingRequest::Set { key, name, price, quantity, max_quantity, sellers, max_per_account, version }
-        }
-    };
-    let request = caller.http().post(caller.url(catalog, "/admin/stocks")).timeout(CHANGE_TIMEOUT);
-    let mut request = request.header(headers::IDEMPOTENCY_KEY, listing.key.as_str()).json(&body);
+    let request = caller.http().post(format!("{base}/admin/stocks")).timeout(CHANGE_TIMEOUT);
+    let mut request =
+        request.header(headers::IDEMPOTENCY_KEY, listing.key.as_str()).json(&ListingRequest::from(listing));
     if let Some(cluster) = cluster {
         request = request.header(headers::CLUSTER_ID, cluster);
     }
     let response = successful(dns::send(request).await?).await?;
     let replayed = response.headers().contains_key(headers::IDEMPOTENCY_REPLAYED);
-    let Data { data: ListingReceipt { stock_version, .. } } = response.json().await?;
-    Ok(ChangeReceipt { stock_version, replayed })
+    let Data { data: ListingReceipt { stock_version, shortfall, .. } } = response.json().await?;
+    Ok(ChangeReceipt { stock_version, shortfall, replayed })
 }
 
 /// `GET /readyz` of the process at a base URL; an error says why the process is not ready.

@@ -10,15 +10,16 @@ use std::{
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    AccountId, ApiError, ErrorKind, IdempotencyKey, KeyScope, Quantity, StockName,
+    AccountId, IdempotencyKey, KeyScope, StockName,
     api::{
         Data, ErrorBody, KeyOutcome, LeaderView, OrderPage, OrderView, StockView, TradeBody,
         baskets::{AccountPage, AccountView, BasketBody, BasketPage, BasketView, ReturnBody},
+        events::EventPage,
         stock_list::{StockList, StockPage},
     },
     internal::headers,
     limits::PAGE_ORDERS_MAX,
-    operation::Settle,
+    query::FindEvents,
     values::escape::url_encoded,
 };
 use bazaar_service::{Caller, dns};
@@ -28,12 +29,11 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
+pub use super::explain::explained;
+pub(crate) use super::explain::{sentence, untrusted};
 use crate::{
     api::{access::Access, retry::is_retryable},
-    output::{
-        counted,
-        exit::{CliError, Exit, Failure},
-    },
+    output::exit::{CliError, Exit, Failure},
 };
 
 /// The timeout of a read. It is longer than the frontend's own, so that the client gets the frontend's error.
@@ -246,14 +246,9 @@ impl Frontend {
         self.submit("/orders", key, trade).await
     }
 
-    /// `POST /orders/{number}/returns`. Without a quantity, returns all that is left of the order.
-    pub async fn return_order(
-        &self,
-        key: &IdempotencyKey,
-        number: u64,
-        quantity: Option<Quantity>,
-    ) -> Submitted<OrderView> {
-        self.submit(&format!("/orders/{number}/returns"), key, &ReturnBody { quantity }).await
+    /// `POST /orders/{number}/returns`.
+    pub async fn return_order(&self, key: &IdempotencyKey, number: u64, body: &ReturnBody) -> Submitted<OrderView> {
+        self.submit(&format!("/orders/{number}/returns"), key, body).await
     }
 
     /// `POST /baskets`.
@@ -261,10 +256,15 @@ impl Frontend {
         self.submit("/baskets", key, basket).await
     }
 
-    /// `POST /baskets/{id}/confirm` or `POST /baskets/{id}/cancel`.
-    pub async fn settle(&self, key: &IdempotencyKey, id: u64, action: Settle) -> Submitted<BasketView> {
-        let action = if action == Settle::Confirm { "confirm" } else { "cancel" };
-        self.submit(&format!("/baskets/{id}/{action}"), key, &json!({})).await
+    /// `POST /baskets/{id}/{action}`, where the action is `confirm`, `cancel`, `change` or `returns`.
+    pub async fn on_basket<T: DeserializeOwned>(
+        &self,
+        key: &IdempotencyKey,
+        id: u64,
+        action: &str,
+        body: &impl Serialize,
+    ) -> Submitted<T> {
+        self.submit(&format!("/baskets/{id}/{action}"), key, body).await
     }
 
     async fn submit<T: DeserializeOwned>(
@@ -329,6 +329,12 @@ impl Frontend {
         let token = self.get::<Data<Value>>("/token").await?.data;
         let is_anonymous = token["name"].is_null() && token["scopes"] == json!(["read"]);
         Ok(!is_anonymous && token["account"].is_null())
+    }
+
+    /// Whether the token has the scope `manage`.
+    pub async fn may_manage(&self) -> Result<bool, Failure> {
+        let token = self.get::<Data<Value>>("/token").await?.data;
+        Ok(token["scopes"].as_array().is_some_and(|scopes| scopes.contains(&json!("manage"))))
     }
 
     /// Fails if the token does not permit trades. The frontend checks that before it rejects the empty request.
@@ -399,11 +405,27 @@ impl Frontend {
         self.get::<Data<LeaderView>>("/leader").await.ok()?.data.cluster_id
     }
 
-    /// `GET /orders/stream`: the orders after `position`, which is an order number or an event id. The body does not end.
-    pub async fn order_stream(&self, position: &str, account: Option<&AccountId>) -> Result<Response, Failure> {
+    /// `GET /events`. The page can be short although more follow.
+    pub async fn events(&self, wanted: &FindEvents) -> Result<EventPage, Failure> {
+        let FindEvents { name, account, after, since, limit } = wanted;
+        let filter =
+            parameter("&name", *name) + &parameter("&account", account.as_ref()) + &parameter("&since", *since);
+        self.get(&format!("/events?after={after}&limit={limit}{filter}")).await
+    }
+
+    /// `GET /{items}/stream`: the `orders` or `events` after `position`, or without one only new ones. The body does not end.
+    pub async fn stream(
+        &self,
+        items: &str,
+        position: Option<&str>,
+        account: Option<&AccountId>,
+    ) -> Result<Response, Failure> {
         let filter = parameter("?account", account);
-        let request = self.caller().http().get(format!("{}/orders/stream{filter}", self.choose().await));
-        let request = request.header("Last-Event-ID", position).header(header::ACCEPT, "text/event-stream");
+        let request = self.caller().http().get(format!("{}/{items}/stream{filter}", self.choose().await));
+        let mut request = request.header(header::ACCEPT, "text/event-stream");
+        if let Some(position) = position {
+            request = request.header("Last-Event-ID", position);
+        }
         let response = timeout(READ_TIMEOUT, async { successful(dns::send(request).await?).await }).await;
         response.unwrap_or(Err(Failure::Timeout)).inspect_err(|failure| self.note_failure(failure))
     }
@@ -491,80 +513,4 @@ pub async fn successful(response: Response) -> Result<Response, Failure> {
 
 fn quoted(body: &[u8]) -> String {
     String::from_utf8_lossy(body).trim().chars().take(QUOTED_CHARS_MAX).collect()
-}
-
-/// The error of a command whose request to the frontend failed: it says what to do next, and has the exit code.
-pub fn explained(frontend: &Frontend, failure: &Failure) -> anyhow::Error {
-    CliError::caused_by(failure, sentence(frontend.url(), failure)).into()
-}
-
-/// Says what failed and what to do next. `url` is the process that did not answer as expected.
-pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
-    match failure {
-        Failure::Refused => {
-            format!("cannot connect to {url}; start a cluster with 'bazaar cluster start', or check --url")
-        }
-        Failure::Timeout => format!("no response from {url} in time; see 'bazaar status'"),
-        Failure::Untrusted(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
-            format!("{url} does not use TLS; use {}", url.replacen("https://", "http://", 1))
-        }
-        Failure::Untrusted(why) => untrusted(url, why),
-        Failure::Broken(why) => format!("the request to {url} failed: {why}; try again"),
-        // The message of this error is for HTTP clients.
-        Failure::Api(error) if error.stale_available => "the catalog has no current values; see 'bazaar status'".into(),
-        Failure::Api(error) if !error.lines.is_empty() => {
-            format!(
-                "basket rejected: {} failed, so nothing was traded or held",
-                counted(error.lines.len() as u64, "line")
-            )
-        }
-        Failure::Api(error) => match next_step(error) {
-            Some(step) => format!("{error}; {step}"),
-            None => failure.to_string(),
-        },
-        Failure::Foreign { .. } => format!("{url} is not a bazaar frontend ({failure}); check --url"),
-    }
-}
-
-pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
-    format!("cannot connect to {url}: {}", Failure::Untrusted(why.clone()))
-}
-
-/// The command that helps with an error. The message of the error says what clients in general can do.
-fn next_step(error: &ApiError) -> Option<&'static str> {
-    match error.kind {
-        ErrorKind::StockNotFound => Some("list all stocks with 'bazaar stocks'"),
-        ErrorKind::KeyNotFound => Some("no trade was decided under this key yet"),
-        ErrorKind::OrderNotFound => Some("list the newest orders with 'bazaar orders'"),
-        ErrorKind::BasketNotFound => Some("list the open holds with 'bazaar basket holds'"),
-        ErrorKind::AccountRequired => Some("use --account"),
-        kind if matches!(kind.status(), 503 | 507) => Some("see 'bazaar status'"),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn shown(error: ApiError) -> String {
-        sentence("http://127.0.0.1:8080", &Failure::Api(error))
-    }
-
-    #[test]
-    fn the_next_step_follows_from_the_kind_and_not_from_the_message() {
-        for message in ["no leader", "try again", "see 'bazaar init'"] {
-            let error = ApiError::new(ErrorKind::NoLeader, message);
-            assert_eq!(shown(error.clone()), format!("{message}; see 'bazaar status'"));
-            let has_older_value = ApiError { stale_available: true, ..error };
-            assert!(!shown(has_older_value).contains(message));
-        }
-        assert_eq!(shown(ApiError::new(ErrorKind::Internal, "disk failed")), "disk failed");
-    }
-
-    #[test]
-    fn a_server_without_tls_is_recognized() {
-        let failure = Failure::Untrusted(rustls::InvalidMessage::InvalidContentType.into());
-        assert_eq!(sentence("https://h:1", &failure), "https://h:1 does not use TLS; use http://h:1");
-    }
 }

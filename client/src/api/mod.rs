@@ -3,6 +3,7 @@
 pub mod access;
 pub mod admin;
 pub mod connection;
+mod explain;
 pub mod frontend;
 pub mod operator;
 pub mod retry;

@@ -1,7 +1,7 @@
 //! Parser for server-sent events.
 
-/// Longest accepted line. An order takes less than a kilobyte.
-const LINE_BYTES_MAX: usize = 64 * 1024;
+/// Longest accepted line. The largest event, which replaces all lines of the largest hold, takes about half of it.
+const LINE_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Event {
@@ -35,7 +35,7 @@ impl Parser {
                 self.line.push(*byte);
             }
             if self.line.len() > LINE_BYTES_MAX {
-                return Err(format!("the stream of orders has a line of more than {LINE_BYTES_MAX} bytes"));
+                return Err(format!("the stream has a line of more than {LINE_BYTES_MAX} bytes"));
             }
         }
         Ok(events)

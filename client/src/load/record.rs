@@ -143,6 +143,8 @@ mod tests {
             account: None,
             basket: None,
             returns: None,
+            restock: None,
+            returned: None,
         }
     }
 

@@ -16,7 +16,7 @@ use axum::{
     routing::{get, post},
 };
 use bazaar_domain::{
-    Cents, ErrorKind, IdempotencyKey, Side, StockName,
+    Cents, ErrorKind, IdempotencyKey, Side, StockName, Timestamp,
     api::{OrderView, StockView, TradeBody},
 };
 use parking_lot::{Mutex, MutexGuard};
@@ -74,6 +74,8 @@ impl Fake {
             name,
             price: Cents::new(1_599).unwrap(),
             quantity: LISTED,
+            on_hand: LISTED,
+            open: true,
             trade_volume: 0,
             version: 1,
             held: 0,
@@ -111,6 +113,7 @@ async fn serve(state: &Arc<Mutex<FakeState>>) -> SocketAddr {
         .route("/orders/stream", get(stream))
         .route("/orders/{number}", get(order))
         .route("/orders/by-key/{key}", get(order_by_key))
+        .route("/events", get(events))
         .route("/health", get(health))
         .route("/admin/audit", get(async || Json(json!({"data": []}))))
         .route("/admin/digest", get(digest))
@@ -182,6 +185,7 @@ async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeB
         Side::Buy => stock.quantity -= quantity,
         Side::Sell => stock.quantity += quantity,
     }
+    stock.on_hand = stock.quantity;
     stock.trade_volume += quantity;
     stock.version += 1;
     let stock_version = stock.version;
@@ -204,6 +208,8 @@ async fn trade(State(state): Shared, headers: HeaderMap, Json(body): Json<TradeB
         account: None,
         basket: None,
         returns: None,
+        restock: None,
+        returned: None,
     };
     let receipt = OrderView { transaction_number: Some(number), ..order.clone() };
     state.orders.push(order);
@@ -231,13 +237,13 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
     }
     let name: StockName = serde_json::from_value(body["name"].clone()).unwrap();
     if body["action"] == "remove" {
-        return Json(json!({"data": {"name": name, "stock_version": state.stocks.remove(&name).unwrap().version + 1}}))
+        return Json(json!({"data": {"name": name, "shortfall": 0, "stock_version": state.stocks.remove(&name).unwrap().version + 1}}))
             .into_response();
     }
     if body["action"] == "set" {
-        // Every stock is traded between a read and this request.
-        let updated = Json(json!({"data": {"name": name, "stock_version": 3}})).into_response();
-        return if body["version"].is_null() { updated } else { error(ErrorKind::StockChanged) };
+        // Somebody else counts every stock between a read and this request.
+        let updated = Json(json!({"data": {"name": name, "stock_version": 3, "shortfall": 0}})).into_response();
+        return if body["since"].is_null() { updated } else { error(ErrorKind::StockChanged) };
     }
     assert_eq!(body["action"], "list");
     if !is_replay && state.stocks.contains_key(&name) {
@@ -251,6 +257,8 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
             name,
             price,
             quantity,
+            on_hand: quantity,
+            open: true,
             trade_volume: 0,
             version: 1,
             held: 0,
@@ -264,7 +272,7 @@ async fn change_stock(State(state): Shared, headers: HeaderMap, Json(body): Json
         state.unknown_trades -= 1;
         return error(ErrorKind::OutcomeUnknown);
     }
-    let response = Json(json!({"data": {"name": name, "stock_version": 1}}));
+    let response = Json(json!({"data": {"name": name, "stock_version": 1, "shortfall": 0}}));
     if is_replay { ([("idempotency-replayed", "true")], response).into_response() } else { response.into_response() }
 }
 
@@ -322,13 +330,27 @@ async fn inventory(State(state): Shared) -> Json<Value> {
     let state = state.lock();
     let listed = |stock: &StockView| {
         let mut value = serde_json::to_value(stock).unwrap();
-        value["listed"] = LISTED.into();
         value["removed"] = false.into();
         value
     };
-    Json(
-        json!({"data": {"log_index": state.orders.len(), "stocks": state.stocks.values().map(listed).collect::<Vec<_>>()}}),
-    )
+    let stocks: Vec<_> = state.stocks.values().map(listed).collect();
+    Json(json!({"data": {"log_index": state.orders.len(), "events": state.orders.len() + 1, "stocks": stocks}}))
+}
+
+/// One event lists all stocks, and the orders follow. There is only one page.
+async fn events(State(state): Shared) -> Json<Value> {
+    let state = state.lock();
+    let time = Timestamp::default();
+    let listed: Vec<_> = state.stocks.keys().map(|name| json!({"name": name, "on_hand": LISTED, "held": 0})).collect();
+    let mut events = vec![json!({"number": 1, "time": time, "type": "stock_changed", "changes": listed})];
+    for order in &state.orders {
+        let on_hand = order.quantity.get().cast_signed() * if order.side == Side::Buy { -1 } else { 1 };
+        let changes = [json!({"name": order.name, "on_hand": on_hand, "held": 0})];
+        events.push(
+            json!({"number": order.number + 1, "time": time, "type": "order", "changes": changes, "order": order}),
+        );
+    }
+    Json(json!({"data": events, "next_after": null}))
 }
 
 async fn log(State(state): Shared, Query(query): Query<HashMap<String, u64>>) -> Json<Value> {

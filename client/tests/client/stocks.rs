@@ -51,7 +51,7 @@ async fn a_change_with_an_unknown_outcome_can_be_repeated_with_its_key() {
 }
 
 #[tokio::test]
-async fn an_import_updates_the_price_but_not_the_quantity_of_a_stock_that_is_being_traded() {
+async fn an_import_names_a_stock_that_somebody_else_has_counted_meanwhile() {
     let fake = Fake::start().await;
     let folder = tempfile::tempdir().unwrap();
     let config = cluster_of_one(&fake, folder.path()).await;

@@ -85,6 +85,8 @@ fn make_orders(fake: &Fake, count: u64) {
             account: None,
             basket: None,
             returns: None,
+            restock: None,
+            returned: None,
         });
     }
 }

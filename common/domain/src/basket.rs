@@ -9,7 +9,7 @@ use crate::{
     values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp, Total},
 };
 
-/// An accepted basket. Only a held one can change, and only once.
+/// An accepted basket. Only a held one can change, until its hold ends.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Basket {
     /// Rises from 1. A restore skips ids, so that none names two baskets.
@@ -45,7 +45,7 @@ pub struct PricedLine {
     #[serde(rename = "type")]
     pub side: Side,
     pub quantity: Quantity,
-    /// The price per unit when the basket was made.
+    /// The price per unit when these units were bought or first held.
     pub price: Cents,
 }
 
@@ -57,12 +57,6 @@ impl Basket {
             if line.side == Side::Buy { amount } else { -amount }
         };
         Total(self.lines.iter().map(amount).sum())
-    }
-
-    /// The basket as it was when it was made, for a retry of that request.
-    #[must_use]
-    pub fn as_made(self) -> Self {
-        if self.expires.is_some() { Self { state: BasketState::Held, first_order: None, ..self } } else { self }
     }
 }
 

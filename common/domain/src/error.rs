@@ -78,6 +78,8 @@ pub enum ErrorKind {
     TooManyHolds,
     /// The disks of the replicas are nearly full. Reads, retries and the ends of holds still work.
     NoSpace,
+    /// The stock takes no buys, sells or new holds until it is opened.
+    StockClosed,
 }
 
 impl ErrorKind {
@@ -107,6 +109,7 @@ impl ErrorKind {
             | Self::InsufficientPosition
             | Self::SellingDisabled
             | Self::StockHeld
+            | Self::StockClosed
             | Self::TooManyHolds
             | Self::MembershipConflict
             | Self::TransferFailed => 409,
@@ -175,6 +178,7 @@ impl ErrorKind {
             Self::StockHeld => "stock_held",
             Self::TooManyHolds => "too_many_holds",
             Self::NoSpace => "no_space",
+            Self::StockClosed => "stock_closed",
         }
     }
 

@@ -1,12 +1,12 @@
 //! The trade rule: decides whether a trade happens and computes the new state of the stock.
 //!
-//! Invariant: for every stock, `listed + sold - bought == quantity + held`, where clients sell and buy.
+//! Invariant: for every stock, `on_hand` and `held` are the sums of its changes in the feed.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     error::{ApiError, CommitStatus, ErrorKind},
-    limits::{HOLDS_MAX, STOCK_QUANTITY_MAX, STOCKS_MAX},
+    limits::{BASKET_LINES_MAX, HOLDS_MAX, STOCK_QUANTITY_MAX, STOCKS_MAX},
     operation::{Line, Listing, ListingChange, QuantityChange, Sellers, Trade, Update},
     values::{Cents, Quantity, Side, StockName},
 };
@@ -16,21 +16,25 @@ pub struct Stock {
     pub name: StockName,
     /// The price per unit.
     pub price: Cents,
-    /// What can be bought now.
-    pub quantity: u64,
+    /// The units that exist, including those that are held.
+    pub on_hand: u64,
     /// The total quantity bought and sold. It stops counting at [`STOCK_QUANTITY_MAX`].
     pub trade_volume: u64,
     /// 1 when first listed, plus one for each order, each listing change, and each line that is held or released.
     /// It goes on after a removal.
     pub version: u64,
-    /// The limit of `quantity + held`, so that a hold can always end. `None` stands for [`STOCK_QUANTITY_MAX`].
+    /// Sells and managers cannot raise `on_hand` above this; returns can. `None` stands for [`STOCK_QUANTITY_MAX`].
     pub max_quantity: Option<u64>,
     pub is_removed: bool,
-    /// What open holds have reserved.
+    /// What open holds have reserved. After a count, it can exceed `on_hand`.
     pub held: u64,
     pub sellers: Sellers,
     /// The most that one account may own and hold together.
     pub max_per_account: Option<u64>,
+    /// A closed stock takes no buys, sells or new holds.
+    pub is_open: bool,
+    /// The version at which a manager last set or changed `on_hand`.
+    pub counted_version: u64,
 }
 
 /// What one account has of one stock.
@@ -41,23 +45,15 @@ pub struct AccountPosition {
     pub held: u64,
 }
 
-/// A stock as a replica stores it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StockRecord {
-    pub stock: Stock,
-    /// The total quantity that was listed or restocked, without what was left when the stock was removed. Negative if
-    /// clients had sold more than was listed.
-    /// Invariant: `stock.quantity + stock.held == listed + sold by clients - bought by clients`, modulo 2^64.
-    pub listed: i64,
-}
-
 impl Stock {
     /// A stock without rules, as it is when it is first listed.
-    pub fn new(name: StockName, price: Cents, quantity: u64) -> Self {
+    pub fn new(name: StockName, price: Cents, on_hand: u64) -> Self {
         Self {
             name,
             price,
-            quantity,
+            on_hand,
+            is_open: true,
+            counted_version: 1,
             trade_volume: 0,
             version: 1,
             max_quantity: None,
@@ -68,10 +64,20 @@ impl Stock {
         }
     }
 
+    /// What can be bought now.
+    pub fn quantity(&self) -> u64 {
+        self.on_hand.saturating_sub(self.held)
+    }
+
+    /// The units that are held but do not exist.
+    pub fn shortfall(&self) -> u64 {
+        self.held.saturating_sub(self.on_hand)
+    }
+
     /// Rejects a stock that has more than its maximum.
-    pub fn check_maximum(&self) -> Result<(), Rejection> {
+    fn check_maximum(&self) -> Result<(), Rejection> {
         let max = self.max_quantity.unwrap_or(STOCK_QUANTITY_MAX).min(STOCK_QUANTITY_MAX);
-        if self.quantity.saturating_add(self.held) > max { Err(Rejection::QuantityLimit { max }) } else { Ok(()) }
+        if self.on_hand > max { Err(Rejection::QuantityLimit { max }) } else { Ok(()) }
     }
 
     fn check_version(&self, required: Option<u64>) -> Result<(), Rejection> {
@@ -164,6 +170,10 @@ pub enum Rejection {
     NotABuy,
     #[error("only the token that made this basket or order, or one with the scope 'admin', can change it")]
     OtherToken,
+    #[error("the stock is closed")]
+    StockClosed,
+    #[error("with kept and added units at different prices, the hold would have more than {BASKET_LINES_MAX} lines")]
+    TooManyLines,
 }
 
 impl From<Rejection> for ApiError {
@@ -205,20 +215,24 @@ impl Rejection {
             Self::OrderNotFound => ErrorKind::OrderNotFound,
             Self::ReturnLimit { .. } | Self::NotABuy => ErrorKind::ReturnLimit,
             Self::OtherToken => ErrorKind::Forbidden,
+            Self::StockClosed => ErrorKind::StockClosed,
+            Self::TooManyLines => ErrorKind::InvalidRequest,
         }
     }
 }
 
-/// The ways in which units move between the market, a hold and an account.
+/// The ways in which units move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Movement {
-    /// From the market to the account for a buy, and back for a sell or a return.
+    /// From the shelf to the account for a buy, and back for a sell or a return.
     Trade(Side),
-    /// From the market to a hold.
+    /// From the account, but not to the shelf.
+    Discard,
+    /// Reserves units on the shelf.
     Hold,
-    /// From a hold to the account.
+    /// Reserved units go to the account.
     Confirm,
-    /// From a hold to the market.
+    /// Ends a reservation.
     Release,
 }
 
@@ -243,20 +257,20 @@ impl Balances {
         let stock = &self.stock;
         let quantity = line.quantity.get();
         self.check_listed()?;
+        if !stock.is_open {
+            return Err(Rejection::StockClosed);
+        }
         if self.position.is_none() && (stock.sellers == Sellers::Owners || stock.max_per_account.is_some()) {
             return Err(Rejection::AccountRequired);
         }
-        let is_worse = |limit: Cents| match line.side {
-            Side::Buy => stock.price > limit,
-            Side::Sell => stock.price < limit,
-        };
-        if line.limit_price.is_some_and(is_worse) {
-            return Err(Rejection::PriceLimit { price: stock.price });
-        }
+        line.check_limit(line.price.unwrap_or(stock.price))?;
         match line.side {
             Side::Buy => self.check_buy(quantity),
             Side::Sell if stock.sellers == Sellers::Nobody => Err(Rejection::SellingDisabled),
-            Side::Sell => self.check_take_back(quantity),
+            Side::Sell => {
+                self.check_owned(quantity)?;
+                Stock { on_hand: stock.on_hand.saturating_add(quantity), ..*stock }.check_maximum()
+            }
         }
     }
 
@@ -272,16 +286,15 @@ impl Balances {
                 return Err(Rejection::AccountLimit { available });
             }
         }
-        if quantity > self.stock.quantity {
-            return Err(Rejection::InsufficientQuantity { available: self.stock.quantity });
+        if quantity > self.stock.quantity() {
+            return Err(Rejection::InsufficientQuantity { available: self.stock.quantity() });
         }
         Ok(())
     }
 
     /// What a sell and a return have in common. Without the check of the position, an owner could sell a ticket and also
     /// return it, which would make two of one.
-    pub fn check_take_back(&self, quantity: u64) -> Result<(), Rejection> {
-        self.check_listed()?;
+    fn check_owned(&self, quantity: u64) -> Result<(), Rejection> {
         if let Some(position) = self.position
             && self.stock.sellers != Sellers::Anyone
         {
@@ -290,26 +303,41 @@ impl Balances {
                 return Err(Rejection::InsufficientPosition { available });
             }
         }
-        Stock { quantity: self.stock.quantity.saturating_add(quantity), ..self.stock }.check_maximum()
+        Ok(())
     }
 
-    /// Moves units without asking any rule. So the end of a hold cannot fail, whatever has changed since it began.
+    /// Decides a return. No rule of the stock stops a refund. Also returns whether the units are on the shelf again.
+    pub fn take_back(self, quantity: Quantity, restock: bool) -> Result<(Self, bool), Rejection> {
+        self.check_owned(quantity.get())?;
+        let restock = restock && self.stock.is_listed() && self.stock.on_hand + quantity.get() <= STOCK_QUANTITY_MAX;
+        Ok((self.moved(if restock { Movement::Trade(Side::Sell) } else { Movement::Discard }, quantity), restock))
+    }
+
+    /// Decides the confirmation of held units. It fails only if a count has left too few: then the first one gets them.
+    pub fn confirm(self, quantity: Quantity) -> Result<Self, Rejection> {
+        if quantity.get() > self.stock.on_hand {
+            return Err(Rejection::InsufficientQuantity { available: self.stock.on_hand });
+        }
+        Ok(self.moved(Movement::Confirm, quantity))
+    }
+
+    /// Moves units without asking any rule.
     ///
     /// # Panics
-    /// If the market or the holds have fewer units than leave them.
+    /// If the shelf or the holds have fewer units than leave them.
     #[must_use]
     pub fn moved(mut self, movement: Movement, quantity: Quantity) -> Self {
         let units = quantity.get().cast_signed();
-        let (market, held, owned) = match movement {
+        let (on_hand, held, owned) = match movement {
             Movement::Trade(Side::Buy) => (-units, 0, units),
             Movement::Trade(Side::Sell) => (units, 0, -units),
-            Movement::Hold => (-units, units, 0),
-            Movement::Confirm => (0, -units, units),
-            Movement::Release => (units, -units, 0),
+            Movement::Discard => (0, 0, -units),
+            Movement::Hold => (0, units, 0),
+            Movement::Confirm => (-units, -units, units),
+            Movement::Release => (0, -units, 0),
         };
-        assert_eq!(market + held + owned, 0, "a movement neither makes nor destroys units");
         let stock = &mut self.stock;
-        stock.quantity = stock.quantity.strict_add_signed(market);
+        stock.on_hand = stock.on_hand.strict_add_signed(on_hand);
         stock.held = stock.held.strict_add_signed(held);
         // The volume is a statistic. If its limit rejected trades, one client could stop a stock for good.
         stock.trade_volume = stock.trade_volume.saturating_add(owned.unsigned_abs()).min(STOCK_QUANTITY_MAX);
@@ -320,6 +348,14 @@ impl Balances {
             assert!(position.held <= stock.held, "the holds of an account are among those of the stock");
         }
         self
+    }
+}
+
+impl Line {
+    /// Rejects a price that is worse than the limit.
+    pub fn check_limit(&self, price: Cents) -> Result<(), Rejection> {
+        let is_worse = |limit: Cents| if self.side == Side::Buy { price > limit } else { price < limit };
+        if self.limit_price.is_some_and(is_worse) { Err(Rejection::PriceLimit { price }) } else { Ok(()) }
     }
 }
 
@@ -344,29 +380,45 @@ pub fn decide_listing(stock: Option<&Stock>, records: usize, listing: &Listing) 
             Stock { max_quantity, sellers, max_per_account, ..new(price, quantity)? }
         }
         ListingChange::Reprice { price } => Stock { price, ..listed? },
-        ListingChange::Restock { quantity } => Stock { quantity: listed?.quantity.saturating_add(quantity), ..listed? },
+        ListingChange::Restock { quantity } => Stock { on_hand: listed?.on_hand.saturating_add(quantity), ..listed? },
         ListingChange::Update(update) => updated(listed?, update)?,
         ListingChange::Remove => match listed?.held {
-            0 => Stock { quantity: 0, max_quantity: None, is_removed: true, ..listed? },
+            0 => Stock { on_hand: 0, max_quantity: None, is_removed: true, ..listed? },
             held => return Err(Rejection::StockHeld { held }),
         },
     };
-    changed.check_maximum()?;
-    Ok(Stock { version: stock.map_or(0, |stock| stock.version) + 1, ..changed })
+    // After returns, a stock can be above its maximum. That stops only changes that make it worse.
+    if stock.is_none_or(|before| changed.on_hand > before.on_hand || changed.max_quantity != before.max_quantity) {
+        changed.check_maximum()?;
+    }
+    let version = stock.map_or(0, |stock| stock.version) + 1;
+    let keeps_units =
+        matches!(listing.change, ListingChange::Reprice { .. } | ListingChange::Update(Update { quantity: None, .. }));
+    Ok(Stock { version, counted_version: if keeps_units { changed.counted_version } else { version }, ..changed })
 }
 
 fn updated(stock: Stock, update: Update) -> Result<Stock, Rejection> {
     stock.check_version(update.version)?;
-    let available = stock.quantity;
-    let quantity = match update.quantity {
-        None => available,
-        Some(QuantityChange::Set(quantity)) => quantity,
+    let on_hand = match update.quantity {
+        None => stock.on_hand,
+        // That must not make up the units of a shortfall.
+        Some(QuantityChange::Available(0)) => stock.on_hand.min(stock.held),
+        Some(QuantityChange::Available(quantity)) => quantity.saturating_add(stock.held),
+        Some(QuantityChange::Count { on_hand, since: None }) => on_hand,
+        Some(QuantityChange::Count { on_hand, since: Some(since) }) => {
+            // Two imports of one count would otherwise both add their difference.
+            if !(stock.counted_version..=stock.version).contains(&since.version) {
+                return Err(Rejection::StockChanged { version: stock.version });
+            }
+            on_hand.saturating_add(stock.on_hand).saturating_sub(since.on_hand)
+        }
         Some(QuantityChange::Lower(by)) => {
-            available.checked_sub(by).ok_or(Rejection::InsufficientQuantity { available })?
+            stock.on_hand.checked_sub(by).ok_or(Rejection::InsufficientQuantity { available: stock.on_hand })?
         }
     };
     Ok(Stock {
-        quantity,
+        on_hand,
+        is_open: update.open.unwrap_or(stock.is_open),
         price: update.price.unwrap_or(stock.price),
         max_quantity: update.max_quantity.unwrap_or(stock.max_quantity),
         sellers: update.sellers.unwrap_or(stock.sellers),

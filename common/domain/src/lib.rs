@@ -10,6 +10,7 @@ pub mod config;
 pub mod delay_budget;
 pub mod digest;
 pub mod error;
+pub mod feed;
 pub mod internal;
 pub mod inventory;
 pub mod limits;

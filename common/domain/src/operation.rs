@@ -1,6 +1,6 @@
 //! The operations in the Raft log, as clients requested them. `CONTRIBUTING.md` shows how to add one.
 
-use std::{fmt, str::FromStr};
+use std::{collections::BTreeSet, fmt, str::FromStr};
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -41,7 +41,7 @@ pub enum Operation {
     Trade(Trade),
     Listing(Listing),
     Basket(NewBasket),
-    Settle(Settlement),
+    OnBasket(BasketRequest),
     Return(Return),
 }
 
@@ -52,7 +52,7 @@ impl Operation {
             Self::Trade(trade) => &trade.key,
             Self::Listing(listing) => &listing.key,
             Self::Basket(basket) => &basket.key,
-            Self::Settle(settlement) => &settlement.key,
+            Self::OnBasket(request) => &request.key,
             Self::Return(request) => &request.key,
         }
     }
@@ -62,13 +62,13 @@ impl Operation {
     pub fn fingerprint(&self) -> u64 {
         match self {
             Self::Trade(trade) => trade.fingerprint(),
-            Self::Listing(Listing { key: _, name, change }) => fingerprint(1, &(name, change)),
+            Self::Listing(Listing { key: _, name, change, reference }) => fingerprint(1, &(name, change, reference)),
             Self::Basket(NewBasket { key: _, lines, account, is_account_implied, reference, hold_seconds }) => {
                 fingerprint(2, &(lines, account.as_ref().filter(|_| !is_account_implied), reference, hold_seconds))
             }
             // The frontend adds the other fields, and they can differ in a retry.
-            Self::Settle(Settlement { id, action, .. }) => fingerprint(3, &(id, action)),
-            Self::Return(Return { number, quantity, .. }) => fingerprint(4, &(number, quantity)),
+            Self::OnBasket(BasketRequest { id, action, .. }) => fingerprint(3, &(id, action)),
+            Self::Return(Return { number, quantity, restock, .. }) => fingerprint(4, &(number, quantity, restock)),
         }
     }
 
@@ -76,16 +76,21 @@ impl Operation {
     pub fn min_version(&self) -> ClusterVersion {
         // No wildcards: whoever adds a variant must choose its version.
         match self {
-            Self::Trade(_) | Self::Listing(_) | Self::Basket(_) | Self::Settle(_) | Self::Return(_) => 1,
+            Self::Trade(_) | Self::Listing(_) | Self::Basket(_) | Self::OnBasket(_) | Self::Return(_) => 1,
         }
     }
 
-    /// Whether only administrators may request it. With TLS, the leader takes such operations only from the catalog, and
-    /// all others only from frontends.
-    pub fn is_administrative(&self) -> bool {
+    /// The leader proposes only operations that pass, because apply relies on it.
+    ///
+    /// # Errors
+    /// `invalid_request` if a number of lines or a duration is out of range, or a hold contains a sell.
+    pub fn validate(&self) -> Result<(), ApiError> {
         match self {
-            Self::Trade(_) | Self::Basket(_) | Self::Settle(_) | Self::Return(_) => false,
-            Self::Listing(_) => true,
+            Self::Basket(basket) => {
+                validate_lines(&basket.lines, basket.hold_seconds.is_some()).and(validate_seconds(basket.hold_seconds))
+            }
+            Self::OnBasket(request) => request.action.validate(),
+            Self::Trade(_) | Self::Listing(_) | Self::Return(_) => Ok(()),
         }
     }
 
@@ -94,7 +99,7 @@ impl Operation {
         match self {
             Self::Trade(_) | Self::Listing(_) | Self::Return(_) => 1,
             Self::Basket(basket) => basket.lines.len().max(1),
-            Self::Settle(settlement) => usize::from(settlement.lines).max(1),
+            Self::OnBasket(request) => (usize::from(request.lines) + request.action.line_count()).max(1),
         }
     }
 
@@ -103,7 +108,7 @@ impl Operation {
         match self {
             Self::Trade(_) => "trades",
             Self::Listing(_) => "listings",
-            Self::Basket(_) | Self::Settle(_) => "baskets",
+            Self::Basket(_) | Self::OnBasket(_) => "baskets",
             Self::Return(_) => "returns",
         }
     }
@@ -131,8 +136,7 @@ impl fmt::Display for Operation {
                     lines => write!(f, "{verb}: {} lines", lines.len()),
                 }
             }
-            Self::Settle(Settlement { id, action: Settle::Confirm, .. }) => write!(f, "confirm basket {id}"),
-            Self::Settle(Settlement { id, action: Settle::Cancel, .. }) => write!(f, "cancel basket {id}"),
+            Self::OnBasket(BasketRequest { id, action, .. }) => write!(f, "{} basket {id}", action.verb()),
             Self::Return(Return { number, quantity: Some(quantity), .. }) => {
                 write!(f, "return {quantity} of order {number}")
             }
@@ -162,6 +166,7 @@ pub struct Trade {
     pub side: Side,
     pub quantity: Quantity,
     pub limit_price: Option<Cents>,
+    pub price: Option<Cents>,
     pub stock_version: Option<u64>,
     pub reference: Option<Reference>,
     pub account: Option<AccountId>,
@@ -178,6 +183,7 @@ impl Trade {
             side,
             quantity,
             limit_price: None,
+            price: None,
             stock_version: None,
             reference: None,
             account: None,
@@ -186,15 +192,31 @@ impl Trade {
     }
 
     pub fn line(&self) -> Line {
-        Line { name: self.name, side: self.side, quantity: self.quantity, limit_price: self.limit_price }
+        Line {
+            name: self.name,
+            side: self.side,
+            quantity: self.quantity,
+            limit_price: self.limit_price,
+            price: self.price,
+        }
     }
 
     /// See [`Operation::fingerprint`].
     pub fn fingerprint(&self) -> u64 {
-        let Self { key: _, name, side, quantity, limit_price, stock_version, reference, account, is_account_implied } =
-            self;
+        let Self {
+            key: _,
+            name,
+            side,
+            quantity,
+            limit_price,
+            price,
+            stock_version,
+            reference,
+            account,
+            is_account_implied,
+        } = self;
         let account = account.as_ref().filter(|_| !is_account_implied);
-        fingerprint(0, &(name, side, quantity, limit_price, stock_version, reference, account))
+        fingerprint(0, &(name, side, quantity, limit_price, price, stock_version, reference, account))
     }
 }
 
@@ -207,9 +229,11 @@ pub struct Line {
     pub quantity: Quantity,
     /// A buy at a higher price, or a sell at a lower one, is rejected.
     pub limit_price: Option<Cents>,
+    /// The price per unit, in place of that of the stock.
+    pub price: Option<Cents>,
 }
 
-/// Trades that happen together or not at all. The leader proposes only baskets that pass [`Self::validate`].
+/// Trades that happen together or not at all.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewBasket {
     pub key: IdempotencyKey,
@@ -222,43 +246,108 @@ pub struct NewBasket {
     pub hold_seconds: Option<u32>,
 }
 
-impl NewBasket {
-    /// # Errors
-    /// `invalid_request` if the number of lines or the duration is out of range, or a hold contains a sell.
-    pub fn validate(&self) -> Result<(), ApiError> {
-        let count = self.lines.len();
-        if !(1..=BASKET_LINES_MAX).contains(&count) {
-            return Err(ApiError::invalid(format!("lines: expected 1 to {BASKET_LINES_MAX} lines, got {count}")));
-        }
-        let Some(seconds) = self.hold_seconds else { return Ok(()) };
-        if !(1..=HOLD_SECONDS_MAX).contains(&seconds) {
-            return Err(ApiError::invalid(format!("hold_seconds: expected 1 to {HOLD_SECONDS_MAX}, got {seconds}")));
-        }
-        match self.lines.iter().position(|line| line.side == Side::Sell) {
-            Some(index) => {
-                Err(ApiError::invalid(format!("lines[{index}]: only buys can be held; sell in another basket")))
-            }
-            None => Ok(()),
-        }
+fn validate_count(count: usize) -> Result<(), ApiError> {
+    if (1..=BASKET_LINES_MAX).contains(&count) {
+        return Ok(());
+    }
+    Err(ApiError::invalid(format!("lines: expected 1 to {BASKET_LINES_MAX} lines, got {count}")))
+}
+
+fn validate_lines(lines: &[Line], is_held: bool) -> Result<(), ApiError> {
+    validate_count(lines.len())?;
+    match lines.iter().position(|line| is_held && line.side == Side::Sell) {
+        Some(index) => Err(ApiError::invalid(format!("lines[{index}]: only buys can be held; sell in another basket"))),
+        None => Ok(()),
     }
 }
 
-/// A request to end a hold.
+fn validate_seconds(hold_seconds: Option<u32>) -> Result<(), ApiError> {
+    match hold_seconds.filter(|seconds| !(1..=HOLD_SECONDS_MAX).contains(seconds)) {
+        Some(seconds) => {
+            Err(ApiError::invalid(format!("hold_seconds: expected 1 to {HOLD_SECONDS_MAX}, got {seconds}")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// A request about an existing basket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settlement {
+pub struct BasketRequest {
     pub key: IdempotencyKey,
     /// The id of the basket.
     pub id: u64,
-    pub action: Settle,
+    pub action: BasketAction,
     pub actor: Actor,
     /// The number of lines in the basket, for [`Operation::weight`]; 0 if the frontend has not found it for this sender.
     pub lines: u16,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Settle {
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BasketAction {
     Confirm,
     Cancel,
+    /// Gives a hold other lines, a deadline that counts from now, or both.
+    Change {
+        lines: Option<Vec<Line>>,
+        hold_seconds: Option<u32>,
+    },
+    /// Returns these lines of a confirmed basket, all or none. Without lines, all that is left of its buys.
+    Return {
+        lines: Option<Vec<ReturnedLine>>,
+        restock: bool,
+    },
+}
+
+/// Units of one line of a basket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReturnedLine {
+    /// The position in the basket's `lines`, from 0.
+    #[schema(maximum = 2047)]
+    pub index: usize,
+    pub quantity: Quantity,
+}
+
+impl BasketAction {
+    /// As in the command line.
+    pub fn verb(&self) -> &'static str {
+        match self {
+            Self::Confirm => "confirm",
+            Self::Cancel => "cancel",
+            Self::Change { .. } => "change",
+            Self::Return { .. } => "return",
+        }
+    }
+
+    /// The number of lines in the request.
+    pub fn line_count(&self) -> usize {
+        match self {
+            Self::Confirm | Self::Cancel => 0,
+            Self::Change { lines, .. } => lines.as_ref().map_or(0, Vec::len),
+            Self::Return { lines, .. } => lines.as_ref().map_or(0, Vec::len),
+        }
+    }
+
+    /// See [`Operation::validate`].
+    pub fn validate(&self) -> Result<(), ApiError> {
+        match self {
+            Self::Confirm | Self::Cancel | Self::Return { lines: None, .. } => Ok(()),
+            Self::Change { lines: None, hold_seconds: None } => {
+                Err(ApiError::invalid("send lines, hold_seconds or both"))
+            }
+            Self::Change { lines, hold_seconds } => {
+                lines.iter().try_for_each(|lines| validate_lines(lines, true)).and(validate_seconds(*hold_seconds))
+            }
+            Self::Return { lines: Some(lines), .. } => {
+                validate_count(lines.len())?;
+                let mut seen = BTreeSet::new();
+                match lines.iter().find(|line| !seen.insert(line.index)) {
+                    Some(line) => Err(ApiError::invalid(format!("lines: the index {} appears twice", line.index))),
+                    None => Ok(()),
+                }
+            }
+        }
+    }
 }
 
 /// A request to sell units of a buy back at its price.
@@ -269,6 +358,8 @@ pub struct Return {
     pub number: u64,
     /// `None` returns all that is left of the order.
     pub quantity: Option<Quantity>,
+    /// Whether the units can be sold again.
+    pub restock: bool,
     pub actor: Actor,
 }
 
@@ -314,6 +405,8 @@ pub struct Listing {
     pub key: IdempotencyKey,
     pub name: StockName,
     pub change: ListingChange,
+    /// The manager's own text, for the feed.
+    pub reference: Option<Reference>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -329,7 +422,7 @@ pub enum ListingChange {
     Reprice {
         price: Cents,
     },
-    /// Adds to the quantity.
+    /// Adds to the units on hand.
     Restock {
         quantity: u64,
     },
@@ -353,15 +446,33 @@ pub struct Update {
     pub max_quantity: Option<Option<u64>>,
     pub sellers: Option<Sellers>,
     pub max_per_account: Option<Option<u64>>,
+    pub open: Option<bool>,
     /// The update is rejected unless the stock has this version.
     pub version: Option<u64>,
 }
 
-/// A change of what can be bought now. Held units stay reserved.
+/// A change of the units on hand. It can leave fewer than are held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum QuantityChange {
-    Set(u64),
+    /// Makes this many available, beside those that are held.
+    Available(u64),
+    /// So many exist now, or existed at the reading `since`.
+    Count {
+        on_hand: u64,
+        since: Option<Since>,
+    },
     Lower(u64),
+}
+
+/// The stock as it was when it was counted. What has been sold or returned since then still counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Since {
+    /// The change is rejected if a manager has changed the units after this version.
+    #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64)]
+    pub version: u64,
+    #[schema(maximum = 1_000_000_000_000_000_u64)]
+    pub on_hand: u64,
 }
 
 impl Update {
@@ -375,7 +486,11 @@ impl Update {
         let maximum = |max: Option<u64>| max.map_or_else(|| "none".into(), |max| max.to_string());
         let quantity = match self.quantity {
             Some(QuantityChange::Lower(quantity)) => format!(" {quantity}"),
-            Some(QuantityChange::Set(quantity)) => format!(" --quantity {quantity}"),
+            Some(QuantityChange::Available(quantity)) => format!(" --quantity {quantity}"),
+            Some(QuantityChange::Count { on_hand, since: Some(since) }) => {
+                format!(" --on-hand {on_hand} (counted at version {})", since.version)
+            }
+            Some(QuantityChange::Count { on_hand, since: None }) => format!(" --on-hand {on_hand}"),
             None => String::new(),
         };
         quantity
@@ -383,6 +498,7 @@ impl Update {
             + &flag("max-quantity", self.max_quantity.map(maximum))
             + &flag("sellers", self.sellers)
             + &flag("max-per-account", self.max_per_account.map(maximum))
+            + &flag("open", self.open)
             + &flag("if-version", self.version)
     }
 }
@@ -392,6 +508,11 @@ fn flag(name: &str, value: Option<impl fmt::Display>) -> String {
 }
 
 impl Listing {
+    /// A change without a reference.
+    pub fn new(key: IdempotencyKey, name: StockName, change: ListingChange) -> Self {
+        Self { key, name, change, reference: None }
+    }
+
     /// The command that makes this change.
     pub fn command_line(&self) -> String {
         let (verb, values, flags) = match self.change {

@@ -33,6 +33,12 @@ pub struct Order {
     pub basket: Option<u64>,
     /// The number of the buy that this sell returns.
     pub returns: Option<u64>,
+    /// False for a return that has not added its units to the stock.
+    pub restock: bool,
+    /// How many events before this order were not orders. With its number, that gives its place in the feed.
+    pub other_events: u64,
+    /// How much of this buy has been returned. Always 0 in its record, which never changes; reads of orders fill it in.
+    pub returned: u64,
 }
 
 /// The final outcome of the request with a key. Add new variants at the end, because their position is stored.
@@ -47,14 +53,22 @@ pub enum Outcome {
     },
     Listed {
         stock_version: u64,
+        /// See [`crate::Stock::shortfall`].
+        shortfall: u64,
     },
     Rejected(Rejection),
-    /// The basket with this id was made, confirmed or cancelled.
+    /// The basket with this id was made, changed, confirmed or cancelled.
     Basket {
         id: u64,
     },
     /// The lines that failed have a record of their own.
     BasketRejected,
+    /// Lines of a basket were returned, as `count` orders from the number `first` on. The total is negative.
+    Returned {
+        first: u64,
+        count: u64,
+        total_cents: i128,
+    },
 }
 
 /// The outcome stored for a key.
@@ -91,6 +105,8 @@ pub enum Decision {
     BasketRejected(RejectedLines),
     /// The leader knows no outcome for the key, and has not put the operation into the log, because disks are full.
     NoSpace,
+    /// The basket has grown since the frontend weighed the request. Nothing is stored; the frontend sends it again.
+    Underweight,
 }
 
 impl Decision {
@@ -101,7 +117,7 @@ impl Decision {
             Self::BasketRejected(_) => Some(Outcome::BasketRejected),
             Self::Basket(basket) => Some(Outcome::Basket { id: basket.id }),
             &Self::Ordered { number, stock_version, .. } => Some(Outcome::Accepted { number, stock_version }),
-            Self::KeyReused | Self::NoSpace => None,
+            Self::KeyReused | Self::NoSpace | Self::Underweight => None,
         }
     }
 

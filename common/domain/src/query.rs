@@ -11,10 +11,11 @@ use crate::{
     basket::{Basket, RejectedLines},
     codec,
     error::{ApiError, ErrorKind},
+    feed::{Event, Progress},
     inventory::{AccountPosition, Stock},
     limits::READS_ORDERS_MAX,
     order::{Order, StoredOutcome},
-    values::{AccountId, IdempotencyKey, StockName},
+    values::{AccountId, IdempotencyKey, StockName, Timestamp},
     version::ClusterVersion,
 };
 
@@ -66,6 +67,26 @@ pub struct FoundOrders {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BasketById(pub u64);
+
+/// Up to `limit` events with numbers above `after`. A page ends early when its events are about many stocks.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FindEvents {
+    pub name: Option<StockName>,
+    pub account: Option<AccountId>,
+    pub after: u64,
+    /// Skips the events before the first one with this time or a later one.
+    pub since: Option<Timestamp>,
+    pub limit: usize,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundEvents {
+    pub events: Vec<Event>,
+    /// The `after` of the next page; `None` on the last page.
+    pub next: Option<u64>,
+    /// The end of the feed.
+    pub end: Progress,
+}
 
 /// Why the basket with this key was rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,6 +183,7 @@ queries! {
     Positions(PositionsOf) -> Page<(StockName, AccountPosition)>,
     Changed(StocksChangedAfter) -> Option<Page<Stock>>,
     Rejected(RejectedLinesOf) -> Option<RejectedLines>,
+    Events(FindEvents) -> FoundEvents,
 }
 
 /// What a basket counts as, before its size is known. A response then has at most 64 baskets, or 10 MB.
@@ -178,6 +200,11 @@ impl Query {
             // There can be more, so it gets a request to itself.
             Self::Changed(_) => READS_ORDERS_MAX,
             Self::Basket(_) | Self::Rejected(_) => BASKET_ITEMS,
+            Self::Events(FindEvents { name: None, account: None, since: None, limit, .. }) => {
+                (*limit).max(8 * BASKET_ITEMS)
+            }
+            // It may search.
+            Self::Events(_) => READS_ORDERS_MAX,
             Self::Holds(query) => query.limit.max(2 * BASKET_ITEMS),
         }
     }
@@ -188,7 +215,7 @@ impl Query {
         match self {
             Self::Order(_) | Self::Outcome(_) | Self::Orders(_) | Self::Newest(_) | Self::Stocks(_) => 1,
             Self::Find(_) | Self::Basket(_) | Self::Holds(_) | Self::Positions(_) | Self::Changed(_) => 1,
-            Self::Rejected(_) => 1,
+            Self::Rejected(_) | Self::Events(_) => 1,
         }
     }
 }

@@ -37,7 +37,8 @@ pub const SUBMIT_ERRORS: [ErrorKind; 6] = [
     ErrorKind::NoSpace,
 ];
 /// The reasons for which the leader rejects a trade.
-pub const TRADE_ERRORS: [ErrorKind; 10] = [
+pub const TRADE_ERRORS: [ErrorKind; 11] = [
+    ErrorKind::StockClosed,
     ErrorKind::StockNotFound,
     ErrorKind::InsufficientQuantity,
     ErrorKind::QuantityLimit,

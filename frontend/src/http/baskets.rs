@@ -10,11 +10,12 @@ use bazaar_domain::{
     AccountId, ApiError, ErrorKind, KeyScope, Operation, Outcome,
     api::{
         Data, ErrorBody,
-        baskets::{BasketBody, BasketPage, BasketView},
+        baskets::{BasketBody, BasketChangeBody, BasketPage, BasketReturn, BasketReturnBody, BasketView},
     },
     basket::Basket,
     limits::BASKET_BODY_BYTES_MAX,
-    operation::{Settle, Settlement},
+    limits::TRADE_BODY_BYTES_MAX,
+    operation::{BasketAction, BasketRequest},
     order::Decision,
     query::{BasketById, OpenHolds},
 };
@@ -32,12 +33,14 @@ use super::{
     App, LEADER_ERRORS, Timer, large_json,
     orders::{BASKET_BYTES_MAX, LINE_BYTES, ORDER_BYTES, Reader, page_limit, parse_number},
     path_text,
-    trades::{TradeHead, announced_bytes, read_large, read_optional, unreadable, with_head},
+    trades::{TradeHead, announced_bytes, check_prices, read_large, read_optional, unreadable, with_head},
 };
 
 /// A line in a response can be this many times as long as in the request.
 const RESPONSE_GROWTH: usize = 4;
-/// The rejections that confirming and cancelling have in common.
+/// A basket that grows so often during one request is given up on.
+const ATTEMPTS_MAX: usize = 4;
+/// The rejections that all requests about a basket have in common.
 const SETTLE_ERRORS: [ErrorKind; 3] = [ErrorKind::BasketNotFound, ErrorKind::HoldExpired, ErrorKind::KeyReused];
 
 type IdPath = Result<Path<String>, PathRejection>;
@@ -45,7 +48,7 @@ type IdPath = Result<Path<String>, PathRejection>;
 /// Trade or hold a basket
 ///
 /// Executes all lines or none. With `hold_seconds`, reserves their quantities and prices until the basket is confirmed,
-/// is cancelled or expires. A retry with the same key returns the first response, even if the hold has ended since.
+/// is cancelled or expires. A retry with the same key returns the basket as it is now.
 #[utoipa::path(
     post, path = "/baskets", operation_id = "create_basket", tag = "baskets",
     params(KeyHeader),
@@ -67,8 +70,9 @@ pub(super) async fn create(State(app): State<Arc<App>>, request: Request) -> Res
         let memory = app.batches.reserve(RESPONSE_GROWTH * announced_bytes(&request, BASKET_BODY_BYTES_MAX)).await?;
         let mut basket = read_large::<BasketBody, BASKET_BODY_BYTES_MAX>(request).await?.with_key(head.scoped_key());
         basket.is_account_implied = head.sender.imply_account(&mut basket.account)?;
-        basket.validate()?;
-        execute(&app, &head, Operation::Basket(basket), memory).await
+        check_prices(&head.sender, basket.lines.iter().map(|line| line.price))?;
+        let decision = decide(&app, Operation::Basket(basket)).await?;
+        respond(&app, &head, decision, memory).await
     })
     .await
 }
@@ -80,7 +84,8 @@ struct EmptyBody {}
 
 /// Confirm a hold
 ///
-/// Turns the lines into orders at the reserved prices. Confirming again, with any key, returns the same orders.
+/// Turns the lines into orders at the reserved prices. Confirming again, with any key, returns the same orders. If a
+/// count has left too few units, the hold stays open, and the error is `basket_rejected`.
 #[utoipa::path(
     post, path = "/baskets/{id}/confirm", operation_id = "confirm_basket", tag = "baskets",
     params(KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
@@ -89,10 +94,10 @@ struct EmptyBody {}
         status = 200, description = "The basket is confirmed.", body = Data<BasketView>,
         headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
     )),
-    extensions(("x-errors" = json!([SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketCancelled]))),
+    extensions(("x-errors" = json!([SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketCancelled, ErrorKind::BasketRejected]))),
 )]
 pub(super) async fn confirm(State(app): State<Arc<App>>, path: IdPath, request: Request) -> Response {
-    settle(&app, path, request, Settle::Confirm).await
+    settle(&app, path, request, BasketAction::Confirm).await
 }
 
 /// Cancel a hold
@@ -109,45 +114,134 @@ pub(super) async fn confirm(State(app): State<Arc<App>>, path: IdPath, request: 
     extensions(("x-errors" = json!([SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketConfirmed]))),
 )]
 pub(super) async fn cancel(State(app): State<Arc<App>>, path: IdPath, request: Request) -> Response {
-    settle(&app, path, request, Settle::Cancel).await
+    settle(&app, path, request, BasketAction::Cancel).await
 }
 
-async fn settle(app: &App, path: IdPath, request: Request, action: Settle) -> Response {
-    let _timer = Timer::start(&app.timings.settle);
-    with_head(request, async |head, request| {
-        let id = parse_number("basket id", &path_text(path)?)?;
-        let EmptyBody {} = read_optional(request).await?;
-        // This read only weighs the request. Even an unknown basket goes to the leader, which stores the rejection
-        // under the key. Otherwise `not_applied` would become false as soon as a basket gets this id.
-        let found = app.gateway.query(BasketById(id)).await?;
-        let lines =
-            found.filter(|basket| head.sender.sees(basket.account.as_ref())).map_or(0, |basket| basket.lines.len());
-        let memory = app.batches.reserve(lines.max(1) * LINE_BYTES).await?;
-        let lines = u16::try_from(lines).unwrap_or(u16::MAX);
-        let settlement = Settlement { key: head.scoped_key(), id, action, actor: head.actor(), lines };
-        execute(app, &head, Operation::Settle(settlement), memory).await
+/// Change a hold
+///
+/// Gives it other lines, a new deadline, or both, in one step. The units that it keeps are never free in between. If a
+/// line is rejected, the hold stays as it was.
+#[utoipa::path(
+    post, path = "/baskets/{id}/change", operation_id = "change_basket", tag = "baskets",
+    params(KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
+    request_body(content = BasketChangeBody, example = json!({"hold_seconds": 600})),
+    responses((
+        status = 200, description = "The basket.", body = Data<BasketView>,
+        headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
+    )),
+    extensions(("x-errors" = json!([
+        SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketCancelled, ErrorKind::BasketConfirmed, ErrorKind::BasketRejected,
+    ]))),
+)]
+pub(super) async fn change(State(app): State<Arc<App>>, path: IdPath, request: Request) -> Response {
+    act(&app, path, request, async |request| {
+        Ok(read_large::<BasketChangeBody, BASKET_BODY_BYTES_MAX>(request).await?.into())
     })
     .await
 }
 
-/// Responds with the basket or its rejection, and holds `memory` until that is sent. Fails if the result is unknown.
-async fn execute(app: &App, head: &TradeHead, operation: Operation, memory: Share) -> Result<Response, ApiFailure> {
-    let is_new = matches!(operation, Operation::Basket(_));
+/// Return a basket
+///
+/// Sells units of its buys back at their prices, all lines or none. An error names lines by their index in the basket.
+#[utoipa::path(
+    post, path = "/baskets/{id}/returns", operation_id = "return_basket", tag = "baskets",
+    params(KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
+    request_body(content = Option<BasketReturnBody>, example = json!({"lines": [{"index": 0, "quantity": 1}]})),
+    responses((
+        status = 200, description = "The new orders.", body = Data<BasketReturn>,
+        headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
+    )),
+    extensions(("x-errors" = json!([
+        SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketCancelled, ErrorKind::ReturnLimit, ErrorKind::BasketRejected,
+    ]))),
+)]
+pub(super) async fn give_back(State(app): State<Arc<App>>, path: IdPath, request: Request) -> Response {
+    act(&app, path, request, async |request| {
+        let BasketReturnBody { lines, restock } = read_optional::<_, BASKET_BODY_BYTES_MAX>(request).await?;
+        Ok(BasketAction::Return { lines, restock: restock.unwrap_or(true) })
+    })
+    .await
+}
+
+async fn settle(app: &App, path: IdPath, request: Request, action: BasketAction) -> Response {
+    act(app, path, request, async |request| {
+        read_optional::<EmptyBody, TRADE_BODY_BYTES_MAX>(request).await.map(|_| action)
+    })
+    .await
+}
+
+/// Handles a request about an existing basket. `read` gets the action from the body.
+async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
+    app: &App,
+    path: IdPath,
+    request: Request,
+    read: impl FnOnce(Request) -> F,
+) -> Response {
+    let _timer = Timer::start(&app.timings.settle);
+    with_head(request, async |head, request| {
+        let id = parse_number("basket id", &path_text(path)?)?;
+        let body_bytes = announced_bytes(&request, BASKET_BODY_BYTES_MAX);
+        let reading = app.batches.reserve(body_bytes.max(1)).await?;
+        let action = read(request).await?;
+        action.validate()?;
+        if let BasketAction::Change { lines: Some(lines), .. } = &action {
+            check_prices(&head.sender, lines.iter().map(|line| line.price))?;
+        }
+        let mut reading = Some(reading);
+        for _ in 0..ATTEMPTS_MAX {
+            // This read only weighs the request. Even an unknown basket goes to the leader, which stores the rejection
+            // under the key. Otherwise `not_applied` would become false as soon as a basket gets this id.
+            let found = app.gateway.query(BasketById(id)).await?;
+            let lines =
+                found.filter(|basket| head.sender.sees(basket.account.as_ref())).map_or(0, |basket| basket.lines.len());
+            // Requests that waited for more memory while they held some could block each other.
+            drop(reading.take());
+            let memory = app.batches.reserve(lines.max(1) * LINE_BYTES + RESPONSE_GROWTH * body_bytes).await?;
+            let lines = u16::try_from(lines).unwrap_or(u16::MAX);
+            let request =
+                BasketRequest { key: head.scoped_key(), id, action: action.clone(), actor: head.actor(), lines };
+            match decide(app, Operation::OnBasket(request)).await? {
+                Decision::Underweight => {}
+                decision => return respond(app, &head, decision, memory).await,
+            }
+        }
+        Err(ApiFailure::new(ErrorKind::Overloaded, "other requests keep changing this basket; try again"))
+    })
+    .await
+}
+
+async fn decide(app: &App, operation: Operation) -> Result<Decision, ApiFailure> {
+    operation.validate()?;
     let decision = app.gateway.execute(vec![operation]).await?.pop().expect("there is one decision for each operation");
-    let is_replay = decision.is_replay();
     app.streams.wake();
+    Ok(decision)
+}
+
+/// Responds with the result or the rejection, and holds `memory` until that is sent. Fails if the result is unknown.
+async fn respond(app: &App, head: &TradeHead, decision: Decision, mut memory: Share) -> Result<Response, ApiFailure> {
+    let is_replay = decision.is_replay();
+    let finish = |response| Ok(head.add_result_headers(response, is_replay, app.gateway.cluster().as_deref()));
+    let reader = Reader::of_any_cluster(app, &head.sender);
     let result: Result<Basket, ApiError> = match (decision.outcome(), decision) {
         (_, Decision::Basket(basket)) => Ok(*basket),
-        // Only the id is stored under a key.
+        // As it is now, so that nobody takes a payment for a hold that has ended since the first attempt.
         (Some(Outcome::Basket { id }), _) => {
-            let basket = Reader::of_any_cluster(app, &head.sender).basket(id).await;
-            let basket = basket.map_err(|failure| unreadable(&format!("basket {id}"), failure.0))?;
-            Ok(if is_new { basket.as_made() } else { basket })
+            // A change can have made it larger than this request.
+            drop(memory);
+            memory = app.batches.reserve(BASKET_BYTES_MAX).await?;
+            Ok(reader.basket(id).await.map_err(|failure| unreadable(&format!("basket {id}"), failure.0))?)
+        }
+        (Some(Outcome::Returned { first, count, total_cents }), _) => {
+            if is_replay && !head.sender.sees_all() {
+                reader
+                    .order(&first.to_string())
+                    .await
+                    .map_err(|failure| unreadable(&format!("order {first}"), failure.0))?;
+            }
+            return finish(large_json(memory, &Data { data: BasketReturn::new(first, count, total_cents) }));
         }
         (_, Decision::BasketRejected(lines)) => Err(lines.into()),
-        (Some(Outcome::BasketRejected), _) => {
-            Err(Reader::of_any_cluster(app, &head.sender).rejected_lines(head.scoped_key()).await?.into())
-        }
+        (Some(Outcome::BasketRejected), _) => Err(reader.rejected_lines(head.scoped_key()).await?.into()),
         (Some(Outcome::Rejected(rejection)), _) => Err(rejection.into()),
         _ => Err(ApiError::key_reused()),
     };
@@ -158,7 +252,7 @@ async fn execute(app: &App, head: &TradeHead, operation: Operation, memory: Shar
             ApiFailure(error).into_response().map(|_| body.into())
         }
     };
-    Ok(head.add_result_headers(response, is_replay, app.gateway.cluster().as_deref()))
+    finish(response)
 }
 
 /// Read a basket

@@ -3,6 +3,7 @@
 mod accounts;
 mod baskets;
 mod docs;
+mod events;
 pub(crate) mod internal;
 mod legacy;
 mod orders;
@@ -144,6 +145,7 @@ pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router, origins: Ori
     let routes = OpenApiRouter::default()
         .routes(routes!(stocks::list))
         .routes(routes!(stocks::one))
+        .routes(routes!(stocks::change))
         .routes(routes!(orders::page))
         .routes(routes!(trades::trade))
         .routes(routes!(trades::batch))
@@ -156,6 +158,10 @@ pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router, origins: Ori
         .routes(routes!(baskets::one))
         .routes(routes!(baskets::confirm))
         .routes(routes!(baskets::cancel))
+        .routes(routes!(baskets::change))
+        .routes(routes!(baskets::give_back))
+        .routes(routes!(events::page))
+        .routes(routes!(stream::events))
         .routes(routes!(accounts::account))
         .routes(routes!(accounts::token))
         .routes(routes!(probes::leader))

@@ -9,7 +9,11 @@ use axum::{
 };
 use bazaar_domain::{
     AccountId, ErrorKind, IdempotencyKey, Order, StockName,
-    api::{Data, KeyOutcome, OrderPage, OrderView, RejectionView, baskets::BasketView, schemas::order_example},
+    api::{
+        Data, KeyOutcome, OrderPage, OrderView, RejectionView,
+        baskets::{BasketReturn, BasketView},
+        schemas::order_example,
+    },
     basket::{Basket, RejectedLines},
     internal::headers,
     limits::{BASKET_LINES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
@@ -100,14 +104,14 @@ impl<'a> Reader<'a> {
         lines.ok_or_else(|| ApiFailure::new(ErrorKind::Internal, "the leader lacks the lines of a rejected basket"))
     }
 
-    async fn read<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output, ApiFailure> {
+    pub(super) async fn read<Q: TypedQuery>(&self, query: Q) -> Result<Q::Output, ApiFailure> {
         let result = self.app.gateway.query(query).await?;
         if let Some(named) = &self.named
             && let Some(current) = self.app.gateway.cluster()
             && *named != current
         {
             let message = format!(
-                "the order number belongs to cluster {named}, but this is cluster {current}; read its orders from the start"
+                "the number belongs to cluster {named}, but this is cluster {current}; read its orders and events from the start"
             );
             return Err(ApiFailure::new(ErrorKind::WrongCluster, message));
         }
@@ -264,6 +268,7 @@ enum KeyResponse {
     Rejected(Data<Rejection>),
     Listed(Data<Listing>),
     Basket(Data<KeyBasket>),
+    Returned(Data<BasketReturn>),
 }
 
 #[derive(Serialize, ToSchema)]
@@ -306,7 +311,8 @@ pub(super) async fn by_key(
     let reader = Reader::of_any_cluster(&app, &sender);
     let not_found = || ApiFailure::new(ErrorKind::KeyNotFound, "key not found");
     let (stored, order) = reader.read(OutcomeByKey(key.clone())).await?.ok_or_else(not_found)?;
-    let is_basket = matches!(stored.outcome, Outcome::Basket { .. } | Outcome::BasketRejected);
+    let is_basket =
+        matches!(stored.outcome, Outcome::Basket { .. } | Outcome::BasketRejected | Outcome::Returned { .. });
     let memory = app.pages.reserve(if is_basket { BASKET_BYTES_MAX } else { ORDER_BYTES }).await?;
     let data = match (stored.outcome, order) {
         // A token keeps its keys when it is bound to another account, but must not see their orders and baskets.
@@ -322,7 +328,10 @@ pub(super) async fn by_key(
         }
         (Outcome::Rejected(rejection), _) => KeyOutcome::Rejected { rejection: rejection.into() },
         (Outcome::BasketRejected, _) => KeyOutcome::Rejected { rejection: reader.rejected_lines(key).await?.into() },
-        (Outcome::Listed { stock_version }, _) => KeyOutcome::Listed { stock_version },
+        (Outcome::Returned { first, count, total_cents }, _) => {
+            KeyOutcome::Returned(BasketReturn::new(first, count, total_cents))
+        }
+        (Outcome::Listed { stock_version, .. }, _) => KeyOutcome::Listed { stock_version },
     };
     Ok(reader.add_cluster_header(large_json(memory, &Data { data })))
 }

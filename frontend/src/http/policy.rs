@@ -51,9 +51,10 @@ fn permission(request: &Request, auth: &Auth) -> Option<Permission> {
         (_, "/" | "/ui" | "/ui/page.css" | "/ui/page.js" | "/ui/api.js" | "/ui/dom.js" | "/ui/market.js") => None,
         (_, path) if path.starts_with("/docs/") => None,
         (&Method::GET | &Method::HEAD, _) => Some(Permission::Read),
-        // An administrator needs no scope `trade` to end a hold or to return an order.
+        (_, "/admin/stocks") => Some(Permission::Manage),
+        // An administrator needs no scope `trade` to change or end a hold or to return an order.
         (_, path)
-            if ["/confirm", "/cancel", "/returns"].iter().any(|end| path.ends_with(end))
+            if ["/confirm", "/cancel", "/change", "/returns"].iter().any(|end| path.ends_with(end))
                 && auth.check(request.headers(), Permission::Admin).is_ok() =>
         {
             Some(Permission::Admin)

@@ -1,4 +1,4 @@
-//! `GET /stocks/{name}` and `GET /stocks`
+//! `GET /stocks/{name}` and `GET /stocks`, and `POST /admin/stocks` for managers.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -9,15 +9,23 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ApiError, ErrorKind, StockName,
+    ApiError, ErrorKind, Listing, StockName,
+    api::admin::{ListingReceipt, ListingRequest},
     api::{
         Data, LookupQuery, StockView,
         schemas::stock_example,
         stock_list::{StockList, StockPageQuery},
     },
     internal::headers,
+    order::Decision,
 };
-use bazaar_service::{ApiFailure, Query, server::extract::add_cluster_header};
+use bazaar_service::{
+    ApiFailure, Query,
+    openapi::{ClusterHeader, KeyHeader, SUBMIT_ERRORS},
+    security::auth::Sender,
+    server::extract::add_cluster_header,
+    server::listings::{self, LISTING_ERRORS, Leader},
+};
 use serde::Deserialize;
 
 use super::{App, Timer, json_bytes, legacy, mark_if_stale, path_stock};
@@ -28,7 +36,7 @@ const CLUSTER_ID: HeaderName = HeaderName::from_static(headers::CLUSTER_ID);
 const CACHE: HeaderName = HeaderName::from_static(headers::CACHE);
 
 /// A stock in JSON, with the longest name and numbers.
-const STOCK_BYTES_MAX: usize = 320;
+const STOCK_BYTES_MAX: usize = 368;
 
 const LOOKUP_ERRORS: [ErrorKind; 3] = [ErrorKind::NoLeader, ErrorKind::CatalogUnavailable, ErrorKind::Overloaded];
 
@@ -185,4 +193,39 @@ pub(super) async fn list(
     }
     mark_if_stale(&mut response, stocks.stale);
     Ok(add_cluster_header(response, stocks.cluster.as_deref()))
+}
+
+/// List, change or remove a stock
+///
+/// Needs a token with the scope `manage`. The key can be in the header or in the body.
+#[utoipa::path(
+    post, path = "/admin/stocks", operation_id = "change_stock", tag = "stocks",
+    params(KeyHeader, ClusterHeader),
+    request_body(content = ListingRequest, example = json!({"action": "set", "name": "GameStart", "on_hand": 80})),
+    responses((
+        status = 200, description = "The change was applied.", body = Data<ListingReceipt>,
+        headers(("Idempotency-Key"), ("Idempotency-Replayed")),
+    )),
+    extensions(("x-errors" = json!([SUBMIT_ERRORS, LISTING_ERRORS]))),
+)]
+pub(super) async fn change(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    headers: HeaderMap,
+    body: listings::Body,
+) -> Result<Response, ApiFailure> {
+    sender.require_manager("changing a stock through a frontend").map_err(|error| error.undecided(true))?;
+    listings::change(&*app, &sender, headers, body).await
+}
+
+impl Leader for App {
+    async fn cluster(&self) -> Result<Arc<str>, ApiError> {
+        self.gateway.find_cluster().await
+    }
+
+    async fn submit(&self, listing: Listing) -> Result<Decision, ApiError> {
+        let decision = self.gateway.execute(vec![listing.into()]).await?.pop();
+        self.streams.wake();
+        Ok(decision.expect("there is one decision for each operation"))
+    }
 }

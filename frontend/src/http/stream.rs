@@ -1,4 +1,4 @@
-//! `GET /orders/stream`
+//! `GET /orders/stream` and `GET /events/stream`
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::{App, LEADER_ERRORS};
-use crate::order_stream::Filter;
+use crate::order_stream::{Filter, View};
 
 /// Browsers and client libraries send this header when they reconnect.
 const LAST_EVENT_ID: &str = "last-event-id";
@@ -24,10 +24,10 @@ const LAST_EVENT_ID: &str = "last-event-id";
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct StreamQuery {
-    /// Send the orders after this `id`, or all for 0. Default: only new ones.
+    /// Send what follows this `id`, or all for 0. Default: only new ones.
     #[param(pattern = "^[0-9]{1,19}(@[!-~]+)?$")]
     after: Option<String>,
-    /// Send only the orders of this account.
+    /// Send only what belongs to this account.
     #[param(inline)]
     account: Option<AccountId>,
 }
@@ -35,8 +35,8 @@ pub(super) struct StreamQuery {
 /// Stream new orders
 ///
 /// Sends each order as a server-sent event, in order and without gaps. The event has the type `order`, the order number
-/// and the cluster as `id`, and the same `data` as `GET /orders/{number}`. The stream continues during a failover. It
-/// ends when the frontend stops; reconnect with the last `id`. The first event, `start`, only carries an `id`. The
+/// and the cluster as `id`, and the same `data` as `GET /orders/{number}`, without `returned`. The stream continues
+/// during a failover. It ends when the frontend stops; reconnect with the last `id`. The first event, `start`, only carries an `id`. The
 /// event `reset` means that the cluster was restored from a backup or replaced. Discard the earlier orders; all orders
 /// of the cluster follow.
 #[utoipa::path(
@@ -61,14 +61,53 @@ pub(super) async fn stream(
     Query(query): Query<StreamQuery>,
     headers: HeaderMap,
 ) -> Result<Response, ApiFailure> {
+    respond(&app, View::Orders, sender, query, &headers).await
+}
+
+/// Stream new events
+///
+/// Like `GET /orders/stream`, for all events. Each has its `type` as the type of the server-sent event, its number and the
+/// cluster as `id`, and the same `data` as in `GET /events`.
+#[utoipa::path(
+    get, path = "/events/stream", operation_id = "event_stream", tag = "events",
+    params(
+        ClusterHeader,
+        StreamQuery,
+        (
+            "Last-Event-ID" = Option<String>, Header, nullable = false, pattern = "^[0-9]{1,19}(@[!-~]+)?$",
+            description = "The last received `id`. Overrides `after`.",
+        ),
+    ),
+    responses((
+        status = 200, description = "The events.", body = String, content_type = "text/event-stream",
+        headers(("X-Accel-Buffering")),
+    )),
+    extensions(("x-errors" = json!([LEADER_ERRORS]))),
+)]
+pub(super) async fn events(
+    State(app): State<Arc<App>>,
+    sender: Sender,
+    Query(query): Query<StreamQuery>,
+    headers: HeaderMap,
+) -> Result<Response, ApiFailure> {
+    respond(&app, View::Events, sender, query, &headers).await
+}
+
+async fn respond(
+    app: &App,
+    view: View,
+    sender: Sender,
+    query: StreamQuery,
+    headers: &HeaderMap,
+) -> Result<Response, ApiFailure> {
     let from_query = query.after.map(|text| position("after", &text)).transpose()?;
     let from_header = headers.get(LAST_EVENT_ID).map(|id| position("Last-Event-ID", id.to_str().unwrap_or_default()));
-    let named = named_cluster(&headers)?;
+    let named = named_cluster(headers)?;
     let after = from_header.transpose()?.or(from_query);
     let after = after.map(|Position { number, cluster }| Position { number, cluster: cluster.or(named) });
     let account = Some(sender.choose_account(query.account)?).filter(|account| account.is_some() || !sender.sees_all());
-    let filter = Filter { account, scope: sender.scope().cloned() };
-    let may_read = app.auth.still_permits(&headers, sender);
+    let filter = Filter { view, account, scope: sender.scope().cloned(), is_restricted: !sender.sees_all() };
+    let may_read = app.auth.still_permits(headers, sender);
     let chunks = app.streams.subscribe(after, filter, may_read).await?.into_chunks();
     Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(chunks)).into_response())
 }

@@ -9,7 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ApiError, CommitStatus, ErrorKind, IdempotencyKey, Position, Rejection, Trade,
+    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, Position, Rejection, Side, Trade,
     api::{BatchResult, Data, OrderView, TradeBatchBody, TradeBody, baskets::ReturnBody},
     internal::headers,
     limits::{BATCH_BODY_BYTES_MAX, BATCH_TRADES_MAX, TRADE_BODY_BYTES_MAX},
@@ -143,7 +143,9 @@ pub(crate) async fn trade_once(
     mut body: TradeBody,
     render: fn(Result<OrderView, ApiError>) -> Response,
 ) -> Response {
-    let is_account_implied = match head.sender.imply_account(&mut body.account) {
+    let permitted =
+        check_prices(&head.sender, [body.price]).and_then(|()| head.sender.imply_account(&mut body.account));
+    let is_account_implied = match permitted {
         Ok(is_implied) => is_implied,
         Err(error) => return render(Err(head.undecided(error))),
     };
@@ -171,12 +173,19 @@ pub(crate) async fn trade_once(
             account: body.account,
             basket: None,
             returns: None,
+            restock: None,
+            returned: (body.side == Side::Buy).then_some(0),
             key: head.key.normalized(),
         }),
         // Outcomes are stored without the price and the time.
         (Ok(receipt), _) => read_order(app, head, receipt.transaction_number).await,
     };
     head.add_result_headers(render(order), is_replay, decided.cluster.as_deref())
+}
+
+/// Fails if a request sets a price without the permission.
+pub(super) fn check_prices(sender: &Sender, prices: impl IntoIterator<Item = Option<Cents>>) -> Result<(), ApiError> {
+    prices.into_iter().flatten().try_for_each(|_| sender.require_manager("the field price"))
 }
 
 /// The order of an accepted request. Reads it by its key, because a restore can give its number to another order.
@@ -230,7 +239,7 @@ pub(crate) fn trade_response(order: Result<OrderView, ApiError>) -> Response {
         headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
         example = json!({"data": {
             "transaction_number": 7, "number": 7, "name": "GameStart", "type": "buy", "quantity": 3, "price": 15.99,
-            "stock_version": 12, "time": "2026-03-01T09:30:00.123Z", "key": "k1",
+            "stock_version": 12, "time": "2026-03-01T09:30:00.123Z", "returned": 0, "key": "k1",
         }}),
     )),
     extensions(("x-errors" = json!([SUBMIT_ERRORS, TRADE_ERRORS]))),
@@ -291,6 +300,7 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
         )));
     }
     let mut trades: Vec<Trade> = body.orders.into_iter().map(Trade::from).collect();
+    check_prices(&sender, trades.iter().map(|trade| trade.price))?;
     for trade in &mut trades {
         trade.key = trade.key.scoped(sender.scope());
         trade.is_account_implied = sender.imply_account(&mut trade.account)?;
@@ -306,7 +316,8 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
 
 /// Return an order
 ///
-/// Sells units of a buy back at its price. All returns of an order together never exceed its quantity.
+/// Sells units of a buy back at its price. All returns of an order together never exceed its quantity. It works also
+/// if the stock is closed or removed.
 #[utoipa::path(
     post, path = "/orders/{number}/returns", tag = "trades",
     params(ClusterHeader, KeyHeader, ("number" = u64, Path, minimum = 1, description = "The number of the buy.")),
@@ -316,8 +327,8 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
         headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
     )),
     extensions(("x-errors" = json!([
-        SUBMIT_ERRORS, ErrorKind::OrderNotFound, ErrorKind::StockNotFound, ErrorKind::ReturnLimit,
-        ErrorKind::QuantityLimit, ErrorKind::InsufficientPosition, ErrorKind::KeyReused, ErrorKind::WrongCluster,
+        SUBMIT_ERRORS, ErrorKind::OrderNotFound, ErrorKind::ReturnLimit,
+        ErrorKind::InsufficientPosition, ErrorKind::KeyReused, ErrorKind::WrongCluster,
     ]))),
 )]
 pub(super) async fn return_order(
@@ -329,8 +340,9 @@ pub(super) async fn return_order(
     with_head(request, async |head, request| {
         let number = parse_number("order number", &path_text(path)?)?;
         let named = named_cluster(request.headers())?;
-        let ReturnBody { quantity } = read_optional(request).await?;
-        let request = Return { key: head.scoped_key(), number, quantity, actor: head.actor() };
+        let ReturnBody { quantity, restock } = read_optional::<_, TRADE_BODY_BYTES_MAX>(request).await?;
+        let request =
+            Return { key: head.scoped_key(), number, quantity, restock: restock.unwrap_or(true), actor: head.actor() };
         let decided = versions::execute_return(&app.gateway, request, named).await?;
         app.streams.wake();
         let (is_replay, receipt) = decided.receipt(0);
@@ -358,9 +370,11 @@ pub(super) async fn read_large<T: DeserializeOwned + Send + 'static, const MAX: 
 
 /// Reads a body that can be left out. An empty one can have any media type, because `curl -d ''` and some
 /// libraries call it a form.
-pub(super) async fn read_optional<T: DeserializeOwned + Default>(request: Request) -> Result<T, ApiFailure> {
+pub(super) async fn read_optional<T: DeserializeOwned + Default, const MAX: usize>(
+    request: Request,
+) -> Result<T, ApiFailure> {
     let media_type = accept_media_type(request.headers(), "application/json");
-    let Payload(bytes) = Payload::<TRADE_BODY_BYTES_MAX>::from_request(request, &()).await?;
+    let Payload(bytes) = Payload::<MAX>::from_request(request, &()).await?;
     if bytes.trim_ascii().is_empty() { Ok(T::default()) } else { media_type.and_then(|()| parse_object(&bytes)) }
 }
 

@@ -1,8 +1,8 @@
-//! Streams of new orders (`GET /orders/stream`).
+//! Streams of the feed: all its events, or only the orders among them.
 //!
-//! One [`poller`] reads new orders from the leader into a [`ring`] buffer, from which every [`subscription`] sends
+//! One [`poller`] reads new events from the leader into a [`ring`] buffer, from which every [`subscription`] sends
 //! them. A subscription that is behind the buffer reads pages from the leader. All reads go through the gateway, so the
-//! streams contain only released orders. Without subscriptions, nothing is read.
+//! streams contain only released events. Without subscriptions, nothing is read.
 
 mod poller;
 mod ring;
@@ -15,7 +15,9 @@ use std::{sync::Arc, time::Duration};
 use ::metrics::{Counter, Gauge};
 use bazaar_domain::{
     ApiError, ErrorKind, Order, Position,
-    query::{NewestOrder, OrdersAfter, Page},
+    feed::Progress,
+    limits::PAGE_ORDERS_MAX,
+    query::{FindEvents, FoundEvents, OrdersAfter, Page},
 };
 use bazaar_service::server::fair::{Client, Pool};
 use tokio::sync::{Notify, watch};
@@ -23,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::ring::Ring;
 pub(crate) use self::{
-    ring::Filter,
+    ring::{Filter, View},
     subscription::{KEEP_ALIVE_EVERY, Subscription},
 };
 use crate::{leader_client::Gateway, metrics};
@@ -83,7 +85,7 @@ impl Streams {
         let is_new = after.is_none();
         let after = match after {
             Some(position) => position,
-            None => self.newest().await?,
+            None => Position { number: filter.view.position(self.end().await?), cluster: self.gateway.cluster() },
         };
         Ok(Subscription::new(Arc::clone(self), after, is_new, filter, Box::new(may_read), slot))
     }
@@ -95,10 +97,18 @@ impl Streams {
         }
     }
 
-    /// The position of the newest order, with number 0 if there are no orders.
-    async fn newest(&self) -> Result<Position, ApiError> {
-        let order = self.gateway.query(NewestOrder).await?;
-        Ok(Position { number: order.map_or(0, |order| order.number), cluster: self.gateway.cluster() })
+    /// The end of the feed.
+    async fn end(&self) -> Result<Progress, ApiError> {
+        Ok(self.gateway.query(FindEvents { after: u64::MAX, ..FindEvents::default() }).await?.end)
+    }
+
+    /// The events after a number, without gaps.
+    async fn events(&self, after: u64) -> Result<FoundEvents, ApiError> {
+        let found = self.gateway.query(FindEvents { after, limit: PAGE_ORDERS_MAX, ..FindEvents::default() }).await?;
+        if found.events.iter().zip(after..).any(|(event, previous)| event.number() - 1 != previous) {
+            return Err(ApiError::new(ErrorKind::Internal, "the leader's events have a gap; run: bazaar check"));
+        }
+        Ok(found)
     }
 
     /// The orders after a number, without gaps.

@@ -1,8 +1,8 @@
-//! Reads new orders from the leader for all subscriptions.
+//! Reads new events from the leader for all subscriptions.
 
 use std::{convert::Infallible, time::Duration};
 
-use bazaar_domain::{limits::PAGE_ORDERS_MAX, query::Page};
+use bazaar_domain::query::FoundEvents;
 use tokio::time::{sleep, timeout};
 
 use super::{Streams, ring::Ring};
@@ -33,20 +33,20 @@ impl Streams {
         let mut last = self.start_ring().await;
         let mut pause = PAUSE_MIN;
         loop {
-            match self.page(last, PAGE_ORDERS_MAX).await {
-                Ok(Page { items: orders, more, .. }) => {
-                    pause = if orders.is_empty() { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
-                    if let Some(newest) = orders.last() {
-                        last = newest.number;
-                        self.ring.send_modify(|ring| ring.as_mut().expect("start_ring has set it").extend(&orders));
+            match self.events(last).await {
+                Ok(FoundEvents { events, next, .. }) => {
+                    pause = if events.is_empty() { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
+                    if let Some(newest) = events.last() {
+                        last = newest.number();
+                        self.ring.send_modify(|ring| ring.as_mut().expect("start_ring has set it").extend(events));
                     }
-                    if more {
+                    if next.is_some() {
                         continue;
                     }
                 }
                 Err(error) => {
-                    // Usually a failover. The next read starts at the same order, so the streams only see a pause.
-                    tracing::debug!(%error, "cannot read new orders");
+                    // Usually a failover. The next read starts at the same event, so the streams only see a pause.
+                    tracing::debug!(%error, "cannot read new events");
                     pause = PAUSE_MAX;
                 }
             }
@@ -56,13 +56,13 @@ impl Streams {
         }
     }
 
-    /// Creates an empty buffer for the orders after the newest one, and returns its number.
+    /// Creates an empty buffer for the events after the newest one, and returns its number.
     async fn start_ring(&self) -> u64 {
         loop {
-            match self.newest().await {
-                Ok(newest) => {
-                    self.ring.send_replace(Some(Ring::starting_after(newest.clone())));
-                    return newest.number;
+            match self.end().await {
+                Ok(end) => {
+                    self.ring.send_replace(Some(Ring::starting_after(end, self.gateway.cluster())));
+                    return end.events;
                 }
                 Err(error) => tracing::debug!(%error, "cannot read the newest order"),
             }

@@ -1,108 +1,165 @@
-//! Ring buffer of the newest orders, serialized as server-sent events.
+//! Ring buffer of the newest events, and their form as server-sent events.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock},
+};
 
-use bazaar_domain::{AccountId, KeyScope, Order, Position, api::OrderView};
+use bazaar_domain::{
+    AccountId, KeyScope, Position,
+    api::{OrderView, events::EventView},
+    feed::{Event, Progress},
+};
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::json;
 
-/// Subscriptions that are further behind read from the leader.
+/// The total weight of the events in the buffer. Subscriptions that are further behind read from the leader.
 pub(super) const RING_ORDERS_MAX: usize = 8_192;
-/// Bounds the memory of a subscription, which holds one chunk at a time.
+/// A chunk ends when it has this weight. That bounds the memory of a subscription, which holds one chunk at a time.
 pub(super) const CHUNK_ORDERS_MAX: usize = 256;
 
-/// Which orders a subscription sends, and how. By default, all orders.
+/// What a stream sends, and what its positions count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum View {
+    #[default]
+    Orders,
+    Events,
+}
+
+impl View {
+    pub(super) fn position(self, progress: Progress) -> u64 {
+        if self == Self::Orders { progress.orders } else { progress.events }
+    }
+
+    pub(super) fn noun(self) -> &'static str {
+        if self == Self::Orders { "order" } else { "event" }
+    }
+}
+
+/// Which events a subscription sends, and how. By default, all orders.
 #[derive(Debug, Default)]
 pub(crate) struct Filter {
-    /// Only the orders of this account, or those without one.
+    pub(crate) view: View,
+    /// Only the events of this account, or those without one.
     pub(crate) account: Option<Option<AccountId>>,
     /// The name of the reader's token. It sees its own keys.
     pub(crate) scope: Option<KeyScope>,
+    /// The reader may not see all accounts, and so sees no names of other tokens.
+    pub(crate) is_restricted: bool,
 }
 
-/// An order, and its event as all but its own token see it.
-type Event = (Order, Bytes);
+#[derive(Debug)]
+struct Buffered {
+    event: Event,
+    /// For each view: as the token that has made it sees it, as other tokens do, and as restricted ones do.
+    shared: [[OnceLock<Bytes>; 3]; 2],
+}
 
 /// Consecutive events that are sent together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Chunk {
     pub(super) bytes: Bytes,
-    /// The number of the last order that the chunk covers, even if the filter has left it out.
+    /// The last position that the chunk covers, even if the filter has left its event out.
     pub(super) last: u64,
-    /// The number of orders.
+    /// The number of events.
     pub(super) count: u64,
 }
 
-/// The result of reading the buffer after an order number.
+/// The result of reading the buffer after a position.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RingRead {
     Chunk(Chunk),
-    /// There are no newer orders yet.
+    /// There is nothing newer yet.
     UpToDate,
-    /// The next order is no longer in the buffer.
+    /// What follows is no longer in the buffer.
     Behind,
 }
 
-/// The newest orders. Invariant: their numbers have no gaps, and end with `last`.
+/// The newest events. Invariant: their numbers continue `start` without gaps.
 #[derive(Debug)]
 pub(super) struct Ring {
     cluster: Option<Arc<str>>,
-    events: VecDeque<Event>,
-    last: u64,
+    start: Progress,
+    events: VecDeque<Buffered>,
+    weight: usize,
 }
 
 impl Ring {
-    /// An empty buffer for the orders after `newest`.
-    pub(super) fn starting_after(newest: Position) -> Self {
-        Self { cluster: newest.cluster, events: VecDeque::new(), last: newest.number }
+    /// An empty buffer for the events after `start`.
+    pub(super) fn starting_after(start: Progress, cluster: Option<Arc<str>>) -> Self {
+        Self { cluster, start, events: VecDeque::new(), weight: 0 }
     }
 
-    pub(super) fn last(&self) -> u64 {
-        self.last
+    pub(super) fn last(&self, view: View) -> u64 {
+        view.position(self.events.back().map_or(self.start, |newest| newest.event.progress()))
     }
 
-    /// Appends the next orders. The oldest ones make room for them.
-    pub(super) fn extend(&mut self, orders: &[Order]) {
-        for order in orders {
-            assert_eq!(order.number, self.last + 1, "orders have no gaps");
-            self.last = order.number;
-            self.events.push_back((order.clone(), event(order, self.cluster.clone(), None)));
+    /// Appends the next events. The oldest ones make room for them.
+    pub(super) fn extend(&mut self, events: Vec<Event>) {
+        for event in events {
+            assert_eq!(event.number(), self.last(View::Events) + 1, "events have no gaps");
+            self.weight += event.weight();
+            self.events.push_back(Buffered { event, shared: Default::default() });
         }
-        self.events.drain(..self.events.len().saturating_sub(RING_ORDERS_MAX));
+        while let Some(oldest) = self.events.pop_front_if(|_| self.weight > RING_ORDERS_MAX) {
+            self.weight -= oldest.event.weight();
+            self.start = oldest.event.progress();
+        }
     }
 
-    /// Reads the orders after this number.
-    pub(super) fn after(&self, number: u64, filter: &Filter) -> RingRead {
-        if number >= self.last {
+    /// Reads what follows this position.
+    pub(super) fn after(&self, position: u64, filter: &Filter) -> RingRead {
+        let view = filter.view;
+        if position >= self.last(view) {
             // A subscription that has read from the leader itself can be ahead of the poller.
             return RingRead::UpToDate;
         }
-        let missing = usize::try_from(self.last - number).unwrap_or(usize::MAX);
-        let Some(first) = self.events.len().checked_sub(missing) else { return RingRead::Behind };
-        let events = self.events.iter().skip(first).take(CHUNK_ORDERS_MAX);
-        RingRead::Chunk(chunk(number + events.len() as u64, &self.cluster, events, filter))
+        if position < view.position(self.start) {
+            return RingRead::Behind;
+        }
+        let first = self.events.partition_point(|buffered| view.position(buffered.event.progress()) <= position);
+        let mut weight = 0;
+        let fits = |buffered: &&Buffered| {
+            weight += buffered.event.weight();
+            weight - buffered.event.weight() < CHUNK_ORDERS_MAX
+        };
+        let events: Vec<&Buffered> = self.events.range(first..).take_while(fits).collect();
+        let last = view.position(events[events.len() - 1].event.progress());
+        RingRead::Chunk(chunk(last, self.cluster.as_ref(), events, filter))
     }
 }
 
-fn chunk<'a>(last: u64, cluster: &Option<Arc<str>>, events: impl Iterator<Item = &'a Event>, filter: &Filter) -> Chunk {
+fn chunk<'a>(
+    last: u64,
+    cluster: Option<&Arc<str>>,
+    events: impl IntoIterator<Item = &'a Buffered>,
+    filter: &Filter,
+) -> Chunk {
+    let view = filter.view;
     let mut bytes = BytesMut::new();
     let mut count = 0;
-    for (order, shared) in events {
-        if filter.account.as_ref().is_some_and(|wanted| *wanted != order.account) {
+    for Buffered { event, shared } in events {
+        let is_in_view = view == View::Events || matches!(event, Event::Order(_));
+        if !is_in_view || filter.account.as_ref().is_some_and(|wanted| wanted.as_ref() != event.account()) {
             continue;
         }
-        match &filter.scope {
-            Some(own) if order.key.scope() == Some(own.as_str()) => bytes.put(event(order, cluster.clone(), Some(own))),
-            _ => bytes.put_slice(shared),
-        }
+        let is_own = filter.scope.as_ref().is_some_and(|own| event.token() == Some(own.as_str()));
+        let reader = if is_own { 0 } else { 1 + usize::from(filter.is_restricted) };
+        bytes.put_slice(shared[view as usize][reader].get_or_init(|| serialize(event, cluster, filter)));
         count += 1;
     }
     Chunk { bytes: bytes.freeze(), last, count }
 }
 
-pub(super) fn chunk_of(last: u64, cluster: Option<Arc<str>>, orders: &[Order], filter: &Filter) -> Chunk {
-    let events: Vec<Event> = orders.iter().map(|order| (order.clone(), event(order, cluster.clone(), None))).collect();
-    chunk(last, &cluster, events.iter(), filter)
+pub(super) fn chunk_of(
+    last: u64,
+    cluster: Option<Arc<str>>,
+    events: impl IntoIterator<Item = Event>,
+    filter: &Filter,
+) -> Chunk {
+    let events: Vec<Buffered> =
+        events.into_iter().map(|event| Buffered { event, shared: Default::default() }).collect();
+    chunk(last, cluster.as_ref(), &events, filter)
 }
 
 /// The first chunk of a stream, so that a client that reconnects before the first order misses nothing.
@@ -121,9 +178,17 @@ pub(super) fn reset(cluster: Option<Arc<str>>, message: &str) -> Chunk {
     Chunk { bytes: format!("event: reset\nid: {first}\ndata: {data}\n\n").into(), last: 0, count: 0 }
 }
 
-/// Serializes an order as a server-sent event.
-fn event(order: &Order, cluster: Option<Arc<str>>, scope: Option<&KeyScope>) -> Bytes {
-    let data = serde_json::to_string(&OrderView::seen_by(order, scope)).expect("an order can be serialized");
-    let position = Position { number: order.number, cluster };
-    format!("event: order\nid: {position}\ndata: {data}\n\n").into()
+fn serialize(event: &Event, cluster: Option<&Arc<str>>, filter: &Filter) -> Bytes {
+    let scope = filter.scope.as_ref();
+    let (kind, data) = match (filter.view, event) {
+        (View::Orders, Event::Order(order)) => {
+            ("order", serde_json::to_string(&OrderView { returned: None, ..OrderView::seen_by(order, scope) }))
+        }
+        _ => {
+            let shown = EventView::seen_by(event, scope, !filter.is_restricted);
+            (shown.kind.as_str(), serde_json::to_string(&shown))
+        }
+    };
+    let position = Position { number: filter.view.position(event.progress()), cluster: cluster.cloned() };
+    format!("event: {kind}\nid: {position}\ndata: {}\n\n", data.expect("an event can be serialized")).into()
 }

@@ -1,11 +1,16 @@
-//! One client of the order stream.
+//! One client of a stream.
 //!
 //! The HTTP server requests the next chunk after it has sent the previous one, so slow clients do not use up memory.
 //! `HttpLimits::write_stall_max` disconnects clients that stop reading.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use bazaar_domain::{Position, api::position::is_own, query::FindOrders};
+use bazaar_domain::{
+    Position,
+    api::position::is_own,
+    feed::Event,
+    query::{FindEvents, FindOrders},
+};
 use bazaar_service::server::fair::Share;
 use bytes::Bytes;
 use futures::{Stream, stream};
@@ -16,7 +21,7 @@ use tokio::{
 
 use super::{
     Streams,
-    ring::{CHUNK_ORDERS_MAX, Chunk, Filter, Ring, RingRead, chunk_of, reset, start},
+    ring::{CHUNK_ORDERS_MAX, Chunk, Filter, Ring, RingRead, View, chunk_of, reset, start},
 };
 
 /// Interval between comments on an idle stream. Well below the 5 seconds after which httpx gives up by default.
@@ -94,8 +99,11 @@ impl Subscription {
             return self.first.take();
         }
         loop {
-            let next =
-                self.ring.borrow_and_update().as_ref().map(|ring| (ring.last(), ring.after(self.after, &self.filter)));
+            let next = self
+                .ring
+                .borrow_and_update()
+                .as_ref()
+                .map(|ring| (ring.last(self.filter.view), ring.after(self.after, &self.filter)));
             let chunk = match next {
                 Some((last, _)) if !self.is_started => self.start(last).await,
                 Some((_, RingRead::Chunk(chunk))) => Some(chunk),
@@ -121,20 +129,21 @@ impl Subscription {
         let is_other_cluster = self.named.is_some() && self.named != cluster;
         if self.after > last {
             // The client can be ahead of the buffer, but not of the leader.
-            last = self.streams.newest().await.ok()?.number;
+            last = self.filter.view.position(self.streams.end().await.ok()?);
         }
         let after = self.after;
+        let noun = self.filter.view.noun();
         let message = if is_other_cluster {
-            Some("the cluster was restored from a backup or replaced; all of its orders follow".into())
+            Some(format!("the cluster was restored from a backup or replaced; all of its {noun}s follow"))
         } else if after > last {
             // Waiting for this number would silently skip all orders up to it.
             Some(format!(
-                "order {after} does not exist in this cluster, whose last order is {last}; all of its orders follow"
+                "{noun} {after} does not exist in this cluster, whose last {noun} is {last}; all of its {noun}s follow"
             ))
         } else if after > 0 && !is_own(self.named.as_deref(), cluster.as_deref()) {
             // The client can hold orders that the restore has lost, and whose numbers were issued again (ADR 0016).
             Some(format!(
-                "position {after} names no cluster, and this one was restored from a backup; all of its orders follow"
+                "position {after} names no cluster, and this one was restored from a backup; all of its {noun}s follow"
             ))
         } else {
             None
@@ -151,9 +160,15 @@ impl Subscription {
     /// Reads orders from the leader that are no longer in the buffer. `None` if that fails.
     async fn catch_up(&self) -> Option<Chunk> {
         let after = self.after;
-        let newest = self.ring.borrow().as_ref()?.last();
+        let newest = self.ring.borrow().as_ref()?.last(self.filter.view);
         let cluster = self.streams.gateway.cluster();
         let _turn = self.streams.page_reads.take(1).await?;
+        if self.filter.view == View::Events {
+            let account = self.filter.account.clone().flatten();
+            let query = FindEvents { account, after, limit: CHUNK_ORDERS_MAX, ..FindEvents::default() };
+            let found = self.streams.gateway.query(query).await.ok()?;
+            return Some(chunk_of(found.next.unwrap_or(found.end.events), cluster, found.events, &self.filter));
+        }
         // A client resumes at its account's last order, which can be millions of orders ago. The index skips them.
         if let Some(account @ Some(_)) = &self.filter.account {
             let account = account.clone();
@@ -166,11 +181,21 @@ impl Subscription {
                 limit: CHUNK_ORDERS_MAX,
             };
             if let Ok(Some(found)) = self.streams.gateway.query(query).await {
-                return Some(chunk_of(found.next.unwrap_or(newest), cluster, &found.orders, &self.filter));
+                return Some(chunk_of(
+                    found.next.unwrap_or(newest),
+                    cluster,
+                    found.orders.into_iter().map(Event::Order),
+                    &self.filter,
+                ));
             }
         }
         match self.streams.page(after, CHUNK_ORDERS_MAX).await {
-            Ok(page) => Some(chunk_of(page.items.last()?.number, cluster, &page.items, &self.filter)),
+            Ok(page) => Some(chunk_of(
+                page.items.last()?.number,
+                cluster,
+                page.items.into_iter().map(Event::Order),
+                &self.filter,
+            )),
             Err(error) => {
                 tracing::debug!(%error, "cannot read older orders for a stream");
                 None

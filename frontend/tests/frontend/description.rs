@@ -24,7 +24,7 @@ async fn exactly_the_described_methods_are_allowed() {
     assert!(described.len() > 10, "{described:?}");
     for (_, path) in &described {
         for method in ["get", "post", "put", "patch", "delete"] {
-            if *path == "/orders/stream" && method == "get" {
+            if path.ends_with("/stream") && method == "get" {
                 // This stream does not end. It has its own tests.
                 continue;
             }

@@ -22,12 +22,14 @@ use bazaar_domain::{
     Timestamp, Trade,
     api::{Data, Health, Role, ServiceAddress, StockView},
     config::ClusterConfig,
+    feed::{Event, Progress},
     internal::{
         CacheHello, CatalogToFrontend, ClientHello, Fetch, FrontendToCatalog, Protocol, Reading, Serving, StatusReport,
         Submitted, ToReplica, headers,
     },
     inventory::decide,
     order::{Decision, StoredOutcome},
+    query::FoundEvents,
     query::{Page, Query, QueryResult, TypedQuery},
 };
 use bazaar_frontend::{Listeners, Options, run};
@@ -212,11 +214,13 @@ fn stock(name: &str, price: u64, quantity: u64) -> Stock {
     Stock {
         name: StockName::new(name).unwrap(),
         price: Cents::new(price).unwrap(),
-        quantity,
+        on_hand: quantity,
         trade_volume: 0,
         version: 1,
         max_quantity: None,
         is_removed: false,
+        is_open: true,
+        counted_version: 1,
         held: 0,
         sellers: bazaar_domain::Sellers::Anyone,
         max_per_account: None,
@@ -529,6 +533,9 @@ impl World {
                     account: None,
                     basket: None,
                     returns: None,
+                    restock: true,
+                    other_events: 0,
+                    returned: 0,
                 });
                 Outcome::Accepted { number: self.orders.len() as u64, stock_version: stock.version }
             }
@@ -548,6 +555,16 @@ impl World {
             Query::Rejected(query) => query.encode_output(&None),
             Query::Holds(query) => query.encode_output(&Page::new([], query.limit, self.log_index)),
             Query::Positions(query) => query.encode_output(&Page::new([], query.limit, self.log_index)),
+            Query::Events(query) => {
+                let page = Page::new(orders.filter(|order| order.number > query.after), query.limit, 0);
+                let next = page.items.last().map(|order| order.number).filter(|_| page.more);
+                let end = Progress { events: self.orders.len() as u64, orders: self.orders.len() as u64 };
+                query.encode_output(&FoundEvents {
+                    events: page.items.into_iter().map(Event::Order).collect(),
+                    next,
+                    end,
+                })
+            }
             Query::Changed(query) => query.encode_output(&None),
             Query::Order(query) => query.encode_output(&orders.find(|order| order.number == query.0)),
             Query::Newest(query) => query.encode_output(&orders.next_back()),

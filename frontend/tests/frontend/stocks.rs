@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 
 use crate::fakes::{Bazaar, bazaar, bazaar_with, send, start};
 
-const GAME_START: &str = "{\"data\":{\"name\":\"GameStart\",\"price\":15.99,\"quantity\":100,\"trade_volume\":0,\
+const GAME_START: &str = "{\"data\":{\"name\":\"GameStart\",\"price\":15.99,\"quantity\":100,\"on_hand\":100,\"open\":true,\"trade_volume\":0,\
      \"version\":1,\"held\":0,\"sellers\":\"anyone\"}}\n";
 
 #[tokio::test]

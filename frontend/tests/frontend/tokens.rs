@@ -100,7 +100,8 @@ async fn every_public_path_except_probes_and_the_api_description_needs_a_token()
         for token in ["till", "boss"] {
             // Only the status, because a stream never ends. An admin may read, and change a basket or an order, but not trade.
             let status = request().bearer_auth(token).send().await.unwrap().status().as_u16();
-            let is_forbidden = token == "boss" && method == "post" && !path.contains("/1/");
+            let is_forbidden =
+                path == "/admin/stocks" || (token == "boss" && method == "post" && !path.contains("/1/"));
             assert!(status != 401 && (status == 403) == is_forbidden, "{token}: {method} {path}: {status}");
         }
         asked += 1;

@@ -88,12 +88,17 @@ pub(crate) async fn obtain(
     let mut refusals = BTreeMap::new();
     while refusals.len() < others.len() {
         let (from, response) = asked.next().await.expect("each refusal is followed by another request");
+        let has_sent = response.is_ok();
         let Err(error) = async { receive(response?, data, request).await }.await else {
             tracing::info!("received an intact state from replica {from}");
             return Ok(());
         };
         refusals.insert(from, format!("replica {from}: {error:#}"));
-        asked.push(ask(others[&from], ASK_AGAIN_AFTER));
+        if has_sent {
+            // Nobody has read the other responses meanwhile, so their senders may have given up. They go first now.
+            asked = others.values().filter(|it| it.id != from).map(|replica| ask(replica, ASK_AGAIN_AFTER)).collect();
+        }
+        asked.push(ask(others[&from], ASK_AGAIN_AFTER * (1 + u32::from(has_sent))));
     }
     discard(data).await?;
     let refusals: Vec<String> = refusals.into_values().collect();

@@ -109,7 +109,7 @@ fn trade(db: &StateDb) {
     let mut state = AppliedState::default();
     let change = ListingChange::list(Cents::new(100).unwrap(), 1_000);
     let name = "A".parse().unwrap();
-    let listing = Command::new(vec![Listing { key: "list".parse().unwrap(), name, change }]);
+    let listing = Command::new(vec![Listing { key: "list".parse().unwrap(), name, change, reference: None }]);
     let buy = |index: u64| {
         let key = format!("key-{index}").parse().unwrap();
         Command::new(vec![Trade::new(key, name, Side::Buy, Quantity::new(1).unwrap())])

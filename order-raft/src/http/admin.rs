@@ -11,11 +11,10 @@ use axum::{
 use bazaar_domain::{
     ErrorKind,
     api::{
-        BootstrapStep, BootstrapView, Data, DigestView, InitialMember, MemberChange, Members, StockView,
+        BootstrapStep, BootstrapView, Data, DigestView, InitialMember, MemberChange, Members,
         admin::{Finding, Inventory, InventoryStock, Transfer},
     },
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
-    inventory::StockRecord,
     status::raft_view::{DiskView, EntryView, FollowerView, LogView, MembershipView, RaftView, VoteView},
 };
 use bazaar_service::{
@@ -253,34 +252,9 @@ async fn digest(
 )]
 async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
     let response = offload(move || -> Result<_, Fault> {
-        let (log_index, records) = admin.state.inventory()?;
-        let listed = |StockRecord { stock, listed }: &StockRecord| {
-            let StockView {
-                name,
-                price,
-                quantity,
-                trade_volume,
-                version,
-                held,
-                sellers,
-                max_quantity,
-                max_per_account,
-            } = stock.into();
-            InventoryStock {
-                name,
-                price,
-                quantity,
-                trade_volume,
-                version,
-                listed: *listed,
-                removed: !stock.is_listed(),
-                held,
-                sellers,
-                max_quantity,
-                max_per_account,
-            }
-        };
-        let data = Inventory { log_index, stocks: records.iter().map(listed).collect() };
+        let found = admin.state.inventory()?;
+        let stocks = found.stocks.iter().map(InventoryStock::from).collect();
+        let data = Inventory { log_index: found.log_index, events: found.events, stocks };
         Ok(JsonResponse(Data { data }).into_response())
     });
     response.await.map_err(store_failed)

@@ -8,6 +8,7 @@ use bazaar_domain::{
     version::ClusterVersion,
 };
 use bazaar_service::link::FRAME_BYTES_MAX;
+use bazaar_service::storage::disk::Room;
 use bytes::Bytes;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
@@ -93,8 +94,7 @@ pub struct PeerStatus {
     pub summary: Summary,
     /// It cannot read some of its old data, so it should not lead.
     pub is_damaged: bool,
-    /// It uses the reserve on its disk.
-    pub is_full: bool,
+    pub room: Room,
     /// The time in which it reaches a quorum.
     pub quorum_round_trip: Option<Duration>,
     pub lost_leader: Option<LostLeader>,
@@ -107,4 +107,11 @@ pub struct LostLeader {
     pub vote: Vote,
     /// The end of the voter's log.
     pub last_log_id: Option<LogId>,
+}
+
+impl PeerStatus {
+    /// Whether it uses the reserve on its disk.
+    pub fn is_full(&self) -> bool {
+        self.room != Room::Enough
+    }
 }

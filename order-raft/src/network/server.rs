@@ -24,7 +24,7 @@ use bazaar_service::{
 };
 use futures::{StreamExt, stream::FuturesOrdered};
 use openraft::{
-    Raft, Snapshot,
+    EntryPayload, Raft, Snapshot,
     raft::{
         AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
         VoteRequest, VoteResponse,
@@ -245,7 +245,7 @@ impl<P: RaftPeer> Server<P> {
             program_version: version::NEWEST,
             summary: self.audit.state.summary(),
             is_damaged: self.audit.damage().is_some(),
-            is_full: self.audit.is_full(),
+            room: *self.audit.room.lock(),
             quorum_round_trip: *self.peers.quorum_round_trip.lock(),
             lost_leader: *self.peers.lost_leader.borrow(),
         }
@@ -283,7 +283,9 @@ impl<P: RaftPeer> Server<P> {
             self.audit.heard_commit(committed.index);
         }
         // A failed write would end the process. It still votes and hears heartbeats, and catches up when it has room.
-        if !request.entries.is_empty() && *self.audit.room.lock() == Room::Exhausted {
+        // The exception is the first entry of a leader, without which that cannot even answer reads.
+        let begins_term = request.entries.iter().any(|entry| matches!(entry.payload, EntryPayload::Blank));
+        if !request.entries.is_empty() && !begins_term && *self.audit.room.lock() == Room::Exhausted {
             return Err(anyhow!("its disk is full"));
         }
         let response = self.peer.append(request).await?;

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use bazaar_domain::{Command, version};
-use bazaar_service::storage::disk::Room;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -45,10 +44,7 @@ async fn raise_version(node: &Node) {
 /// confirmation, or comes from a deposed leader, does no harm. One sweep is in flight at a time, so trades pass in between.
 async fn sweep_holds(node: &Node) {
     loop {
-        if node.state.has_expired_holds(node.clock.now())
-            && node.admit().is_ok()
-            && *node.audit.room.lock() != Room::Exhausted
-        {
+        if node.state.has_expired_holds(node.clock.now()) && node.admit().is_ok() && !node.is_exhausted() {
             let now = node.clock.now();
             let sweep = Command { version: node.state.cluster_version(), time: now, operations: Vec::new() };
             // Holds that have expired since `now` wait for the next round. Otherwise each could get its own entry.

@@ -53,16 +53,25 @@ impl Node {
     /// Whether this replica, as the leader, must refuse new writes. With a quorum that has room, it goes on, and
     /// `maintenance` moves the leadership there.
     pub(super) fn lacks_space(&self) -> bool {
+        self.is_quorum_down_to(Room::Reserve)
+    }
+
+    /// Whether not even the end of a hold could commit. Its proposal would wait, and keep retries waiting.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.is_quorum_down_to(Room::Exhausted)
+    }
+
+    fn is_quorum_down_to(&self, low: Room) -> bool {
         let own = *self.audit.room.lock();
         let members = self.membership();
         let mut is_any_full = false;
         let mut with_room = BTreeSet::new();
         for id in members.voter_ids() {
             let is_full = if id == self.raft_id {
-                own != Room::Enough
+                own >= low
             } else {
                 match &self.peers.get(id).state().status {
-                    Some((status, arrived)) if arrived.elapsed() < STALL_MAX => status.is_full,
+                    Some((status, arrived)) if arrived.elapsed() < STALL_MAX => status.room >= low,
                     _ => continue,
                 }
             };
@@ -84,7 +93,7 @@ impl Node {
         self.gate.pass(log_index).await.map_err(|_| retry().with_outcome(CommitStatus::NotApplied))?;
         let ends = operations.into_iter().zip(&known).filter(|(_, known)| known.is_none());
         let ends: Vec<Operation> = ends.map(|(operation, _)| operation).collect();
-        let logged = if ends.is_empty() || *self.audit.room.lock() == Room::Exhausted {
+        let logged = if ends.is_empty() || self.is_exhausted() {
             Submitted { log_index, decisions: Vec::new() }
         } else {
             self.propose(ends).await?

@@ -66,7 +66,7 @@ impl Node {
         }
         // A learner cannot lead, and in an idle cluster a dead follower has the whole log too. A damaged one would hand
         // the leadership straight back. Of the others, take the smallest lag, and then the highest id.
-        let is_intact = |id| !self.peers.get(id).status().is_some_and(|status| status.is_damaged || status.is_full);
+        let is_intact = |id| !self.peers.get(id).status().is_some_and(|status| status.is_damaged || status.is_full());
         let followers = report.membership_config.voter_ids().filter(|id| *id != self.raft_id);
         let best = followers
             .filter(|id| self.answered_recently(&report, *id))

@@ -248,7 +248,7 @@ fn preferred(node: &Node, report: &RaftMetrics) -> Option<RaftId> {
 fn can_lead(node: &Node, report: &RaftMetrics, id: RaftId) -> bool {
     lag_entries(report, id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX)
         && node.answered_recently(report, id)
-        && !node.peers.get(id).status().is_some_and(|status| status.is_damaged || status.is_full)
+        && !node.peers.get(id).status().is_some_and(|status| status.is_damaged || status.is_full())
         && !node.frontends.is_avoided(id, Instant::now())
 }
 

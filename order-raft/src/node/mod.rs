@@ -244,12 +244,11 @@ impl Node {
         if operations.iter().any(|operation| operation.min_version() > version) {
             return Err(ApiError::upgrading());
         }
-        for operation in &operations {
-            if let Operation::Basket(basket) = operation {
-                // Apply relies on this, and an entry that it cannot handle would stop every replica.
-                basket.validate().map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
-            }
-        }
+        // Apply relies on this, and an entry that it cannot handle would stop every replica.
+        operations
+            .iter()
+            .try_for_each(Operation::validate)
+            .map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
         if self.lacks_space() { self.submit_without_space(operations).await } else { self.propose(operations).await }
     }
 

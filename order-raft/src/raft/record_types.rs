@@ -10,6 +10,8 @@ use std::{
     path::Path,
 };
 
+use crc::{CRC_32_ISCSI, Crc};
+
 use super::fault::Fault;
 
 /// A record never crosses the end of a block.
@@ -34,16 +36,27 @@ pub(crate) fn check(folder: &Path) -> Result<(), Fault> {
 fn has_recycled_type(file: File) -> bool {
     let mut block = Vec::new();
     while (&file).take(BLOCK_BYTES).read_to_end(&mut block).is_ok_and(|bytes| bytes > 0) {
-        let mut at = 0;
-        while let Some(&[_, _, _, _, low, high, record_type]) = block.get(at..at + HEADER_BYTES) {
-            if matches!(record_type, 5..=8 | 11 | 131) {
+        let mut records = Vec::new();
+        let mut rest = &block[..];
+        while let Some(&[_, _, _, _, low, high, record_type]) = rest.get(..HEADER_BYTES) {
+            // After a wrong checksum, RocksDB skips the block. What follows there may not be a header at all.
+            if matches!(record_type, 5..=8 | 11 | 131) && records.iter().copied().all(is_intact) {
                 return true;
             }
-            at += HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
+            let length = HEADER_BYTES + usize::from(u16::from_le_bytes([low, high]));
+            let Some((record, next)) = rest.split_at_checked(length) else { break };
+            records.push(record);
+            rest = next;
         }
         block.clear();
     }
     false
+}
+
+/// The checksum is a CRC-32C of the type and the content, masked as in RocksDB's `crc32c::Mask`.
+fn is_intact(record: &[u8]) -> bool {
+    let checksum = Crc::<u32>::new(&CRC_32_ISCSI).checksum(&record[HEADER_BYTES - 1..]);
+    record.starts_with(&checksum.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes())
 }
 
 #[cfg(test)]
@@ -60,6 +73,9 @@ mod tests {
         let mut bytes = fs::read(&manifest).unwrap();
         let second = HEADER_BYTES + usize::from(u16::from_le_bytes([bytes[4], bytes[5]]));
         bytes[second + HEADER_BYTES - 1] ^= 4;
+        // RocksDB does not get that far if the first record is damaged too.
+        fs::write(&manifest, [&[!bytes[0]], &bytes[1..]].concat()).unwrap();
+        check(folder.path()).unwrap();
         fs::write(manifest, bytes).unwrap();
         // Without the check, this does not return.
         assert_eq!(StateDb::verify(folder.path()).unwrap_err().kind, FaultKind::Damaged);

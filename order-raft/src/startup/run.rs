@@ -27,12 +27,13 @@ use crate::{
     raft::{
         data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, Part, has_lost_marker, recorded_fault},
         log_store::{LogOwner, LogStore},
+        types::RaftId,
     },
     startup::{
         joining,
         repair::{Damaged, Stopper},
     },
-    state_machine::State,
+    state_machine::{State, index_of, store::Position},
 };
 
 /// A replica's bound listeners.
@@ -170,7 +171,7 @@ async fn open_stores(
     let cluster_id = identity.cluster_id.clone().context("the replica has no cluster id")?;
     loop {
         let opened = state.take();
-        let fault = match unless_damaged(data, Part::State, open_state(data, opened, &mut log, &identity)).await? {
+        let fault = match unless_damaged(data, Part::State, open_state(damaged, opened, &mut log, &identity)).await? {
             Ok(state) => return Ok(Some(Stores { identity, log, state })),
             Err(fault) => fault,
         };
@@ -215,14 +216,19 @@ async fn open_log(
 
 /// Opens the state unless it is `opened`, and makes it and the log meet. After a repair, one of them is new.
 async fn open_state(
-    data: &Path,
+    &Damaged { data, config, .. }: &Damaged<'_>,
     opened: Option<Arc<State>>,
     log: &mut LogStore,
     identity: &Identity,
 ) -> Result<Arc<State>> {
     let state = opened.map_or_else(|| State::open(data), Ok)?;
     check_state_reaches_log(&state, log, data)?;
-    if let Some(last) = state.summary().position.last_applied {
+    let position = state.summary().position;
+    if is_successor_in(&position, identity.raft_id(), config, log) {
+        // The auditor would not notice, because it looks for this replica among the members in the state.
+        log.fail(Fault::damaged("its data directory is an old copy, from before it was replaced"));
+    }
+    if let Some(last) = position.last_applied {
         log.continue_after(last, identity.raft_id()).await?;
     }
     // A follower could not continue from such a checkpoint.
@@ -233,6 +239,18 @@ async fn open_state(
         state.generations.make_checkpoint(&*state.flush_db()?)?;
     }
     Ok(state)
+}
+
+/// Whether a state from beyond the end of the log has another incarnation in the place of `id`.
+fn is_successor_in(state: &Position, id: RaftId, config: &ClusterConfig, log: &LogStore) -> bool {
+    let end = log.positions().last.or(log.positions().purged);
+    let address = config.replica(id.replica).ok().map(|replica| replica.peers.to_string());
+    end.is_some_and(|end| end.index < index_of(state.last_applied))
+        && state.membership.membership().get_node(&id).is_none()
+        && state
+            .membership
+            .nodes()
+            .any(|(other, member)| other.replica == id.replica && Some(&member.peers) == address.as_ref())
 }
 
 /// Checks that the log belongs to this replica. A replica that lost its log must not vote, because it no longer knows

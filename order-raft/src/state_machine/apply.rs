@@ -10,9 +10,12 @@ use std::{
 
 use bazaar_domain::{
     AccountId, Command, IdempotencyKey, Listing, Operation, Order, Outcome, Quantity, Rejection, Side, Stock,
-    StockChange, StockName, Timestamp, Trade, codec,
+    StockChange, StockName, Timestamp, Trade,
+    basket::RejectedLines,
+    codec,
     digest::Digest,
-    inventory::{AccountPosition, Balances, StockRecord, decide_listing},
+    feed::{EventType, OtherEvent, Progress, UnitChange},
+    inventory::{AccountPosition, Balances, decide_listing},
     order::{Decision, StoredOutcome},
     values::NameMap,
     version::ClusterVersion,
@@ -28,9 +31,12 @@ pub const DIGEST_EVERY_ORDERS: u64 = 1_024;
 
 /// Why an operation was not executed.
 #[derive(Debug, thiserror::Error)]
-#[error(transparent)]
 pub(super) enum Failure {
+    #[error(transparent)]
     Rejected(#[from] Rejection),
+    #[error("some lines were rejected")]
+    Lines(RejectedLines),
+    #[error(transparent)]
     Store(#[from] Fault),
 }
 
@@ -58,13 +64,22 @@ pub struct Totals {
 /// The part of the replicated state that is kept in memory. Orders, outcomes, baskets and positions are in the store.
 #[derive(Clone, Default)]
 pub struct AppliedState {
-    pub stocks: NameMap<StockRecord>,
+    pub stocks: NameMap<Stock>,
     pub totals: Totals,
     pub holds: Holds,
     /// The id of the newest basket.
     pub last_basket: u64,
+    /// How many events are not orders.
+    pub other_events: u64,
     /// The highest version of all applied entries; 0 before the first one.
     pub version: ClusterVersion,
+}
+
+impl AppliedState {
+    /// The end of the feed.
+    pub fn progress(&self) -> Progress {
+        Progress { events: self.totals.orders + self.other_events, orders: self.totals.orders }
+    }
 }
 
 impl fmt::Debug for AppliedState {
@@ -137,7 +152,7 @@ impl<'a, S: Store> Applier<'a, S> {
             decisions.push(self.decide_once(operation, key, stored)?);
         }
         let changed = sorted(&self.changed)
-            .map(|(name, &previous_version)| StockChange { previous_version, stock: self.state.stocks[name].stock })
+            .map(|(name, &previous_version)| StockChange { previous_version, stock: self.state.stocks[name] })
             .collect();
         self.changed.clear();
         Ok(AppliedEntry { decisions, changed })
@@ -163,9 +178,13 @@ impl<'a, S: Store> Applier<'a, S> {
                 let decision = match self.execute(&key, operation) {
                     Ok(decision) => decision,
                     Err(Failure::Rejected(rejection)) => Decision::Fresh(Outcome::Rejected(rejection)),
+                    Err(Failure::Lines(lines)) => {
+                        self.put_row(rows::rejected(&key), &lines);
+                        Decision::BasketRejected(lines)
+                    }
                     Err(Failure::Store(fault)) => return Err(fault),
                 };
-                let outcome = decision.outcome().expect("an executed operation has an outcome");
+                let Some(outcome) = decision.outcome() else { return Ok(decision) };
                 let fingerprint = operation.fingerprint();
                 self.changes.outcomes.insert(key, StoredOutcome { fingerprint, log_index: self.index, outcome });
                 Ok(decision)
@@ -177,9 +196,9 @@ impl<'a, S: Store> Applier<'a, S> {
     fn execute(&mut self, key: &IdempotencyKey, operation: &Operation) -> Result<Decision, Failure> {
         match operation {
             Operation::Trade(trade) => self.trade(key, trade),
-            Operation::Listing(listing) => Ok(self.listing(listing)?),
+            Operation::Listing(listing) => Ok(self.listing(key, listing)?),
             Operation::Basket(basket) => self.basket(key, basket),
-            Operation::Settle(settlement) => self.settle(settlement),
+            Operation::OnBasket(request) => self.on_basket(key, request),
             Operation::Return(request) => self.return_order(key, request),
         }
     }
@@ -189,29 +208,69 @@ impl<'a, S: Store> Applier<'a, S> {
         let after = before.trade(trade)?;
         self.put_balances(after, trade.account.as_ref());
         let order = self.next_order(key, &after.stock, trade.side, trade.quantity);
-        Ok(self.put_order(&Order { reference: trade.reference.clone(), account: trade.account.clone(), ..order }))
+        let price = trade.price.unwrap_or(order.price);
+        Ok(self.put_order(&Order {
+            price,
+            reference: trade.reference.clone(),
+            account: trade.account.clone(),
+            ..order
+        }))
     }
 
-    fn listing(&mut self, listing: &Listing) -> Result<Decision, Rejection> {
+    fn listing(&mut self, key: &IdempotencyKey, listing: &Listing) -> Result<Decision, Rejection> {
         let before = self.state.stocks.get(&listing.name);
-        let stock = decide_listing(before.map(|record| &record.stock), self.state.stocks.len(), listing)?;
-        let added = stock.quantity.cast_signed() - before.map_or(0, |record| record.stock.quantity).cast_signed();
-        self.put_stock(stock, added);
-        Ok(Decision::Fresh(Outcome::Listed { stock_version: stock.version }))
+        let stock = decide_listing(before, self.state.stocks.len(), listing)?;
+        let on_hand = stock.on_hand.cast_signed() - before.map_or(0, |stock| stock.on_hand).cast_signed();
+        self.put_stock(stock);
+        let event = self.next_event(
+            EventType::StockChanged,
+            Some(key),
+            vec![UnitChange { name: stock.name, on_hand, held: 0 }],
+        );
+        self.put_event(&OtherEvent { reference: listing.reference.clone(), stock: Some(stock), ..event });
+        Ok(Decision::Fresh(Outcome::Listed { stock_version: stock.version, shortfall: stock.shortfall() }))
+    }
+
+    /// `key` is that of the request, if there was one.
+    pub(super) fn next_event(
+        &self,
+        kind: EventType,
+        key: Option<&IdempotencyKey>,
+        changes: Vec<UnitChange>,
+    ) -> OtherEvent {
+        let Progress { events, orders } = self.state.progress();
+        OtherEvent {
+            progress: Progress { events: events + 1, orders },
+            kind,
+            time: self.time,
+            token: key.and_then(IdempotencyKey::scope).map(str::to_owned),
+            reference: None,
+            account: None,
+            basket: None,
+            expires: None,
+            stock: None,
+            changes,
+        }
+    }
+
+    pub(super) fn put_event(&mut self, event: &OtherEvent) {
+        self.state.other_events += 1;
+        assert_eq!(event.progress, self.state.progress(), "event numbers have no gaps");
+        self.put_row(rows::numbered(rows::EVENT, event.progress.events), event);
     }
 
     /// `None` if the stock has never been listed.
     pub(super) fn balances(&self, name: &StockName, account: Option<&AccountId>) -> Result<Option<Balances>, Fault> {
-        let Some(record) = self.state.stocks.get(name) else { return Ok(None) };
+        let Some(&stock) = self.state.stocks.get(name) else { return Ok(None) };
         let position = match account {
             Some(account) => Some(self.row(&rows::position(account, name))?.unwrap_or_default()),
             None => None,
         };
-        Ok(Some(Balances { stock: record.stock, position }))
+        Ok(Some(Balances { stock, position }))
     }
 
     pub(super) fn put_balances(&mut self, Balances { stock, position }: Balances, account: Option<&AccountId>) {
-        self.put_stock(stock, 0);
+        self.put_stock(stock);
         if let (Some(account), Some(position)) = (account, position) {
             let record = if position == AccountPosition::default() { None } else { Some(codec::encode(&position)) };
             self.changes.rows.insert(rows::position(account, &stock.name), record);
@@ -255,26 +314,23 @@ impl<'a, S: Store> Applier<'a, S> {
             account: None,
             basket: None,
             returns: None,
+            restock: true,
+            other_events: self.state.other_events,
+            returned: 0,
         }
     }
 
-    /// The only way to change a stock. It tells the store and the catalog, which invalidates the caches. `added` is
-    /// the part of the change in quantity that no order or hold explains.
-    fn put_stock(&mut self, stock: Stock, added: i64) {
+    /// The only way to change a stock. It tells the store and the catalog, which invalidates the caches.
+    fn put_stock(&mut self, stock: Stock) {
         let previous_version = match self.state.stocks.get_mut(&stock.name) {
-            Some(record) => {
-                // Nothing limits the sum of all restocks, and an overflow would stop every replica at this entry.
-                record.listed = record.listed.wrapping_add(added);
-                Some(std::mem::replace(&mut record.stock, stock).version)
-            }
+            Some(before) => Some(std::mem::replace(before, stock).version),
             None => {
-                self.state.stocks.insert(stock.name, StockRecord { stock, listed: added });
+                self.state.stocks.insert(stock.name, stock);
                 None
             }
         };
         assert_eq!(stock.version, previous_version.unwrap_or(0) + 1, "each change raises the version by one");
-        assert!(stock.check_maximum().is_ok(), "the market and the holds together stay within the maximum");
-        assert!(stock.is_listed() || stock.quantity + stock.held == 0, "a removed stock has no units");
+        assert!(stock.is_listed() || stock.on_hand + stock.held == 0, "a removed stock has no units");
         self.changes.stocks.insert(stock.name);
         // The catalog needs the version from before the entry, and the stock from after it.
         self.changed.entry(stock.name).or_insert(previous_version);

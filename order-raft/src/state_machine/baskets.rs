@@ -1,22 +1,24 @@
-//! Applies baskets, the ends of holds, and returns (ADR 0019). The rules of `apply.rs` hold here too.
+//! Applies baskets, the changes and ends of holds, and returns (ADR 0019). The rules of `apply.rs` hold here too.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, VecDeque},
     time::Duration,
 };
 
 use bazaar_domain::{
-    AccountId, IdempotencyKey, Order, Quantity, Rejection, Side, Timestamp,
+    AccountId, Cents, IdempotencyKey, Order, Outcome, Quantity, Rejection, Side, StockName, Timestamp,
     basket::{Basket, BasketState, PricedLine, RejectedLines},
+    feed::{EventType, OtherEvent, UnitChange},
     inventory::{Balances, Movement},
-    operation::{Actor, NewBasket, Return, Settle, Settlement},
+    limits::BASKET_LINES_MAX,
+    operation::{Actor, BasketAction, BasketRequest, Line, NewBasket, Return, ReturnedLine},
     order::Decision,
 };
 
 use super::{
-    apply::{Applier, Failure, Store},
+    apply::{AppliedState, Applier, Failure, Store},
     holds::Hold,
-    rows::{self, BASKET, HOLD, RETURNED},
+    rows::{self, BASKET, HOLD, LINE_COUNT, RETURNED},
 };
 use crate::raft::fault::Fault;
 
@@ -24,24 +26,71 @@ use crate::raft::fault::Fault;
 /// All replicas must use the same number: changing it needs a new cluster version.
 const EXPIRED_LINES_MAX: usize = 512;
 
+/// Decides the lines of one request on copies of the balances, so that nothing changes unless all of them pass.
+struct Draft<'a> {
+    account: Option<&'a AccountId>,
+    /// The balances after each accepted step.
+    steps: Vec<Balances>,
+    /// The last step of each stock. If each line started from the stored balances, two could take the same units.
+    last_steps: BTreeMap<StockName, usize>,
+    /// The client learns of all failing lines at once. Later lines are decided as if these were missing.
+    rejected: Vec<(usize, Rejection)>,
+}
+
+impl<'a> Draft<'a> {
+    fn new(account: Option<&'a AccountId>) -> Self {
+        Self { account, steps: Vec::new(), last_steps: BTreeMap::new(), rejected: Vec::new() }
+    }
+
+    /// Adds a step for the line at `index`. Returns the balances after it, or `None` if it is rejected.
+    fn step(
+        &mut self,
+        applier: &Applier<'_, impl Store>,
+        index: usize,
+        name: StockName,
+        decide: impl FnOnce(Balances) -> Result<Balances, Rejection>,
+    ) -> Result<Option<Balances>, Fault> {
+        let before = match self.last_steps.get(&name) {
+            Some(step) => Some(self.steps[*step]),
+            None => applier.balances(&name, self.account)?,
+        };
+        let after = before.ok_or(Rejection::StockNotFound).and_then(decide);
+        match after {
+            Ok(after) => {
+                self.last_steps.insert(name, self.steps.len());
+                self.steps.push(after);
+            }
+            Err(rejection) => self.rejected.push((index, rejection)),
+        }
+        Ok(after.ok())
+    }
+
+    fn finish(self) -> Result<Vec<Balances>, Failure> {
+        if self.rejected.is_empty() { Ok(self.steps) } else { Err(Failure::Lines(RejectedLines(self.rejected))) }
+    }
+}
+
 impl<S: Store> Applier<'_, S> {
     pub(super) fn basket(&mut self, key: &IdempotencyKey, request: &NewBasket) -> Result<Decision, Failure> {
-        let expires = request.hold_seconds.map(|seconds| self.time.plus(Duration::from_secs(seconds.into())));
+        let expires = request.hold_seconds.map(|seconds| self.deadline(seconds));
         if expires.is_some() && !self.state.holds.has_room_for(key.scope()) {
             return Err(Rejection::TooManyHolds.into());
         }
-        let (steps, rejected) = self.try_lines(request)?;
-        if !rejected.0.is_empty() {
-            self.put_row(rows::rejected(key), &rejected);
-            return Ok(Decision::BasketRejected(rejected));
+        let mut draft = Draft::new(request.account.as_ref());
+        for (index, line) in request.lines.iter().enumerate() {
+            let movement = if expires.is_some() { Movement::Hold } else { Movement::Trade(line.side) };
+            draft.step(self, index, line.name, |before| {
+                before.check(line).map(|()| before.moved(movement, line.quantity))
+            })?;
         }
+        let steps = draft.finish()?;
         // Nothing can fail from here on.
         self.state.last_basket += 1;
         let lines = request.lines.iter().zip(&steps).map(|(line, after)| PricedLine {
             name: line.name,
             side: line.side,
             quantity: line.quantity,
-            price: after.stock.price,
+            price: line.price.unwrap_or(after.stock.price),
         });
         let mut basket = Basket {
             id: self.state.last_basket,
@@ -54,86 +103,90 @@ impl<S: Store> Applier<'_, S> {
             expires,
             first_order: None,
         };
-        for (index, after) in steps.into_iter().enumerate() {
-            self.put_line(&mut basket, index, after);
-        }
-        if let Some(expires) = expires {
-            let token = key.scope().map(str::to_owned);
-            let hold = Hold { id: basket.id, made: basket.time, expires, account: basket.account.clone(), token };
-            self.put_row(rows::numbered(HOLD, hold.id), &hold);
-            self.state.holds.insert(hold);
+        self.put_lines(&mut basket, steps);
+        if expires.is_some() {
+            self.put_hold(&basket);
+            self.put_hold_event(EventType::HoldMade, Some(key), &basket, UnitChange::of_hold(&[], &basket.lines));
         }
         self.put_row(rows::numbered(BASKET, basket.id), &basket);
         Ok(Decision::Basket(Box::new(basket)))
     }
 
-    /// Decides the lines on copies of the balances. Returns the balances after each accepted line, and the rejected lines.
-    fn try_lines(&self, request: &NewBasket) -> Result<(Vec<Balances>, RejectedLines), Fault> {
-        let mut steps = Vec::with_capacity(request.lines.len());
-        let mut rejected = Vec::new();
-        // The last step of each stock. If each line started from the stored balances, two could take the same units.
-        let mut last_steps = BTreeMap::new();
-        for (index, line) in request.lines.iter().enumerate() {
-            let last_step = last_steps.entry(&line.name);
-            let before = match &last_step {
-                Entry::Occupied(step) => Some(steps[*step.get()]),
-                Entry::Vacant(_) => self.balances(&line.name, request.account.as_ref())?,
-            };
-            let movement = if request.hold_seconds.is_some() { Movement::Hold } else { Movement::Trade(line.side) };
-            match before
-                .ok_or(Rejection::StockNotFound)
-                .and_then(|before: Balances| before.check(line).map(|()| before))
-            {
-                Ok(before) => {
-                    *last_step.or_default() = steps.len();
-                    steps.push(before.moved(movement, line.quantity));
-                }
-                // The client learns of all failing lines at once. Later lines are decided as if this one were missing.
-                Err(rejection) => rejected.push((index, rejection)),
+    fn deadline(&self, hold_seconds: u32) -> Timestamp {
+        self.time.plus(Duration::from_secs(hold_seconds.into()))
+    }
+
+    /// Stores the balances after each line, and its order if the basket is confirmed.
+    fn put_lines(&mut self, basket: &mut Basket, steps: Vec<Balances>) {
+        for (after, &PricedLine { side, quantity, price, .. }) in steps.into_iter().zip(&basket.lines) {
+            self.put_balances(after, basket.account.as_ref());
+            if basket.state == BasketState::Confirmed {
+                let account = basket.account.clone();
+                let reference = basket.reference.clone();
+                let order = self.next_order(&basket.key, &after.stock, side, quantity);
+                basket.first_order.get_or_insert(order.number);
+                self.put_order(&Order { price, account, reference, basket: Some(basket.id), ..order });
             }
         }
-        Ok((steps, RejectedLines(rejected)))
     }
 
-    /// Stores the balances after a line, and its order if the basket is confirmed.
-    fn put_line(&mut self, basket: &mut Basket, index: usize, after: Balances) {
-        self.put_balances(after, basket.account.as_ref());
-        if basket.state == BasketState::Confirmed {
-            let PricedLine { side, quantity, price, .. } = basket.lines[index];
-            let account = basket.account.clone();
-            let reference = basket.reference.clone();
-            let order = self.next_order(&basket.key, &after.stock, side, quantity);
-            basket.first_order.get_or_insert(order.number);
-            self.put_order(&Order { price, account, reference, basket: Some(basket.id), ..order });
-        }
+    fn put_hold(&mut self, basket: &Basket) {
+        let expires = basket.expires.expect("a hold has a deadline");
+        let token = basket.key.scope().map(str::to_owned);
+        let hold = Hold { id: basket.id, made: basket.time, expires, account: basket.account.clone(), token };
+        self.put_row(rows::numbered(HOLD, hold.id), &hold);
+        self.state.holds.insert(hold);
     }
 
-    pub(super) fn settle(&mut self, request: &Settlement) -> Result<Decision, Failure> {
+    fn put_hold_event(
+        &mut self,
+        kind: EventType,
+        key: Option<&IdempotencyKey>,
+        basket: &Basket,
+        changes: Vec<UnitChange>,
+    ) {
+        let event = self.next_event(kind, key, changes);
+        let reference = basket.reference.clone();
+        let account = basket.account.clone();
+        self.put_event(&OtherEvent { reference, account, basket: Some(basket.id), expires: basket.expires, ..event });
+    }
+
+    pub(super) fn on_basket(&mut self, key: &IdempotencyKey, request: &BasketRequest) -> Result<Decision, Failure> {
         if request.lines == 0 {
             // The client has guessed the id. If the basket exists by now, queues have counted none of its lines.
             return Err(Rejection::BasketNotFound.into());
         }
+        if self.row::<usize>(&rows::numbered(LINE_COUNT, request.id))? > Some(request.lines.into()) {
+            return Ok(Decision::Underweight);
+        }
         let mut basket: Basket = self.row(&rows::numbered(BASKET, request.id))?.ok_or(Rejection::BasketNotFound)?;
-        check_owner(&request.actor, &request.key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)?;
-        let wanted = match request.action {
-            Settle::Confirm => BasketState::Confirmed,
-            Settle::Cancel => BasketState::Cancelled,
-        };
+        check_owner(&request.actor, key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)?;
+        // The deadline counts, not the sweep. This is the only rejection that changes something: if the hold stayed open,
+        // a leader with a slower clock could confirm it after its client was told that it has expired.
         if self.state.holds.is_expired(basket.id, self.time) {
-            // The deadline counts, not the sweep. This is the only rejection that changes something: if the hold stayed
-            // open, a leader with a slower clock could confirm it after its client was told that it has expired.
-            self.end_hold(&mut basket, BasketState::Expired)?;
-        } else if basket.state == BasketState::Held {
-            self.end_hold(&mut basket, wanted)?;
+            self.release(None, &mut basket, BasketState::Expired)?;
         }
-        match basket.state {
-            // Also for a second request with another key, such as a payment notification that arrives twice.
-            state if state == wanted => Ok(Decision::Basket(Box::new(basket))),
-            BasketState::Confirmed => Err(Rejection::BasketConfirmed.into()),
-            BasketState::Cancelled => Err(Rejection::BasketCancelled.into()),
-            BasketState::Expired => Err(Rejection::HoldExpired.into()),
-            BasketState::Held => unreachable!("the hold has ended above"),
+        match (basket.state, &request.action) {
+            (BasketState::Held, BasketAction::Confirm) => self.confirm(key, &mut basket)?,
+            (BasketState::Held, BasketAction::Cancel) => {
+                self.release(Some(key), &mut basket, BasketState::Cancelled)?
+            }
+            (BasketState::Held, BasketAction::Change { lines, hold_seconds }) => {
+                self.change(key, &mut basket, lines.as_deref(), *hold_seconds)?;
+            }
+            (BasketState::Held, BasketAction::Return { .. }) => {
+                return Err(Rejection::ReturnLimit { available: 0 }.into());
+            }
+            (BasketState::Confirmed, BasketAction::Return { lines, restock }) => {
+                return self.return_basket(key, &basket, lines.as_deref(), *restock);
+            }
+            // A second request with another key, such as a payment notification that arrives twice.
+            (BasketState::Confirmed, BasketAction::Confirm) | (BasketState::Cancelled, BasketAction::Cancel) => {}
+            (BasketState::Confirmed, _) => return Err(Rejection::BasketConfirmed.into()),
+            (BasketState::Cancelled, _) => return Err(Rejection::BasketCancelled.into()),
+            (BasketState::Expired, _) => return Err(Rejection::HoldExpired.into()),
         }
+        Ok(Decision::Basket(Box::new(basket)))
     }
 
     /// Ends some of the holds that have expired at the time of the entry, the earliest first.
@@ -144,50 +197,262 @@ impl<S: Store> Applier<'_, S> {
         {
             let basket = self.row(&rows::numbered(BASKET, id))?;
             let mut basket = basket.ok_or_else(|| Fault::damaged(format!("the hold {id} has no basket")))?;
-            self.end_hold(&mut basket, BasketState::Expired)?;
+            self.release(None, &mut basket, BasketState::Expired)?;
             lines += basket.lines.len();
         }
         Ok(())
     }
 
-    /// The only way in which a basket changes. No rule is asked, so only the store can fail.
-    fn end_hold(&mut self, basket: &mut Basket, state: BasketState) -> Result<(), Fault> {
-        basket.state = state;
-        let movement = if state == BasketState::Confirmed { Movement::Confirm } else { Movement::Release };
-        for index in 0..basket.lines.len() {
-            let PricedLine { name, quantity, .. } = basket.lines[index];
-            let before =
-                self.balances(&name, basket.account.as_ref())?.expect("the record of a stock is never deleted");
-            self.put_line(basket, index, before.moved(movement, quantity));
+    fn confirm(&mut self, key: &IdempotencyKey, basket: &mut Basket) -> Result<(), Failure> {
+        let mut draft = Draft::new(basket.account.as_ref());
+        for (index, line) in basket.lines.iter().enumerate() {
+            draft.step(self, index, line.name, |before| before.confirm(line.quantity))?;
         }
+        let steps = draft.finish()?;
+        self.end_hold(Some(key), basket, BasketState::Confirmed, steps);
+        Ok(())
+    }
+
+    /// No rule is asked, so only the store can fail.
+    fn release(&mut self, key: Option<&IdempotencyKey>, basket: &mut Basket, state: BasketState) -> Result<(), Fault> {
+        let mut draft = Draft::new(basket.account.as_ref());
+        for (index, line) in basket.lines.iter().enumerate() {
+            draft.step(self, index, line.name, |before| Ok(before.moved(Movement::Release, line.quantity)))?;
+        }
+        let steps = draft.finish().expect("the record of a stock is never deleted");
+        self.end_hold(key, basket, state, steps);
+        Ok(())
+    }
+
+    fn end_hold(
+        &mut self,
+        key: Option<&IdempotencyKey>,
+        basket: &mut Basket,
+        state: BasketState,
+        steps: Vec<Balances>,
+    ) {
+        basket.state = state;
+        self.put_lines(basket, steps);
+        let kind = match state {
+            BasketState::Confirmed => EventType::HoldConfirmed,
+            BasketState::Cancelled => EventType::HoldCancelled,
+            BasketState::Expired => EventType::HoldExpired,
+            BasketState::Held => unreachable!("this is the end of the hold"),
+        };
+        self.put_hold_event(kind, key, basket, UnitChange::of_hold(&basket.lines, &[]));
         self.state.holds.remove(basket.id);
         self.changes.rows.insert(rows::numbered(HOLD, basket.id), None);
         self.put_row(rows::numbered(BASKET, basket.id), basket);
+    }
+
+    fn change(
+        &mut self,
+        key: &IdempotencyKey,
+        basket: &mut Basket,
+        wanted: Option<&[Line]>,
+        hold_seconds: Option<u32>,
+    ) -> Result<(), Failure> {
+        let before = basket.lines.clone();
+        if let Some(wanted) = wanted {
+            let (lines, steps) = self.try_change(basket, wanted)?;
+            steps.into_iter().for_each(|after| self.put_balances(after, basket.account.as_ref()));
+            self.put_row(rows::numbered(LINE_COUNT, basket.id), &lines.len());
+            basket.lines = lines;
+        }
+        if let Some(seconds) = hold_seconds {
+            basket.expires = Some(self.deadline(seconds));
+            self.state.holds.remove(basket.id);
+            self.put_hold(basket);
+        }
+        self.put_hold_event(EventType::HoldChanged, Some(key), basket, UnitChange::of_hold(&before, &basket.lines));
+        self.put_row(rows::numbered(BASKET, basket.id), basket);
         Ok(())
+    }
+
+    /// The lines of a hold that is to have the `wanted` ones, and the balances on the way there. The units that it has
+    /// already do not move, so no rule about units applies to them.
+    fn try_change(&self, basket: &Basket, wanted: &[Line]) -> Result<(Vec<PricedLine>, Vec<Balances>), Failure> {
+        let mut unused = basket.lines.iter().map(|line| line.quantity.get()).collect::<Vec<_>>();
+        let kept = keep_units(&basket.lines, &mut unused, wanted);
+        let part = |units| Quantity::new(units).expect("a part of a line");
+        let mut draft = Draft::new(basket.account.as_ref());
+        let mut lines = Vec::with_capacity(wanted.len());
+        for (index, (line, mut parts)) in wanted.iter().zip(kept).enumerate() {
+            let missing = line.quantity.get() - parts.iter().map(|(units, _)| units).sum::<u64>();
+            if let Err(rejection) = parts.iter().try_for_each(|(_, price)| line.check_limit(*price)) {
+                draft.rejected.push((index, rejection));
+            } else if missing > 0 {
+                let added = Line { quantity: part(missing), ..*line };
+                let kept = line.quantity.get() - missing;
+                let hold =
+                    |before: Balances| before.check(&added).map(|()| before.moved(Movement::Hold, added.quantity));
+                let after =
+                    draft.step(self, index, line.name, |before| hold(before).map_err(|it| with_kept(it, kept)))?;
+                parts.extend(after.map(|after| (missing, line.price.unwrap_or(after.stock.price))));
+            }
+            for same in parts.chunk_by(|one, other| one.1 == other.1) {
+                let quantity = part(same.iter().map(|(units, _)| units).sum());
+                lines.push(PricedLine { name: line.name, side: Side::Buy, quantity, price: same[0].1 });
+            }
+        }
+        for (line, units) in basket.lines.iter().zip(unused).filter(|(_, units)| *units > 0) {
+            draft.step(self, 0, line.name, |before| Ok(before.moved(Movement::Release, part(units))))?;
+        }
+        let steps = draft.finish()?;
+        if lines.len() > BASKET_LINES_MAX { Err(Rejection::TooManyLines.into()) } else { Ok((lines, steps)) }
+    }
+
+    /// Orders never change, so the sum of the returns of one has its own row.
+    fn returned(&self, number: u64) -> Result<u64, Fault> {
+        Ok(self.row(&rows::numbered(RETURNED, number))?.unwrap_or(0))
     }
 
     pub(super) fn return_order(&mut self, key: &IdempotencyKey, request: &Return) -> Result<Decision, Failure> {
         let bought = self.order(request.number)?.ok_or(Rejection::OrderNotFound)?;
         check_owner(&request.actor, key, (&bought.key, bought.account.as_ref()), Rejection::OrderNotFound)?;
-        if bought.side != Side::Buy {
-            return Err(Rejection::NotABuy.into());
-        }
-        // Orders never change, so the sum of the returns has its own row.
-        let returned_key = rows::numbered(RETURNED, bought.number);
-        let returned: u64 = self.row(&returned_key)?.unwrap_or(0);
-        let available = bought.quantity.get() - returned;
-        let quantity = request.quantity.or(Quantity::new(available).ok());
-        let quantity =
-            quantity.filter(|wanted| wanted.get() <= available).ok_or(Rejection::ReturnLimit { available })?;
+        let quantity = returnable(&bought, self.returned(bought.number)?, request.quantity)?;
         let before = self.balances(&bought.name, bought.account.as_ref())?.ok_or(Rejection::StockNotFound)?;
-        before.check_take_back(quantity.get())?;
+        let (after, restock) = before.take_back(quantity, request.restock)?;
+        Ok(self.put_return(key, bought, quantity, after, restock)?)
+    }
 
-        let after = before.moved(Movement::Trade(Side::Sell), quantity);
-        self.put_balances(after, bought.account.as_ref());
-        self.put_row(returned_key, &(returned + quantity.get()));
+    fn return_basket(
+        &mut self,
+        key: &IdempotencyKey,
+        basket: &Basket,
+        lines: Option<&[ReturnedLine]>,
+        restock: bool,
+    ) -> Result<Decision, Failure> {
+        let first_order = basket.first_order.expect("a confirmed basket has orders");
+        let wanted: Vec<(usize, Option<Quantity>)> = match lines {
+            Some(lines) => lines.iter().map(|line| (line.index, Some(line.quantity))).collect(),
+            None => (0..basket.lines.len()).map(|index| (index, None)).collect(),
+        };
+        let mut draft = Draft::new(basket.account.as_ref());
+        let mut returns = Vec::new();
+        for (index, quantity) in wanted {
+            let bought = if index < basket.lines.len() { self.order(first_order + index as u64)? } else { None };
+            let Some(bought) = bought else {
+                draft.rejected.push((index, Rejection::OrderNotFound));
+                continue;
+            };
+            match returnable(&bought, self.returned(bought.number)?, quantity) {
+                Ok(quantity) => {
+                    draft.step(self, index, bought.name, |before| {
+                        let (after, restock) = before.take_back(quantity, restock)?;
+                        returns.push((bought, quantity, restock));
+                        Ok(after)
+                    })?;
+                }
+                // The client has asked for whatever is left.
+                Err(_) if lines.is_none() => {}
+                Err(rejection) => draft.rejected.push((index, rejection)),
+            }
+        }
+        let steps = draft.finish()?;
+        if steps.is_empty() {
+            return Err(Rejection::ReturnLimit { available: 0 }.into());
+        }
+        let first = self.state.totals.orders + 1;
+        let count = steps.len() as u64;
+        let mut total_cents = 0;
+        for ((bought, quantity, restock), after) in returns.into_iter().zip(steps) {
+            total_cents -= i128::from(bought.price.get()) * i128::from(quantity.get());
+            self.put_return(key, bought, quantity, after, restock)?;
+        }
+        Ok(Decision::Fresh(Outcome::Returned { first, count, total_cents }))
+    }
+
+    fn put_return(
+        &mut self,
+        key: &IdempotencyKey,
+        bought: Order,
+        quantity: Quantity,
+        after: Balances,
+        restock: bool,
+    ) -> Result<Decision, Fault> {
         let Order { number, price, account, reference, .. } = bought;
+        self.put_balances(after, account.as_ref());
+        self.put_row(rows::numbered(RETURNED, number), &(self.returned(number)? + quantity.get()));
         let order = self.next_order(key, &after.stock, Side::Sell, quantity);
-        Ok(self.put_order(&Order { price, account, reference, returns: Some(number), ..order }))
+        Ok(self.put_order(&Order { price, account, reference, returns: Some(number), restock, ..order }))
+    }
+}
+
+/// See [`super::State::decide_without_log`]. A request that would leave the hold open gets no entry, or its retries
+/// could use up the reserve.
+pub(super) fn decide_without_log(
+    state: &AppliedState,
+    request: &BasketRequest,
+    basket: Option<Basket>,
+) -> Option<Decision> {
+    let is_own = |basket: &Basket| {
+        check_owner(&request.actor, &request.key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)
+            .is_ok()
+    };
+    let Some(basket) = basket.filter(is_own) else { return Some(Decision::NoSpace) };
+    let exists = |units: &UnitChange| state.stocks[&units.name].on_hand.cast_signed() >= units.held;
+    match (basket.state, &request.action) {
+        (BasketState::Held, BasketAction::Cancel) => None,
+        (BasketState::Held, BasketAction::Confirm) if UnitChange::of_hold(&[], &basket.lines).iter().all(exists) => {
+            None
+        }
+        (BasketState::Confirmed, BasketAction::Confirm) | (BasketState::Cancelled, BasketAction::Cancel) => {
+            Some(Decision::Basket(Box::new(basket)))
+        }
+        _ => Some(Decision::NoSpace),
+    }
+}
+
+/// Shares the `unused` units of the `held` lines among the `wanted` ones. Returns the units that each gets, with their
+/// prices.
+///
+/// Lines with a price of their own take units of that price first, and any others last. In between, the other lines take
+/// the earliest units. So a free line never takes a paid unit that another line wants, wherever it stands.
+fn keep_units(held: &[PricedLine], unused: &mut [u64], wanted: &[Line]) -> Vec<Vec<(u64, Cents)>> {
+    let mut offers = BTreeMap::<(StockName, Option<Cents>), VecDeque<usize>>::new();
+    for (index, line) in held.iter().enumerate() {
+        for price in [None, Some(line.price)] {
+            offers.entry((line.name, price)).or_default().push_back(index);
+        }
+    }
+    let mut missing: Vec<u64> = wanted.iter().map(|line| line.quantity.get()).collect();
+    let mut kept = vec![Vec::new(); wanted.len()];
+    for (has_price, takes_any) in [(true, false), (false, true), (true, true)] {
+        for (index, line) in wanted.iter().enumerate().filter(|(_, line)| line.price.is_some() == has_price) {
+            let offers = offers.entry((line.name, line.price.filter(|_| !takes_any))).or_default();
+            while missing[index] > 0
+                && let Some(&offer) = offers.front()
+            {
+                let taken = unused[offer].min(missing[index]);
+                unused[offer] -= taken;
+                missing[index] -= taken;
+                kept[index].extend((taken > 0).then_some((taken, line.price.unwrap_or(held[offer].price))));
+                offers.pop_front_if(|_| unused[offer] == 0);
+            }
+        }
+    }
+    kept
+}
+
+/// The quantity to return of an order: the `wanted` one, or else all that is left.
+fn returnable(bought: &Order, returned: u64, wanted: Option<Quantity>) -> Result<Quantity, Rejection> {
+    if bought.side != Side::Buy {
+        return Err(Rejection::NotABuy);
+    }
+    let available = bought.quantity.get() - returned;
+    let quantity = wanted.or(Quantity::new(available).ok());
+    quantity.filter(|wanted| wanted.get() <= available).ok_or(Rejection::ReturnLimit { available })
+}
+
+/// Makes a rejection of added units say how many the whole line can have.
+fn with_kept(rejection: Rejection, kept: u64) -> Rejection {
+    match rejection {
+        Rejection::InsufficientQuantity { available } => {
+            Rejection::InsufficientQuantity { available: available + kept }
+        }
+        Rejection::AccountLimit { available } => Rejection::AccountLimit { available: available + kept },
+        other => other,
     }
 }
 

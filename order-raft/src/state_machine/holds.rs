@@ -6,12 +6,7 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{
-    AccountId, Timestamp,
-    limits::HOLDS_MAX,
-    operation::{Actor, Settlement},
-    query::OpenHolds,
-};
+use bazaar_domain::{AccountId, Timestamp, limits::HOLDS_MAX, query::OpenHolds};
 use serde::{Deserialize, Serialize};
 
 /// How far the time in the log may step back without ending holds, for example when another replica becomes the leader.
@@ -56,12 +51,6 @@ impl Holds {
     pub(super) fn has_room_for(&self, token: Option<&str>) -> bool {
         let own = token.and_then(|token| self.by_token.get(token)).map_or(0, BTreeSet::len);
         own < 7 * HOLDS_MAX.saturating_sub(self.count())
-    }
-
-    /// Whether the request is for an open hold of its sender.
-    pub(super) fn is_ended_by(&self, request: &Settlement) -> bool {
-        let is_own = |hold: &Hold| request.actor == Actor::Admin || hold.token.as_deref() == request.key.scope();
-        request.lines > 0 && self.by_id.get(&request.id).is_some_and(is_own)
     }
 
     pub(super) fn insert(&mut self, hold: Hold) {

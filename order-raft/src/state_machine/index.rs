@@ -1,13 +1,14 @@
-//! Finds orders by stock or by account (ADR 0021).
+//! Finds orders and other events by stock or by account (ADR 0021).
 //!
 //! The index is derived from the orders, outside of apply. So trades do not wait for it, many orders share a row, and
-//! orders from before it existed are indexed in the same way as new ones. A row lists order numbers, and its key is
+//! orders from before it existed are indexed in the same way as new ones. A row lists their numbers, and its key is
 //! the stock or the account, followed by the last of these numbers.
 
 use std::{collections::HashMap, ops::Range};
 
 use bazaar_domain::{
-    codec,
+    AccountId, StockName, codec,
+    feed::{Event, Progress},
     query::{FindOrders, FoundOrders},
 };
 use parking_lot::Mutex;
@@ -15,24 +16,32 @@ use rocksdb::{Direction, IteratorMode};
 
 use super::{
     apply::{Store, sorted},
+    feed,
     rows::INDEX,
     store::StateDb,
 };
 use crate::raft::fault::Fault;
 
-/// The row with the number of the last indexed order.
+/// The row that says how far the feed is indexed.
 const PROGRESS_KEY: &[u8] = &[INDEX];
 const BY_STOCK: u8 = b's';
 const BY_ACCOUNT: u8 = b'a';
-/// Orders that are indexed in one write.
+/// Orders that are indexed in one write. Other events count once for each of their stocks.
 const STEP_ORDERS_MAX: usize = 32_768;
 const ROW_ORDERS_MAX: usize = 1_024;
 /// A query first indexes the orders that are missing, unless there are more than this.
 const LAG_ORDERS_MAX: u64 = 262_144;
 /// How many orders of an account one query searches for those of a stock.
-const SEARCHED_ORDERS_MAX: usize = 10_000;
+pub(super) const SEARCHED_ORDERS_MAX: usize = 10_000;
 
 type Numbers<'a> = Box<dyn Iterator<Item = Result<u64, Fault>> + 'a>;
+
+/// What a row lists: order numbers, or event numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Listed {
+    Orders,
+    OtherEvents,
+}
 
 /// All methods block.
 #[derive(Debug, Default)]
@@ -45,48 +54,83 @@ impl Index {
     /// Indexes the next orders. Returns whether there may be more.
     pub(super) fn step(&self, db: &StateDb) -> Result<bool, Fault> {
         let _guard = self.stepping.lock();
-        let orders = db.orders_after(progress(db)?, STEP_ORDERS_MAX)?;
-        let Some(last) = orders.last() else { return Ok(false) };
-        let mut lists: HashMap<(u8, &[u8]), Vec<u64>> = HashMap::new();
-        for order in &orders {
-            lists.entry((BY_STOCK, order.name.as_bytes())).or_default().push(order.number);
-            if let Some(account) = &order.account {
-                lists.entry((BY_ACCOUNT, account.as_str().as_bytes())).or_default().push(order.number);
+        let mut done = progress(db)?;
+        // Before the other events are read, so that those among these orders are in the database.
+        let mut orders = db.orders_after(done.orders, STEP_ORDERS_MAX)?.into_iter().peekable();
+        let mut others = feed::others(db, done.events + 1, Direction::Forward).peekable();
+        let mut events = Vec::new();
+        let mut weight = 0;
+        while weight < STEP_ORDERS_MAX {
+            let is_next = |number| number == done.events + 1;
+            let event = match orders.next_if(|order| is_next(order.number + order.other_events)) {
+                Some(order) => Event::Order(order),
+                None => {
+                    match others.next_if(|other| other.as_ref().map_or(true, |other| is_next(other.progress.events))) {
+                        Some(other) => Event::Other(other?),
+                        None => break,
+                    }
+                }
+            };
+            weight += event.weight();
+            done = event.progress();
+            events.push(event);
+        }
+        if events.is_empty() {
+            return Ok(false);
+        }
+        let mut lists: HashMap<(Listed, u8, &[u8]), Vec<u64>> = HashMap::new();
+        for event in &events {
+            let (what, number) = match event {
+                Event::Order(order) => (Listed::Orders, order.number),
+                Event::Other(other) => (Listed::OtherEvents, other.progress.events),
+            };
+            let mut add = |by, name| lists.entry((what, by, name)).or_default().push(number);
+            match event {
+                Event::Order(order) => add(BY_STOCK, order.name.as_bytes()),
+                Event::Other(other) => other.changes.iter().for_each(|change| add(BY_STOCK, change.name.as_bytes())),
+            }
+            if let Some(account) = event.account() {
+                add(BY_ACCOUNT, account.as_str().as_bytes());
             }
         }
         // The progress is part of the same write, so a crash or a snapshot has both or neither.
-        let mut rows = vec![(PROGRESS_KEY.to_vec(), codec::encode(&last.number))];
-        for (&(by, name), numbers) in sorted(&lists) {
+        let mut rows = vec![(PROGRESS_KEY.to_vec(), codec::encode(&done))];
+        for (&(what, by, name), numbers) in sorted(&lists) {
             for numbers in numbers.chunks(ROW_ORDERS_MAX) {
-                rows.push((key(&prefix(by, name), numbers[numbers.len() - 1]), codec::encode(&numbers)));
+                rows.push((key(&prefix(what, by, name), numbers[numbers.len() - 1]), codec::encode(&numbers)));
             }
         }
         db.write_rows(&rows)?;
-        Ok(orders.len() == STEP_ORDERS_MAX)
+        Ok(weight >= STEP_ORDERS_MAX)
     }
 
-    /// Searches the orders up to `newest`, which is the last one at `log_index`. `None` if the index is far behind.
+    /// Indexes the feed up to `end`. Returns false if that would take long.
+    pub(super) fn catch_up(&self, db: &StateDb, end: Progress) -> Result<bool, Fault> {
+        for _ in 0..=LAG_ORDERS_MAX / STEP_ORDERS_MAX as u64 {
+            match end.events.saturating_sub(progress(db)?.events) {
+                0 => return Ok(true),
+                1..=LAG_ORDERS_MAX => _ = self.step(db)?,
+                _ => break,
+            }
+        }
+        Ok(false)
+    }
+
+    /// Searches the orders up to `end`, which is the end of the feed at `log_index`. `None` if the index is far behind.
     pub(super) fn find(
         &self,
         db: &StateDb,
         query: &FindOrders,
-        newest: u64,
+        end: Progress,
         log_index: u64,
     ) -> Result<Option<FoundOrders>, Fault> {
-        let range = query.after.saturating_add(1)..query.before.min(newest + 1);
-        // An account usually has fewer orders than a stock.
-        let prefix = match (&query.account, &query.name) {
-            (Some(account), _) => Some(prefix(BY_ACCOUNT, account.as_str().as_bytes())),
-            (None, name) => name.map(|name| prefix(BY_STOCK, name.as_bytes())),
-        };
+        let range = query.after.saturating_add(1)..query.before.min(end.orders + 1);
+        let prefix = prefix_of(Listed::Orders, query.account.as_ref(), query.name);
         let mut numbers: Numbers<'_> = match prefix {
             None if query.newest_first => Box::new(range.rev().map(Ok)),
             None => Box::new(range.map(Ok)),
-            Some(_) if newest.saturating_sub(progress(db)?) > LAG_ORDERS_MAX => return Ok(None),
-            Some(prefix) => {
-                while progress(db)? < newest && self.step(db)? {}
-                listed(db, &prefix, range, query.newest_first)
-            }
+            Some(prefix) if self.catch_up(db, end)? => listed(db, &prefix, range, query.newest_first),
+            Some(_) => return Ok(None),
         };
         let mut orders = Vec::new();
         let mut last = None;
@@ -106,12 +150,20 @@ impl Index {
     }
 }
 
-fn progress(db: &StateDb) -> Result<u64, Fault> {
-    Ok(db.row(PROGRESS_KEY)?.unwrap_or(0))
+fn progress(db: &StateDb) -> Result<Progress, Fault> {
+    Ok(db.row(PROGRESS_KEY)?.unwrap_or_default())
 }
 
-fn prefix(by: u8, name: &[u8]) -> Vec<u8> {
-    [&[INDEX, by], name, &[0]].concat()
+/// The rows in which to search. An account usually has fewer orders than a stock.
+pub(super) fn prefix_of(what: Listed, account: Option<&AccountId>, name: Option<StockName>) -> Option<Vec<u8>> {
+    match account {
+        Some(account) => Some(prefix(what, BY_ACCOUNT, account.as_str().as_bytes())),
+        None => name.map(|name| prefix(what, BY_STOCK, name.as_bytes())),
+    }
+}
+
+fn prefix(what: Listed, by: u8, name: &[u8]) -> Vec<u8> {
+    [&[INDEX, what as u8, by], name, &[0]].concat()
 }
 
 fn key(prefix: &[u8], last_number: u64) -> Vec<u8> {
@@ -119,7 +171,7 @@ fn key(prefix: &[u8], last_number: u64) -> Vec<u8> {
 }
 
 /// The numbers in a range that the rows with this prefix list.
-fn listed<'a>(db: &'a StateDb, prefix: &[u8], range: Range<u64>, newest_first: bool) -> Numbers<'a> {
+pub(super) fn listed<'a>(db: &'a StateDb, prefix: &[u8], range: Range<u64>, newest_first: bool) -> Numbers<'a> {
     let rows = |number, direction| db.rows::<Vec<u64>>(prefix, IteratorMode::From(&key(prefix, number), direction));
     let unpack = |row: Result<(_, Vec<u64>), Fault>| match row {
         Ok((_, numbers)) => numbers.into_iter().map(Ok).collect(),

@@ -14,7 +14,7 @@ use bazaar_domain::{
     api::admin::Finding,
     basket::{Basket, BasketState, PricedLine},
     codec::{self, DecodeError},
-    inventory::{AccountPosition, StockRecord},
+    inventory::{AccountPosition, Stock},
 };
 use rocksdb::{IteratorMode, PrefixRange, ReadOptions, Snapshot};
 
@@ -114,7 +114,7 @@ impl Pass<'_> {
     /// of rows for each invariant.
     fn run(&self, mut add: impl FnMut(Subject, i128, i128)) -> Result<[(&'static str, u64); 4], Fault> {
         self.scan(ORDERS, &[], bazaar_domain::codec::decode::<Order>, |_, order| self.order(&order, &mut add))?;
-        self.scan(STOCKS, &[], bazaar_domain::codec::decode, |_, StockRecord { stock, .. }| {
+        self.scan(STOCKS, &[], bazaar_domain::codec::decode, |_, stock: Stock| {
             add(Subject::Held(stock.name), stock.held.into(), 0);
             Ok(())
         })?;

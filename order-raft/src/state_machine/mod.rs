@@ -4,9 +4,11 @@ pub mod adapter;
 pub mod apply;
 pub mod audit;
 mod baskets;
+mod feed;
 pub mod holds;
 mod index;
 pub mod invariants;
+mod reads;
 pub mod recent;
 pub mod rows;
 pub mod salvage;
@@ -15,24 +17,15 @@ pub mod store;
 #[cfg(test)]
 mod tests;
 
-use std::{fs, ops::Bound, path::Path, sync::Arc, time::Duration};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use bazaar_domain::{
-    Operation, Order, Stock, StockName, Timestamp,
-    basket::Basket,
-    internal::InventorySnapshot,
-    inventory::{AccountPosition, StockRecord},
-    limits::BASKET_LINES_MAX,
-    order::{Decision, Outcome},
-    query::{OpenHolds, Page, PositionsOf, Query, QueryResult, TypedQuery},
-    version,
-    version::ClusterVersion,
+    Operation, Timestamp, internal::InventorySnapshot, order::Decision, version, version::ClusterVersion,
 };
 use bazaar_service::process::supervise::AbortOnPanic;
 use openraft::EntryPayload;
 use parking_lot::{Mutex, RwLock};
-use rocksdb::{Direction, IteratorMode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -57,8 +50,6 @@ const IN_USE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const UNWRITTEN_OUTCOMES_MAX: usize = 512;
 /// Orders, stocks and other rows. One basket can make thousands.
 const UNWRITTEN_ROWS_MAX: usize = 8_192;
-/// A query for changed stocks ends with the entry that reaches this number of changes.
-const QUERY_CHANGES_MAX: usize = 16_384;
 
 /// A replica's state at one log entry, in the form in which replicas compare it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -276,14 +267,19 @@ impl State {
     /// `None` for those that end an open hold. Also returns a log index that covers the outcomes. Blocks.
     pub fn decide_without_log(&self, operations: &[Operation]) -> Result<(Vec<Option<Decision>>, u64), Fault> {
         let keys: Vec<_> = operations.iter().map(|operation| operation.key().normalized()).collect();
-        let stored = self.flush_db()?.outcomes(keys.iter())?;
-        let inner = self.inner();
-        let decisions = operations.iter().zip(stored).map(|(operation, stored)| match (stored, operation) {
-            (Some(stored), _) => Some(stored.repeated_by(operation)),
-            (None, Operation::Settle(request)) if inner.state.holds.is_ended_by(request) => None,
-            (None, _) => Some(Decision::NoSpace),
-        });
-        Ok((decisions.collect(), index_of(inner.position.last_applied)))
+        let db = self.flush_db()?;
+        let mut decisions = Vec::with_capacity(operations.len());
+        for (operation, stored) in operations.iter().zip(db.outcomes(keys.iter())?) {
+            decisions.push(match (stored, operation) {
+                (Some(stored), _) => Some(stored.repeated_by(operation)),
+                (None, Operation::OnBasket(request)) if request.lines > 0 => {
+                    let basket = db.row(&rows::numbered(rows::BASKET, request.id))?;
+                    baskets::decide_without_log(&self.inner().state, request, basket)
+                }
+                (None, _) => Some(Decision::NoSpace),
+            });
+        }
+        Ok((decisions, index_of(self.position().last_applied)))
     }
 
     /// Whether an entry with this time and without operations would end a hold.
@@ -301,127 +297,19 @@ impl State {
     }
 
     /// All stocks, with their log index. Reads the database, so that apply does not wait for the copy. Blocks.
-    pub fn inventory(&self) -> Result<(u64, Vec<StockRecord>), Fault> {
-        let (position, records) = self.flush_db()?.inventory()?;
-        Ok((index_of(position.last_applied), records))
+    pub fn inventory(&self) -> Result<store::Inventory, Fault> {
+        self.flush_db()?.inventory()
     }
 
     /// The inventory in the form for the catalog. Blocks.
     pub fn inventory_snapshot(&self) -> Result<InventorySnapshot, Fault> {
-        let (index, records) = self.inventory()?;
-        let stocks: Vec<Stock> = records.into_iter().map(|record| record.stock).collect();
+        let store::Inventory { log_index: index, stocks, .. } = self.inventory()?;
         Ok(InventorySnapshot { index, stocks })
     }
 
     /// The changes after the log index `previous`, or `None` if they are no longer in memory.
     pub fn recent_after(&self, previous: u64, changes_max: usize) -> Option<RecentRange> {
         self.recent.lock().after(previous, changes_max)
-    }
-
-    /// Executes a query on the applied state. Also returns the highest log index whose effects the result shows, which
-    /// must be released before a client sees it.
-    pub fn read(&self, query: &Query) -> Result<(QueryResult, u64), Fault> {
-        // Before the database is opened, so that it contains every order up to them.
-        let (log_index, newest) = self.progress();
-        let shown = |order: Option<Order>| order.map_or(0, |order| order.log_index);
-        match query {
-            Query::Order(query) => {
-                self.flush_db()?.order(query.0).map(|order| (query.encode_output(&order), shown(order)))
-            }
-            Query::Newest(query) => {
-                self.flush_db()?.order(newest).map(|order| (query.encode_output(&order), shown(order)))
-            }
-            Query::Outcome(query) => {
-                let db = self.flush_db()?;
-                let Some(stored) = db.outcome(&query.0.normalized())? else {
-                    return Ok((query.encode_output(&None), 0));
-                };
-                let order = match stored.outcome {
-                    Outcome::Accepted { number, .. } => db.order(number)?,
-                    _ => None,
-                };
-                Ok((query.encode_output(&Some((stored.clone(), order))), stored.log_index))
-            }
-            Query::Orders(query) => {
-                let mut orders = self.flush_db()?.orders_after(query.after, query.limit.saturating_add(1))?;
-                // Apply goes on during this read. The page must not show more than its log index says.
-                orders.retain(|order| order.log_index <= log_index);
-                Ok((query.encode_output(&Page::new(orders, query.limit, log_index)), log_index))
-            }
-            Query::Changed(query) => {
-                let page =
-                    self.recent_after(query.0, QUERY_CHANGES_MAX).map(|RecentRange { through, changes, .. }| {
-                        let items = changes.into_iter().map(|change| change.stock).collect();
-                        Page { items, more: through < log_index, log_index: through }
-                    });
-                Ok((query.encode_output(&page), page.map_or(0, |page| page.log_index)))
-            }
-            Query::Stocks(query) => {
-                let inner = self.inner();
-                let stocks = inner.state.stocks.range((query.from, Bound::Unbounded)).map(|record| record.stock);
-                let page =
-                    Page::new(stocks.filter(Stock::is_listed), query.limit, index_of(inner.position.last_applied));
-                Ok((query.encode_output(&page), page.log_index))
-            }
-            Query::Find(query) => {
-                let found = self.index.find(&*self.flush_db()?, query, newest, log_index)?;
-                Ok((query.encode_output(&found), log_index))
-            }
-            Query::Basket(query) => {
-                let basket = self.flush_db()?.row(&rows::numbered(rows::BASKET, query.0))?;
-                // A basket can change during the read, so only the index from afterwards is sure to cover it.
-                Ok((query.encode_output(&basket), self.progress().0))
-            }
-            Query::Rejected(query) => {
-                let lines = self.flush_db()?.row(&rows::rejected(&query.0.normalized()))?;
-                Ok((query.encode_output(&lines), self.progress().0))
-            }
-            Query::Holds(query) => self.holds(query).map(|page| (query.encode_output(&page), page.log_index)),
-            Query::Positions(query) => self.positions(query).map(|page| (query.encode_output(&page), page.log_index)),
-        }
-    }
-
-    /// The applied log index, and the number of orders at that index.
-    fn progress(&self) -> (u64, u64) {
-        let inner = self.inner();
-        (index_of(inner.position.last_applied), inner.state.totals.orders)
-    }
-
-    fn holds(&self, query: &OpenHolds) -> Result<Page<Basket>, Fault> {
-        let (ids, log_index) = {
-            let inner = self.inner();
-            let ids = inner.state.holds.ids(query);
-            (ids, index_of(inner.position.last_applied))
-        };
-        let db = self.flush_db()?;
-        let mut items = Vec::new();
-        let mut lines = 0;
-        for id in ids.iter().take(query.limit) {
-            let basket: Option<Basket> = db.row(&rows::numbered(rows::BASKET, *id))?;
-            let basket = basket.ok_or_else(|| Fault::damaged(format!("the hold {id} has no basket")))?;
-            lines += basket.lines.len();
-            // The hold may have ended since, but the page shows one log index.
-            items.push(basket.as_made());
-            if lines >= BASKET_LINES_MAX {
-                break;
-            }
-        }
-        Ok(Page { more: items.len() < ids.len(), items, log_index })
-    }
-
-    fn positions(&self, query: &PositionsOf) -> Result<Page<(StockName, AccountPosition)>, Fault> {
-        let db = self.flush_db()?;
-        let prefix = rows::positions_of(&query.account);
-        // With a zero byte at its end, this is the first key after that of the name.
-        let start = [&prefix[..], query.after.as_ref().map_or(&[][..], StockName::as_bytes), &[0]].concat();
-        let mut positions = Vec::new();
-        for row in db.rows(&prefix, IteratorMode::From(&start, Direction::Forward)).take(query.limit.saturating_add(1))
-        {
-            let (key, position) = row?;
-            let name = StockName::new(&String::from_utf8_lossy(&key[prefix.len()..])).map_err(Fault::damaged)?;
-            positions.push((name, position));
-        }
-        Ok(Page::new(positions, query.limit, self.progress().0))
     }
 
     /// Applies committed entries in order. Returns the response for the proposer of each entry. Errors are fatal.
@@ -459,7 +347,11 @@ impl State {
 
     /// Creates a checkpoint that is deleted when it is dropped; `None` if there already is one. Blocks.
     pub fn temporary_checkpoint(&self) -> Result<Option<TemporaryCheckpoint>> {
-        self.generations.make_temporary_checkpoint(&*self.flush_db()?)
+        self.generations.make_temporary_checkpoint(&*self.flush_db()?).inspect_err(|error| {
+            if let Some(damage) = Fault::within(error).filter(Fault::is_untrusted) {
+                self.note_old_damage(damage);
+            }
+        })
     }
 
     /// Replaces the state by a received snapshot, which must end at `expected`.

@@ -6,10 +6,14 @@ use bazaar_domain::{AccountId, IdempotencyKey, StockName};
 
 /// Basket id -> [`bazaar_domain::basket::Basket`].
 pub const BASKET: u8 = b'b';
+/// Event number -> [`bazaar_domain::feed::OtherEvent`].
+pub const EVENT: u8 = b'e';
 /// Basket id -> [`super::holds::Hold`], while the basket is held.
 pub const HOLD: u8 = b'h';
 /// Idempotency key -> [`bazaar_domain::basket::RejectedLines`].
 pub const REJECTED: u8 = b'j';
+/// Basket id -> the number of its lines, if these were ever changed.
+pub const LINE_COUNT: u8 = b'l';
 /// Account, stock -> [`bazaar_domain::inventory::AccountPosition`], unless it is all zero.
 pub const POSITION: u8 = b'p';
 /// Order number -> the quantity that has been returned, unless it is zero.

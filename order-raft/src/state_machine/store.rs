@@ -12,13 +12,14 @@ use std::{
 
 use anyhow::{Context, Result};
 use bazaar_domain::{
-    IdempotencyKey, Order, codec, codec::DecodeError, digest::Digest, inventory::StockRecord, order::StoredOutcome,
-    version::NEWEST,
+    IdempotencyKey, Order, Stock, codec, codec::DecodeError, digest::Digest, order::StoredOutcome, version::NEWEST,
 };
 use bazaar_service::{process::open_files, telemetry::process::require_room};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, Direction, FlushOptions,
-    IteratorMode, Options, ReadOptions, WriteBatch, checkpoint::Checkpoint, properties::LIVE_SST_FILES_SIZE,
+    IteratorMode, Options, ReadOptions, Snapshot, WriteBatch,
+    checkpoint::Checkpoint,
+    properties::{CUR_SIZE_ALL_MEM_TABLES, LIVE_SST_FILES_SIZE},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
@@ -36,7 +37,7 @@ use crate::{
 pub const ORDERS: &str = "orders";
 /// Idempotency key -> [`StoredOutcome`].
 pub const OUTCOMES: &str = "outcomes";
-/// Stock name -> [`StockRecord`].
+/// Stock name -> [`Stock`].
 pub const STOCKS: &str = "stocks";
 /// Position, totals, digests by big-endian order number, and the cluster version.
 pub const META: &str = "meta";
@@ -48,6 +49,7 @@ pub const POSITION_KEY: &[u8] = b"position";
 pub const TOTALS_KEY: &[u8] = b"totals";
 pub const VERSION_KEY: &[u8] = b"cluster-version";
 pub const LAST_BASKET_KEY: &[u8] = b"last-basket";
+pub const OTHER_EVENTS_KEY: &[u8] = b"other-events";
 const DIGEST_KEY_PREFIX: &[u8] = b"digest/";
 pub(crate) const FAMILIES: [&str; 5] = [ORDERS, OUTCOMES, STOCKS, META, ROWS];
 
@@ -76,6 +78,15 @@ pub type Row = (Vec<u8>, Vec<u8>);
 pub struct Position {
     pub last_applied: Option<LogId>,
     pub membership: StoredMembership,
+}
+
+/// All stocks at one log index, sorted by name.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Inventory {
+    pub log_index: u64,
+    /// The number of events up to that index.
+    pub events: u64,
+    pub stocks: Vec<Stock>,
 }
 
 /// An open state database. If it was [retired](StateDb::retire), dropping it deletes its directory.
@@ -234,8 +245,8 @@ impl StateDb {
 
     /// Loads the part of the state that is kept in memory.
     pub fn load(&self) -> Result<AppliedState, Fault> {
-        let (_, stocks) = self.inventory()?;
-        let stocks = stocks.into_iter().map(|record| (record.stock.name, record)).collect();
+        let stocks = self.inventory()?.stocks;
+        let stocks = stocks.into_iter().map(|stock| (stock.name, stock)).collect();
         let version = self.read(META, VERSION_KEY)?.unwrap_or(0);
         // A snapshot, a backup or a downgrade can bring a newer state without any record that this program rejects. As
         // the leader, it would then write entries of a version whose rules it does not know.
@@ -246,20 +257,41 @@ impl StateDb {
         let holds =
             self.rows(&[rows::HOLD], IteratorMode::Start).map(|row| Ok(row?.1)).collect::<Result<_, Fault>>()?;
         let last_basket = self.read(META, LAST_BASKET_KEY)?.unwrap_or(0);
-        Ok(AppliedState { stocks, totals: self.totals()?, holds, last_basket, version })
+        Ok(AppliedState {
+            stocks,
+            totals: self.totals()?,
+            holds,
+            last_basket,
+            other_events: self.read(META, OTHER_EVENTS_KEY)?.unwrap_or(0),
+            version,
+        })
     }
 
-    /// All stocks, sorted by name, with their log position.
-    pub fn inventory(&self) -> Result<(Position, Vec<StockRecord>), Fault> {
+    /// Like [`Self::read`], as of a snapshot.
+    pub(super) fn read_in<T: DeserializeOwned>(
+        &self,
+        snapshot: &Snapshot<'_>,
+        family: &str,
+        key: &[u8],
+    ) -> Result<Option<T>, Fault> {
+        let bytes = snapshot.get_pinned_cf(self.family(family), key).map_err(|error| self.failed(family, &error))?;
+        bytes.map(|bytes| self.decode(family, &bytes)).transpose()
+    }
+
+    pub fn inventory(&self) -> Result<Inventory, Fault> {
         let snapshot = self.db().snapshot();
-        let position = snapshot.get_pinned_cf(self.family(META), POSITION_KEY);
-        let position = position.map_err(|error| self.failed(META, &error))?;
-        let position = position.map(|bytes| self.decode(META, &bytes)).transpose()?.unwrap_or_default();
+        let position: Position = self.read_in(&snapshot, META, POSITION_KEY)?.unwrap_or_default();
+        let totals: Totals = self.read_in(&snapshot, META, TOTALS_KEY)?.unwrap_or_default();
+        let events = totals.orders + self.read_in::<u64>(&snapshot, META, OTHER_EVENTS_KEY)?.unwrap_or(0);
         let stocks = snapshot.iterator_cf(self.family(STOCKS), IteratorMode::Start).map(|row| {
             let (_, record) = row.map_err(|error| self.failed(STOCKS, &error))?;
             self.decode(STOCKS, &record)
         });
-        Ok((position, stocks.collect::<Result<_, _>>()?))
+        Ok(Inventory {
+            log_index: super::index_of(position.last_applied),
+            events,
+            stocks: stocks.collect::<Result<_, _>>()?,
+        })
     }
 
     /// Atomically writes the changes and the position after them.
@@ -313,7 +345,11 @@ impl StateDb {
 
     /// At most `limit` orders after a number.
     pub fn orders_after(&self, after: u64, limit: usize) -> Result<Vec<Order>, Fault> {
-        self.order_records(after).take(limit).map(|record| self.decode(ORDERS, &record?)).collect()
+        self.orders_from(after).take(limit).collect()
+    }
+
+    pub(super) fn orders_from(&self, after: u64) -> impl Iterator<Item = Result<Order, Fault>> {
+        self.order_records(after).map(|record| self.decode(ORDERS, &record?))
     }
 
     fn order_records(&self, after: u64) -> impl Iterator<Item = Result<Box<[u8]>, Fault>> {
@@ -343,6 +379,9 @@ impl StateDb {
 
     /// Creates a checkpoint, with hard links where possible, at `path`, which must not exist.
     pub fn checkpoint(&self, path: &Path) -> Result<()> {
+        // It flushes first. After a failed flush, RocksDB refuses all writes, and the replica would have to stop.
+        let in_memory = |name| self.db().property_int_value_cf(self.family(name), CUR_SIZE_ALL_MEM_TABLES).ok()?;
+        require_room(&self.path, FAMILIES.into_iter().filter_map(in_memory).sum::<u64>())?;
         let linked = Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(path));
         let created = match linked {
             // File systems report missing support for links in several ways, and RocksDB copies only after some of them.
@@ -470,6 +509,7 @@ pub fn put_rows(
     let mut put = |family, key: &[u8], record: &[u8]| write(family, key, Some(record));
     if !changes.rows.is_empty() {
         put(META, LAST_BASKET_KEY, &codec::encode(&state.last_basket));
+        put(META, OTHER_EVENTS_KEY, &codec::encode(&state.other_events));
     }
     for (number, record) in &changes.orders {
         put(ORDERS, &number.to_be_bytes(), record);

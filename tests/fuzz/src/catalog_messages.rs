@@ -96,7 +96,7 @@ pub(crate) fn catalog_message_seeds() -> Vec<Vec<u8>> {
         let stocks = vec![Stock { version, ..stock() }];
         let inventory = codec::encode(&InventorySnapshot { index, stocks });
         let changes =
-            vec![StockChange { previous_version: Some(version), stock: Stock { quantity: 90, version: 5, ..stock() } }];
+            vec![StockChange { previous_version: Some(version), stock: Stock { on_hand: 90, version: 5, ..stock() } }];
         let batch = codec::encode(&PublishBatch { previous: index, through: index + 2, changes });
         sent.extend([message(1, &inventory), message(0, &batch), message(0, &batch)].concat());
     }

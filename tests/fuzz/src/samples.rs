@@ -6,7 +6,7 @@ use bazaar_domain::{
     AccountId, Cents, Command, IdempotencyKey, Listing, ListingChange, Operation, Order, Outcome, Quantity, Reference,
     Rejection, Sellers, Side, Stock, StockName, Timestamp, Trade,
     basket::{Basket, BasketState, PricedLine, RejectedLines},
-    operation::{Actor, NewBasket, QuantityChange, Return, Settle, Settlement, Update},
+    operation::{Actor, BasketAction, BasketRequest, NewBasket, QuantityChange, Return, Update},
     order::StoredOutcome,
 };
 use bazaar_order_raft::raft::types::{Entry, LogCommand, LogId, Member, RaftId, TypeConfig};
@@ -31,7 +31,7 @@ pub(crate) fn trade(number: u64) -> Trade {
 }
 
 pub(crate) fn listing(change: ListingChange) -> Listing {
-    Listing { key: key("listing"), name: name("GameStart"), change }
+    Listing { key: key("listing"), name: name("GameStart"), change, reference: None }
 }
 
 pub(crate) fn changes() -> [ListingChange; 7] {
@@ -80,8 +80,14 @@ pub(crate) fn shop_operations() -> Vec<Operation> {
             reference: None,
             hold_seconds: Some(600),
         }),
-        Operation::Settle(Settlement { key: key("confirm"), id: 1, action: Settle::Confirm, actor, lines: 2 }),
-        Operation::Return(Return { key: key("return"), number: 1, quantity: None, actor: Actor::Token }),
+        Operation::OnBasket(BasketRequest {
+            key: key("confirm"),
+            id: 1,
+            action: BasketAction::Confirm,
+            actor,
+            lines: 2,
+        }),
+        Operation::Return(Return { key: key("return"), number: 1, quantity: None, restock: true, actor: Actor::Token }),
     ]
 }
 
@@ -139,6 +145,9 @@ pub(crate) fn order() -> Order {
         account: None,
         basket: None,
         returns: None,
+        restock: true,
+        other_events: 0,
+        returned: 0,
     }
 }
 

@@ -3,11 +3,7 @@
 use std::path::Path;
 
 use bazaar_domain::{
-    Order, Stock,
-    basket::Basket,
-    codec,
-    digest::Digest,
-    inventory::{AccountPosition, StockRecord},
+    Order, Stock, basket::Basket, codec, digest::Digest, feed::OtherEvent, inventory::AccountPosition,
     order::StoredOutcome,
 };
 use bazaar_order_raft::{
@@ -41,7 +37,7 @@ pub(crate) fn stored_records(bytes: &[u8]) -> bool {
         5 => index_of(record).is_some_and(|index| log_key(index) == record),
         6 => round_trip::<Order>(record).is_some(),
         7 => round_trip::<StoredOutcome>(record).is_some() | row(record),
-        8 => round_trip::<StockRecord>(record).is_some(),
+        8 => round_trip::<Stock>(record).is_some() | round_trip::<OtherEvent>(record).is_some(),
         9 => round_trip::<Position>(record).is_some(),
         10 => round_trip::<Totals>(record).is_some(),
         11 => round_trip::<Digest>(record).is_some(),
@@ -106,7 +102,7 @@ pub(crate) fn stored_record_seeds() -> Vec<Vec<u8>> {
         log_key(256).to_vec(),
         codec::encode(&order()),
         codec::encode(&outcome()),
-        codec::encode(&StockRecord { stock: stock(), listed: 100 }),
+        codec::encode(&stock()),
         codec::encode(&position),
         codec::encode(&totals),
         codec::encode(&totals.digest),

@@ -20,7 +20,7 @@ use std::{collections::HashMap, fmt, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_domain::{Command, Operation};
-use bazaar_reference::Model;
+pub use bazaar_reference::Model;
 use bytes::Bytes;
 use reqwest::{Request, Url};
 use serde_json::{Value, json};
@@ -128,7 +128,8 @@ impl<'a> Seen<'a> {
 /// The log index that the response shows, or `None` if a read fits no index from `floor` on.
 fn explain(replay: &Replay, exchange: &Exchange, floor: u64) -> Result<Option<u64>> {
     let Some((status, body)) = &exchange.response else { return Ok(Some(0)) };
-    let body: Value = serde_json::from_slice(body)?;
+    let mut body: Value = serde_json::from_slice(body)?;
+    remove_returned(&mut body);
     if exchange.writes.is_empty() {
         return match status {
             200 | 404 => explain_read(replay, &exchange.url, &body, floor),
@@ -136,16 +137,40 @@ fn explain(replay: &Replay, exchange: &Exchange, floor: u64) -> Result<Option<u6
             _ => bail!("no fault explains this status"),
         };
     }
+    // A hold that has ended so already needs no entry, and gets none while disks are full. So this is a read.
+    if let ["", "baskets", id, action @ ("confirm" | "cancel")] = exchange.url.path().split('/').collect::<Vec<_>>()[..]
+        && body["data"]["state"].as_str().is_some_and(|state| state.starts_with(action))
+    {
+        return Ok(replay.first_index_with(floor, &[(Subject::Basket(id.parse()?), &body["data"])]));
+    }
     let mut index = 0;
     for (place, (key, request)) in exchange.writes.iter().enumerate() {
         let of_batch = body["data"].get(place);
         let result = of_batch.unwrap_or(if *status == 200 { &body["data"] } else { &body });
-        index = index.max(explain_write(replay, key, request, result, of_batch.is_some())?);
+        index = index.max(explain_write(replay, (key, request), result, of_batch.is_some(), floor)?);
     }
     Ok(Some(index))
 }
 
-fn explain_write(replay: &Replay, key: &str, request: &Value, result: &Value, is_in_batch: bool) -> Result<u64> {
+/// See `replay::order_view`.
+fn remove_returned(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.remove("returned");
+            fields.values_mut().for_each(remove_returned);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_returned),
+        _ => {}
+    }
+}
+
+fn explain_write(
+    replay: &Replay,
+    (key, request): (&str, &Value),
+    result: &Value,
+    is_in_batch: bool,
+    floor: u64,
+) -> Result<u64> {
     let decided = replay.outcome(key);
     let error = &result["error"];
     if matches!(error["code"].as_u64(), Some(503 | 504 | 507)) {
@@ -161,6 +186,13 @@ fn explain_write(replay: &Replay, key: &str, request: &Value, result: &Value, is
     if is_in_batch && expected["error"].is_null() {
         expected = json!({ "transaction_number": expected["number"], "stock_version": expected["stock_version"] });
     }
+    // A repeated request shows its basket as it is now. It is certainly repeated if the outcome was known before.
+    if let Some(id) = expected["id"].as_u64()
+        && (floor >= decided.index || *result != expected)
+    {
+        let found = replay.first_index_with(floor.max(decided.index), &[(Subject::Basket(id), result)]);
+        return found.with_context(|| format!("entry {} gives {expected}, and no later one this", decided.index));
+    }
     ensure!(contains(result, &expected), "entry {} gives {expected}", decided.index);
     Ok(decided.index)
 }
@@ -173,6 +205,8 @@ fn explain_read(replay: &Replay, url: &Url, body: &Value, floor: u64) -> Result<
         ["stocks", name] => only(Subject::Stock(name.parse()?)),
         ["baskets", id] => only(Subject::Basket(id.parse()?)),
         ["orders", "by-key", key] => {
+            let order = replay.outcome(key).map(|decided| &decided.result).filter(|result| result["number"].is_u64());
+            ensure!(data.is_null() || order.is_none_or(|order| data == order), "expected {order:?}");
             let decided = replay.outcome(key).map(|decided| decided.index);
             if data.is_null() { between(floor, 0, decided) } else { decided.map(|index| index.max(floor)) }
         }
@@ -188,18 +222,19 @@ fn explain_read(replay: &Replay, url: &Url, body: &Value, floor: u64) -> Result<
             ensure!(listed == items(data).len(), "a stock appears twice, or was never listed");
             replay.first_index_with(floor, &claims)
         }
-        ["orders"] => {
-            let after = url.query_pairs().find(|(name, _)| name == "after").context("expected a page of all orders")?;
+        [list @ ("orders" | "events")] => {
+            let subject = if list == "orders" { Subject::Order } else { Subject::Event };
+            let after =
+                url.query_pairs().find(|(name, _)| name == "after").context("expected a page without filters")?;
             let mut next = after.1.parse::<u64>()? + 1;
             let mut index = 0;
-            for order in items(data) {
-                let found = replay.first_index_with(0, &[(Subject::Order(next), order)]);
-                index = found.with_context(|| format!("expected order {next}, got {order}"))?;
+            for item in items(data) {
+                let found = replay.first_index_with(0, &[(subject(next), item)]);
+                index = found.with_context(|| format!("expected number {next}, got {item}"))?;
                 next += 1;
             }
-            // The last page also says that the next order does not exist yet.
-            let following = replay.model.orders.get(next as usize - 1).filter(|_| body["next_after"].is_null());
-            between(floor, index, following.map(|order| order.log_index))
+            // The last page also says that the next one does not exist yet.
+            between(floor, index, replay.first_index_of(&subject(next)).filter(|_| body["next_after"].is_null()))
         }
         _ => bail!("the oracle does not know this request"),
     })

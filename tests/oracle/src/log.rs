@@ -82,14 +82,14 @@ fn operation(mut item: Value) -> Result<Operation> {
     // Only a record can have a key with the name of its token.
     let key = fields.insert("key".into(), json!("placeholder")).context("expected a key")?;
     let key = codec::decode(&codec::encode(&key.as_str().context("expected a key")?))?;
-    let kinds = [("change", "Listing"), ("action", "Settle"), ("lines", "Basket"), ("number", "Return")];
+    let kinds = [("change", "Listing"), ("action", "OnBasket"), ("lines", "Basket"), ("number", "Return")];
     let kind = kinds.iter().find(|(field, _)| fields.contains_key(*field)).map_or("Trade", |(_, kind)| kind);
     let mut operation = serde_json::from_value(json!({ kind: item }))?;
     *match &mut operation {
         Operation::Trade(trade) => &mut trade.key,
         Operation::Listing(listing) => &mut listing.key,
         Operation::Basket(basket) => &mut basket.key,
-        Operation::Settle(settlement) => &mut settlement.key,
+        Operation::OnBasket(request) => &mut request.key,
         Operation::Return(request) => &mut request.key,
     } = key;
     Ok(operation)

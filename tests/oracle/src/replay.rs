@@ -4,8 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bazaar_domain::{
     AccountId, ApiError, Command, IdempotencyKey, KeyScope, Operation, Order, Outcome, StockName,
-    api::{OrderView, StockView, baskets::BasketView},
+    api::{
+        OrderView, StockView,
+        baskets::{BasketReturn, BasketView},
+        events::EventView,
+    },
     basket::Basket,
+    feed::Event,
     order::Decision,
 };
 use bazaar_reference::Model;
@@ -18,6 +23,7 @@ pub(crate) enum Subject {
     Account(AccountId),
     Basket(u64),
     Order(u64),
+    Event(u64),
 }
 
 /// The first operation with a key.
@@ -39,7 +45,6 @@ pub(crate) struct Replay {
     /// Each value of a subject with the index at which it begins. Before the first one, the value is null.
     values: BTreeMap<Subject, Vec<(u64, Value)>>,
     stocks: BTreeSet<StockName>,
-    open_holds: BTreeSet<u64>,
 }
 
 impl Replay {
@@ -52,8 +57,7 @@ impl Replay {
     }
 
     fn apply(&mut self, index: u64, command: &Command) {
-        let orders_before = self.model.orders.len();
-        let baskets_before = self.model.baskets.len() as u64;
+        let events_before = self.model.events.len();
         let expected = self.model.apply(index, command);
         let mut changed = Vec::new();
         let mut accounts = BTreeSet::new();
@@ -61,18 +65,20 @@ impl Replay {
             self.stocks.insert(stock.name);
             changed.push((Subject::Stock(stock.name), json!(stock.is_listed().then(|| StockView::from(stock)))));
         }
-        for order in &self.model.orders[orders_before..] {
-            accounts.extend(order.account.clone());
-            changed.push((Subject::Order(order.number), order_view(order)));
+        let mut baskets = BTreeSet::new();
+        for event in &self.model.events[events_before..] {
+            let view =
+                EventView::seen_by(event, event.token().and_then(|name| KeyScope::new(name).ok()).as_ref(), true);
+            accounts.extend(view.account.clone());
+            baskets.extend(view.basket);
+            changed.push((Subject::Event(view.number), json!(view)));
+            if let Event::Order(order) = event {
+                changed.push((Subject::Order(order.number), order_view(order)));
+            }
         }
-        let holds: BTreeSet<u64> = self.model.holds().map(|hold| hold.id).collect();
-        let ended = self.open_holds.difference(&holds).copied();
-        for id in ended.chain(baskets_before + 1..=self.model.baskets.len() as u64) {
-            let basket = &self.model.baskets[id as usize - 1];
-            accounts.extend(basket.account.clone());
-            changed.push((Subject::Basket(id), basket_view(basket)));
-        }
-        self.open_holds = holds;
+        changed.extend(
+            baskets.into_iter().map(|id| (Subject::Basket(id), basket_view(&self.model.baskets[id as usize - 1]))),
+        );
         changed.extend(accounts.into_iter().map(|id| (Subject::Account(id.clone()), self.positions(&id))));
         for (subject, value) in changed {
             self.values.entry(subject).or_default().push((index, value));
@@ -92,7 +98,12 @@ impl Replay {
             (Decision::BasketRejected(lines), _) => error(lines.clone().into()),
             (Decision::Basket(basket), _) => basket_view(basket),
             (_, Some(Outcome::Accepted { number, .. })) => order_view(&self.model.orders[number as usize - 1]),
-            (_, Some(Outcome::Listed { stock_version })) => json!({ "stock_version": stock_version }),
+            (_, Some(Outcome::Listed { stock_version, shortfall })) => {
+                json!({ "stock_version": stock_version, "shortfall": shortfall })
+            }
+            (_, Some(Outcome::Returned { first, count, total_cents })) => {
+                json!(BasketReturn::new(first, count, total_cents))
+            }
             (_, Some(Outcome::Rejected(rejection))) => error(rejection.into()),
             (_, Some(Outcome::Basket { .. } | Outcome::BasketRejected)) => {
                 unreachable!("a new outcome comes with its lines")
@@ -103,7 +114,7 @@ impl Replay {
             Operation::Trade(trade) => Some(json!(trade)),
             Operation::Basket(basket) => Some(json!(basket)),
             Operation::Return(request) => Some(json!(request)),
-            Operation::Settle(_) | Operation::Listing(_) => None,
+            Operation::OnBasket(_) | Operation::Listing(_) => None,
         };
         request.iter_mut().for_each(|request| request["key"] = json!(key));
         self.outcomes.insert(key, Decided { index, operation: operation.clone(), request, result });
@@ -130,6 +141,11 @@ impl Replay {
     /// All that were ever listed.
     pub(crate) fn stocks(&self) -> impl Iterator<Item = StockName> {
         self.stocks.iter().copied()
+    }
+
+    /// The index at which a subject begins to exist.
+    pub(crate) fn first_index_of(&self, subject: &Subject) -> Option<u64> {
+        Some(self.values.get(subject)?.first()?.0)
     }
 
     /// The first index from `floor` on at which all these subjects have these values.
@@ -159,8 +175,9 @@ fn owner(key: &IdempotencyKey) -> Option<KeyScope> {
     KeyScope::new(key.scope()?).ok()
 }
 
+/// Without `returned`, the only field that changes. The fuzzer checks that one.
 fn order_view(order: &Order) -> Value {
-    json!(OrderView::seen_by(order, owner(&order.key).as_ref()))
+    json!(OrderView { returned: None, ..OrderView::seen_by(order, owner(&order.key).as_ref()) })
 }
 
 fn basket_view(basket: &Basket) -> Value {

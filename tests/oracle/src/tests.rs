@@ -6,7 +6,12 @@ use super::*;
 
 fn log() -> Vec<(u64, Command)> {
     let change = ListingChange::list("2.50".parse().unwrap(), 10);
-    let list = |name: &str| Listing { key: name.parse().unwrap(), name: name.parse().unwrap(), change: change.clone() };
+    let list = |name: &str| Listing {
+        key: name.parse().unwrap(),
+        name: name.parse().unwrap(),
+        change: change.clone(),
+        reference: None,
+    };
     let buy = Trade::new("k".parse().unwrap(), "A".parse().unwrap(), Side::Buy, Quantity::new(3).unwrap());
     vec![(1, Command::new(vec![list("A"), list("B")])), (2, Command::new(vec![buy]))]
 }
@@ -33,7 +38,7 @@ fn order(number: u64) -> Value {
 fn lookup(seconds: [u64; 2], quantity: u64, version: u64) -> Exchange {
     let stock = json!({
         "name": "A", "price": 2.5, "quantity": quantity, "trade_volume": 10 - quantity, "version": version, "held": 0,
-        "sellers": "anyone",
+        "sellers": "anyone", "on_hand": quantity, "open": true,
     });
     read(seconds, "/stocks/A", &json!({ "data": stock }))
 }

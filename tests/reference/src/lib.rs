@@ -3,26 +3,23 @@
 //!
 //! It knows only the newest cluster version, and no limits on the numbers of stocks and holds.
 
+mod baskets;
 mod stock;
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bazaar_domain::{
-    AccountId, Command, IdempotencyKey, Operation, Order, Outcome, Quantity, Rejection, Sellers, Side, StockChange,
-    StockName, Timestamp, Trade,
-    basket::{Basket, BasketState, PricedLine, RejectedLines},
+    AccountId, Command, IdempotencyKey, Listing, Operation, Order, Outcome, Quantity, Rejection, Sellers, Side, Stock,
+    StockChange, StockName, Timestamp, Trade,
+    basket::{Basket, BasketState, PricedLine},
     digest::Digest,
-    inventory::{AccountPosition, StockRecord},
-    operation::{Actor, Line, NewBasket, Return, Settle, Settlement},
+    feed::{Event, EventType, OtherEvent, Progress, UnitChange},
+    inventory::AccountPosition,
+    operation::{Line, NewBasket},
     order::{Decision, StoredOutcome},
 };
 
 use self::stock::{ModelStock, Number, to_u64};
-
-/// A hold has expired if it was made more than this after the time of the entry.
-const SKEW_MS_MAX: u64 = 60_000;
-/// A sweep ends no further hold after this many lines.
-const SWEPT_LINES_MAX: usize = 512;
 
 /// The expected result of an entry.
 #[derive(Debug, Default)]
@@ -39,6 +36,9 @@ pub struct Model {
     decided: BTreeMap<IdempotencyKey, (Operation, u64, Outcome)>,
     pub orders: Vec<Order>,
     pub baskets: Vec<Basket>,
+    pub events: Vec<Event>,
+    /// The holds that have got other lines.
+    changed_holds: BTreeSet<u64>,
     /// The digest after each order.
     digests: Vec<Digest>,
     /// The log index and the time of the current entry.
@@ -54,8 +54,10 @@ fn signed(side: Side, quantity: Quantity) -> Number {
 /// Whether the client sent the same request. The frontend adds the actor.
 fn is_retry(first: &Operation, second: &Operation) -> bool {
     match (first, second) {
-        (Operation::Settle(a), Operation::Settle(b)) => (a.id, a.action) == (b.id, b.action),
-        (Operation::Return(a), Operation::Return(b)) => (a.number, a.quantity) == (b.number, b.quantity),
+        (Operation::OnBasket(a), Operation::OnBasket(b)) => (a.id, &a.action) == (b.id, &b.action),
+        (Operation::Return(a), Operation::Return(b)) => {
+            (a.number, a.quantity, a.restock) == (b.number, b.quantity, b.restock)
+        }
         _ => as_sent(first) == as_sent(second),
     }
 }
@@ -72,14 +74,6 @@ fn as_sent(operation: &Operation) -> Operation {
     sent
 }
 
-fn can_see(actor: &Actor, account: Option<&AccountId>) -> bool {
-    !matches!(actor, Actor::Bound(own) if Some(own) != account)
-}
-
-fn check_token(actor: &Actor, key: &IdempotencyKey, made_with: &IdempotencyKey) -> Result<(), Rejection> {
-    if *actor == Actor::Admin || key.scope() == made_with.scope() { Ok(()) } else { Err(Rejection::OtherToken) }
-}
-
 impl Model {
     pub fn apply(&mut self, index: u64, command: &Command) -> Expected {
         self.index = index;
@@ -92,7 +86,7 @@ impl Model {
         let changes = self.stocks.iter().filter_map(|(name, stock)| {
             let previous_version = before.get(name).map(|stock| stock.version);
             (previous_version != Some(stock.version))
-                .then(|| StockChange { previous_version, stock: stock.to_record(*name).stock })
+                .then(|| StockChange { previous_version, stock: stock.to_stock(*name) })
         });
         Expected { decisions, changes: changes.collect() }
     }
@@ -103,20 +97,42 @@ impl Model {
         }
         let result = match operation {
             Operation::Trade(trade) => self.trade(trade),
-            Operation::Listing(listing) => {
-                stock::changed(self.stocks.get(&listing.name), &listing.change).map(|stock| {
-                    self.stocks.insert(listing.name, stock);
-                    Decision::Fresh(Outcome::Listed { stock_version: stock.version })
-                })
-            }
+            Operation::Listing(listing) => self.listing(listing),
             Operation::Basket(basket) => Ok(self.basket(basket)),
-            Operation::Settle(settlement) => self.settle(settlement),
+            Operation::OnBasket(request) => self.on_basket(request),
             Operation::Return(request) => self.give_back(request),
         };
         let decision = result.unwrap_or_else(|rejection| Decision::Fresh(Outcome::Rejected(rejection)));
-        let outcome = decision.outcome().expect("the key is new");
-        self.decided.insert(operation.key().clone(), (operation.clone(), self.index, outcome));
+        if let Some(outcome) = decision.outcome() {
+            self.decided.insert(operation.key().clone(), (operation.clone(), self.index, outcome));
+        }
         decision
+    }
+
+    fn listing(&mut self, Listing { key, name, change, reference }: &Listing) -> Result<Decision, Rejection> {
+        let after = stock::changed(self.stocks.get(name), change)?;
+        let added = after.on_hand - self.stocks.insert(*name, after).map_or(0, |before| before.on_hand);
+        let changes = vec![UnitChange { name: *name, on_hand: added as i64, held: 0 }];
+        let event = self.next_event(EventType::StockChanged, Some(key), changes);
+        let event = OtherEvent { reference: reference.clone(), stock: Some(after.to_stock(*name)), ..event };
+        self.events.push(Event::Other(Box::new(event)));
+        let shortfall = to_u64((after.held - after.on_hand).max(0));
+        Ok(Decision::Fresh(Outcome::Listed { stock_version: after.version, shortfall }))
+    }
+
+    fn next_event(&self, kind: EventType, key: Option<&IdempotencyKey>, changes: Vec<UnitChange>) -> OtherEvent {
+        OtherEvent {
+            progress: Progress { events: self.events.len() as u64 + 1, orders: self.orders.len() as u64 },
+            kind,
+            time: self.time,
+            token: key.and_then(|key| key.scope()).map(str::to_owned),
+            reference: None,
+            account: None,
+            basket: None,
+            expires: None,
+            stock: None,
+            changes,
+        }
     }
 
     fn now(&self) -> u64 {
@@ -133,10 +149,13 @@ impl Model {
 
     /// `earlier` is what the earlier lines of the same basket have bought of this stock, minus what they have sold.
     fn check(&self, line: &Line, account: Option<&AccountId>, earlier: Number) -> Result<PricedLine, Rejection> {
-        let Line { name, side, quantity, limit_price } = *line;
+        let Line { name, side, quantity, limit_price, price } = *line;
         let stock = self.listed(name)?;
-        let price = stock.price;
-        let limit = limit_price.unwrap_or(stock.price);
+        let price = price.unwrap_or(stock.price);
+        let limit = limit_price.unwrap_or(price);
+        if !stock.is_open {
+            return Err(Rejection::StockClosed);
+        }
         if account.is_none() && (stock.sellers == Sellers::Owners || stock.max_per_account.is_some()) {
             return Err(Rejection::AccountRequired);
         }
@@ -146,7 +165,8 @@ impl Model {
             Side::Sell if stock.sellers == Sellers::Nobody => return Err(Rejection::SellingDisabled),
             _ => {}
         }
-        stock.check_units(signed(side, quantity), account.map(|account| self.position(account, name)), earlier)?;
+        stock.check_account(signed(side, quantity), account.map(|account| self.position(account, name)), earlier)?;
+        stock.check_shelf(signed(side, quantity), earlier)?;
         Ok(PricedLine { name, side, quantity, price })
     }
 
@@ -154,7 +174,7 @@ impl Model {
     fn fill(&mut self, key: &IdempotencyKey, line: PricedLine) -> Order {
         let PricedLine { name, side, quantity, price } = line;
         let stock = self.stock_mut(name);
-        stock.bought += signed(side, quantity);
+        stock.on_hand -= signed(side, quantity);
         stock.volume += Number::from(quantity.get());
         stock.version += 1;
         let stock_version = stock.version;
@@ -176,129 +196,32 @@ impl Model {
             account: None,
             basket: None,
             returns: None,
+            restock: true,
+            other_events: (self.events.len() - self.orders.len()) as u64,
+            returned: 0,
         }
     }
 
     fn record(&mut self, order: Order) -> Decision {
         let Order { number, stock_version, price, time, .. } = order;
         self.digests.push(self.digest().extended(&order));
+        self.events.push(Event::Order(order.clone()));
         self.orders.push(order);
         Decision::Ordered { number, stock_version, price, time }
     }
 
     fn trade(&mut self, trade: &Trade) -> Result<Decision, Rejection> {
-        let Trade { key, name, side, quantity, limit_price, stock_version, reference, account, .. } = trade.clone();
+        let Trade { key, name, stock_version, reference, account, .. } = trade.clone();
         self.listed(name)?.check_version(stock_version)?;
-        let line = self.check(&Line { name, side, quantity, limit_price }, account.as_ref(), 0)?;
+        let line = self.check(&trade.line(), account.as_ref(), 0)?;
         let order = self.fill(&key, line);
         Ok(self.record(Order { reference, account, ..order }))
     }
 
-    fn basket(&mut self, request: &NewBasket) -> Decision {
-        let NewBasket { key, account, reference, hold_seconds, .. } = request.clone();
-        let mut lines = Vec::<PricedLine>::new();
-        let mut failing = Vec::new();
-        for (index, line) in request.lines.iter().enumerate() {
-            let earlier = lines.iter().filter(|earlier| earlier.name == line.name);
-            match self.check(line, account.as_ref(), earlier.map(|line| signed(line.side, line.quantity)).sum()) {
-                Ok(line) => lines.push(line),
-                Err(rejection) => failing.push((index, rejection)),
-            }
-        }
-        if !failing.is_empty() {
-            return Decision::BasketRejected(RejectedLines(failing));
-        }
-        let id = self.baskets.len() as u64 + 1;
-        let time = Timestamp::from_millis(self.now());
-        let expires = hold_seconds.map(|seconds| Timestamp::from_millis(self.now() + 1_000 * u64::from(seconds)));
-        let state = if expires.is_some() { BasketState::Held } else { BasketState::Confirmed };
-        self.baskets.push(Basket { id, key, state, lines, account, reference, time, expires, first_order: None });
-        self.enter(id, state);
-        Decision::Basket(Box::new(self.baskets[id as usize - 1].clone()))
-    }
-
-    /// Gives a basket its first state or its final one.
-    fn enter(&mut self, id: u64, state: BasketState) {
-        let first_order = (state == BasketState::Confirmed).then_some(self.orders.len() as u64 + 1);
-        let basket = Basket { state, first_order, ..self.baskets[id as usize - 1].clone() };
-        for line in &basket.lines {
-            let units = Number::from(line.quantity.get());
-            if basket.expires.is_some() {
-                self.stock_mut(line.name).held += if state == BasketState::Held { units } else { -units };
-            }
-            if state == BasketState::Confirmed {
-                let account = basket.account.clone();
-                let reference = basket.reference.clone();
-                let order = self.fill(&basket.key, *line);
-                self.record(Order { account, reference, basket: Some(id), ..order });
-            } else {
-                self.stock_mut(line.name).version += 1;
-            }
-        }
-        self.baskets[id as usize - 1] = basket;
-    }
-
-    fn has_expired(&self, hold: &Basket) -> bool {
-        hold.expires <= Some(self.time) || hold.time.millis() > self.now() + SKEW_MS_MAX
-    }
-
-    fn sweep(&mut self) {
-        // The order matters only if one sweep cannot end them all: by deadline up to the first live hold, and then the
-        // newest first.
-        let mut holds: Vec<_> = self.holds().cloned().collect();
-        holds.sort_by_key(|hold| (hold.expires, hold.id));
-        let first_live = holds.iter().take_while(|hold| self.has_expired(hold)).count();
-        holds[first_live..].sort_by_key(|hold| Reverse((hold.time, hold.id)));
-        let mut lines = 0;
-        for hold in holds {
-            if lines < SWEPT_LINES_MAX && self.has_expired(&hold) {
-                self.enter(hold.id, BasketState::Expired);
-                lines += hold.lines.len();
-            }
-        }
-    }
-
-    fn settle(&mut self, request: &Settlement) -> Result<Decision, Rejection> {
-        let Settlement { key, id, action, actor, lines } = request;
-        let basket = self.baskets.iter().find(|basket| basket.id == *id && can_see(actor, basket.account.as_ref()));
-        // Without lines, the basket did not exist yet when the frontend looked for it.
-        let basket = basket.filter(|_| *lines > 0).ok_or(Rejection::BasketNotFound)?;
-        check_token(actor, key, &basket.key)?;
-        match (basket.state, action) {
-            (BasketState::Held, _) if self.has_expired(basket) => {
-                self.enter(*id, BasketState::Expired);
-                return Err(Rejection::HoldExpired);
-            }
-            (BasketState::Held, Settle::Confirm) => self.enter(*id, BasketState::Confirmed),
-            (BasketState::Held, Settle::Cancel) => self.enter(*id, BasketState::Cancelled),
-            (BasketState::Confirmed, Settle::Confirm) | (BasketState::Cancelled, Settle::Cancel) => {}
-            (BasketState::Confirmed, Settle::Cancel) => return Err(Rejection::BasketConfirmed),
-            (BasketState::Cancelled, Settle::Confirm) => return Err(Rejection::BasketCancelled),
-            (BasketState::Expired, _) => return Err(Rejection::HoldExpired),
-        }
-        Ok(Decision::Basket(Box::new(self.baskets[*id as usize - 1].clone())))
-    }
-
-    fn give_back(&mut self, request: &Return) -> Result<Decision, Rejection> {
-        let Return { key, number, quantity, actor } = request;
-        let bought = self.orders.iter().find(|order| order.number == *number && can_see(actor, order.account.as_ref()));
-        let bought = bought.ok_or(Rejection::OrderNotFound)?.clone();
-        check_token(actor, key, &bought.key)?;
-        if bought.side == Side::Sell {
-            return Err(Rejection::NotABuy);
-        }
-        let with_returns = self.orders.iter().filter(|order| order.number == *number || order.returns == Some(*number));
-        let available = to_u64(with_returns.map(|order| signed(order.side, order.quantity)).sum());
-        let units = quantity.map_or(available, Quantity::get);
-        if !(1..=available).contains(&units) {
-            return Err(Rejection::ReturnLimit { available });
-        }
-        let Order { name, price, account, reference, .. } = bought;
-        let position = account.as_ref().map(|account| self.position(account, name));
-        self.listed(name)?.check_units(-Number::from(units), position, 0)?;
-        let quantity = Quantity::new(units).expect("a part of an order");
-        let order = self.fill(key, PricedLine { name, side: Side::Sell, quantity, price });
-        Ok(self.record(Order { account, reference, returns: Some(*number), ..order }))
+    /// How much of this order has been returned.
+    pub fn returned(&self, number: u64) -> u64 {
+        let later = &self.orders[number as usize..];
+        later.iter().filter(|order| order.returns == Some(number)).map(|order| order.quantity.get()).sum()
     }
 
     /// The open holds, by id.
@@ -326,8 +249,8 @@ impl Model {
         }
     }
 
-    pub fn inventory(&self) -> Vec<StockRecord> {
-        self.stocks.iter().map(|(name, stock)| stock.to_record(*name)).collect()
+    pub fn inventory(&self) -> Vec<Stock> {
+        self.stocks.iter().map(|(name, stock)| stock.to_stock(*name)).collect()
     }
 
     pub fn outcomes(&self) -> impl Iterator<Item = (IdempotencyKey, StoredOutcome)> {

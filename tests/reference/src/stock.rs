@@ -2,9 +2,9 @@
 
 use bazaar_domain::{
     Cents, ListingChange, Rejection, Sellers, Stock, StockName,
-    inventory::{AccountPosition, StockRecord},
+    inventory::AccountPosition,
     limits::STOCK_QUANTITY_MAX,
-    operation::{QuantityChange, Update},
+    operation::{QuantityChange, Since, Update},
 };
 
 /// Large enough that no calculation here overflows.
@@ -20,9 +20,7 @@ pub(crate) fn to_u64(number: Number) -> u64 {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ModelStock {
     pub(crate) price: Cents,
-    listed: Number,
-    /// What clients have bought, minus what they have sold.
-    pub(crate) bought: Number,
+    pub(crate) on_hand: Number,
     pub(crate) held: Number,
     pub(crate) volume: Number,
     pub(crate) version: u64,
@@ -30,11 +28,19 @@ pub(crate) struct ModelStock {
     pub(crate) sellers: Sellers,
     pub(crate) max_per_account: Option<u64>,
     pub(crate) is_removed: bool,
+    pub(crate) is_open: bool,
+    counted_version: u64,
 }
 
 impl ModelStock {
-    fn quantity(&self) -> Number {
-        self.listed - self.bought - self.held
+    /// Whether so many more units fit on the shelf.
+    pub(crate) fn has_room_for(&self, units: Number) -> bool {
+        !self.is_removed && self.on_hand + units <= MAX
+    }
+
+    fn check_maximum(&self, on_hand: Number) -> Result<(), Rejection> {
+        let max = self.max_quantity.map_or(MAX, |max| MAX.min(max.into()));
+        if on_hand > max { Err(Rejection::QuantityLimit { max: to_u64(max) }) } else { Ok(()) }
     }
 
     pub(crate) fn check_version(&self, required: Option<u64>) -> Result<(), Rejection> {
@@ -42,8 +48,8 @@ impl ModelStock {
         if required.unwrap_or(version) == version { Ok(()) } else { Err(Rejection::StockChanged { version }) }
     }
 
-    /// Whether an account can take these units after the `earlier` ones. Negative units are given back.
-    pub(crate) fn check_units(
+    /// Whether an account may take these units after the `earlier` ones. Negative units are given back.
+    pub(crate) fn check_account(
         &self,
         units: Number,
         position: Option<AccountPosition>,
@@ -62,21 +68,27 @@ impl ModelStock {
                 return Err(Rejection::InsufficientPosition { available: to_u64(owned.max(0)) });
             }
         }
-        let max = self.max_quantity.map_or(MAX, |max| MAX.min(max.into()));
-        match self.quantity() - earlier {
-            available if units > available => Err(Rejection::InsufficientQuantity { available: to_u64(available) }),
-            available if available - units + self.held > max => Err(Rejection::QuantityLimit { max: to_u64(max) }),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
-    pub(crate) fn to_record(self, name: StockName) -> StockRecord {
-        let [quantity, held, trade_volume] = [self.quantity(), self.held, self.volume.min(MAX)].map(to_u64);
-        let Self { price, version, max_quantity, is_removed, sellers, max_per_account, .. } = self;
-        let stock = Stock {
+    /// Like [`Self::check_account`], for the shelf.
+    pub(crate) fn check_shelf(&self, units: Number, earlier: Number) -> Result<(), Rejection> {
+        let available = (self.on_hand - self.held - earlier).max(0);
+        if units > available {
+            return Err(Rejection::InsufficientQuantity { available: to_u64(available) });
+        }
+        if units < 0 { self.check_maximum(self.on_hand - earlier - units) } else { Ok(()) }
+    }
+
+    pub(crate) fn to_stock(self, name: StockName) -> Stock {
+        let [on_hand, held, trade_volume] = [self.on_hand, self.held, self.volume.min(MAX)].map(to_u64);
+        let Self {
+            price, version, max_quantity, is_removed, sellers, max_per_account, is_open, counted_version, ..
+        } = self;
+        Stock {
             name,
             price,
-            quantity,
+            on_hand,
             trade_volume,
             version,
             max_quantity,
@@ -84,63 +96,78 @@ impl ModelStock {
             held,
             sellers,
             max_per_account,
-        };
-        StockRecord { stock, listed: self.listed.try_into().expect("within the limits of quantity and volume") }
+            is_open,
+            counted_version,
+        }
     }
 
-    /// The stock with its new rules, and the units that the update adds.
-    fn updated(mut self, update: Update) -> Result<(Self, Number), Rejection> {
+    /// The stock with its new rules, and the units on hand if the update is about them.
+    fn updated(mut self, update: Update) -> Result<(Self, Option<Number>), Rejection> {
         self.check_version(update.version)?;
         self.price = update.price.unwrap_or(self.price);
         self.max_quantity = update.max_quantity.unwrap_or(self.max_quantity);
         self.sellers = update.sellers.unwrap_or(self.sellers);
         self.max_per_account = update.max_per_account.unwrap_or(self.max_per_account);
-        let added = match update.quantity {
-            None => 0,
-            Some(QuantityChange::Set(quantity)) => Number::from(quantity) - self.quantity(),
-            Some(QuantityChange::Lower(quantity)) => -Number::from(quantity),
-        };
-        Ok((self, added))
+        self.is_open = update.open.unwrap_or(self.is_open);
+        Ok((self, update.quantity.map(|change| self.counted(change)).transpose()?))
+    }
+
+    fn counted(&self, change: QuantityChange) -> Result<Number, Rejection> {
+        match change {
+            QuantityChange::Available(0) if self.held > self.on_hand => Ok(self.on_hand),
+            QuantityChange::Available(quantity) => Ok(Number::from(quantity) + self.held),
+            QuantityChange::Count { on_hand, since: None } => Ok(on_hand.into()),
+            QuantityChange::Count { on_hand: counted, since: Some(Since { version, on_hand: then }) } => {
+                if version < self.counted_version || version > self.version {
+                    return Err(Rejection::StockChanged { version: self.version });
+                }
+                let sold_since = Number::from(then) - self.on_hand;
+                Ok((Number::from(counted) - sold_since).max(0))
+            }
+            QuantityChange::Lower(by) if Number::from(by) > self.on_hand => {
+                Err(Rejection::InsufficientQuantity { available: to_u64(self.on_hand) })
+            }
+            QuantityChange::Lower(by) => Ok(self.on_hand - Number::from(by)),
+        }
     }
 }
 
 /// `before` is `None` if the stock has never been listed.
 pub(crate) fn changed(before: Option<&ModelStock>, change: &ListingChange) -> Result<ModelStock, Rejection> {
-    let new = |price, max_quantity, sellers, max_per_account| {
-        // A stock that is listed again keeps its history.
-        let (listed, bought, volume, version) =
-            before.map_or((0, 0, 0, 0), |old| (old.listed, old.bought, old.volume, old.version));
-        ModelStock {
-            price,
-            listed,
-            bought,
-            held: 0,
-            volume,
-            version,
-            max_quantity,
-            sellers,
-            max_per_account,
-            is_removed: false,
-        }
-    };
-    let (stock, added): (_, Number) = match (before.copied().filter(|stock| !stock.is_removed), change.clone()) {
+    let version = before.map_or(1, |old| old.version + 1);
+    let (stock, counted) = match (before.copied().filter(|stock| !stock.is_removed), change.clone()) {
         (None, ListingChange::List { price, quantity, max_quantity, sellers, max_per_account }) => {
-            (new(price, max_quantity, sellers, max_per_account), quantity.into())
+            // A stock that is listed again keeps its history.
+            let volume = before.map_or(0, |old| old.volume);
+            let new = ModelStock {
+                price,
+                on_hand: 0,
+                held: 0,
+                volume,
+                version,
+                max_quantity,
+                sellers,
+                max_per_account,
+                is_removed: false,
+                is_open: true,
+                counted_version: version,
+            };
+            (new, Some(quantity.into()))
         }
         (None, _) => return Err(Rejection::StockNotFound),
-        (Some(_), ListingChange::List { .. }) => {
-            return Err(Rejection::AlreadyListed);
-        }
-        (Some(stock), ListingChange::Restock { quantity }) => (stock, quantity.into()),
-        (Some(stock), ListingChange::Reprice { price }) => (ModelStock { price, ..stock }, 0),
+        (Some(_), ListingChange::List { .. }) => return Err(Rejection::AlreadyListed),
+        (Some(stock), ListingChange::Restock { quantity }) => (stock, Some(stock.on_hand + Number::from(quantity))),
+        (Some(stock), ListingChange::Reprice { price }) => (ModelStock { price, ..stock }, None),
         (Some(stock), ListingChange::Update(update)) => stock.updated(update)?,
         (Some(stock), ListingChange::Remove) if stock.held > 0 => {
             return Err(Rejection::StockHeld { held: to_u64(stock.held) });
         }
-        (Some(stock), ListingChange::Remove) => {
-            (ModelStock { max_quantity: None, is_removed: true, ..stock }, -stock.quantity())
-        }
+        (Some(stock), ListingChange::Remove) => (ModelStock { max_quantity: None, is_removed: true, ..stock }, Some(0)),
     };
-    stock.check_units(-added, None, 0)?;
-    Ok(ModelStock { listed: stock.listed + added, version: stock.version + 1, ..stock })
+    let on_hand = counted.unwrap_or(stock.on_hand);
+    if on_hand > stock.on_hand || before.is_some_and(|old| old.max_quantity != stock.max_quantity) {
+        stock.check_maximum(on_hand)?;
+    }
+    let counted_version = if counted.is_some() { version } else { stock.counted_version };
+    Ok(ModelStock { on_hand, version, counted_version, ..stock })
 }

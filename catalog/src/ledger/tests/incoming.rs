@@ -56,10 +56,8 @@ fn impossible_numbers_never_enter_the_copy() {
     let possible = Stock { max_quantity: Some(100), ..stock("A", 100, 2) };
     assert_eq!(ledger().accepts_inventory(&inventory(11, vec![possible])), Ok(true));
     for stock in [
-        Stock { quantity: 101, ..possible },
-        Stock { held: 1, ..possible },
         Stock { held: u64::MAX, max_quantity: None, ..possible },
-        Stock { quantity: STOCK_QUANTITY_MAX + 1, max_quantity: None, ..possible },
+        Stock { on_hand: STOCK_QUANTITY_MAX + 1, max_quantity: None, ..possible },
         Stock { trade_volume: STOCK_QUANTITY_MAX + 1, ..possible },
         Stock { version: u64::MAX, ..possible },
     ] {

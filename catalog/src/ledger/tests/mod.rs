@@ -22,11 +22,13 @@ fn stock(text: &str, quantity: u64, version: u64) -> Stock {
     Stock {
         name: name(text),
         price,
-        quantity,
+        on_hand: quantity,
         trade_volume: 0,
         version,
         max_quantity: None,
         is_removed: false,
+        is_open: true,
+        counted_version: 1,
         held: 0,
         sellers: bazaar_domain::Sellers::Anyone,
         max_per_account: None,
@@ -177,7 +179,7 @@ fn while_a_change_is_pending_reads_return_the_old_values_as_not_cacheable() {
     let cache = frontend(&mut ledger, &["A"]);
     change(&mut ledger, 11, &["A", "C"]);
     let reading = fetch(&mut ledger, cache, "A");
-    assert_eq!((reading.value.unwrap().quantity, reading.index, reading.cacheable), (100, 10, false));
+    assert_eq!((reading.value.unwrap().on_hand, reading.index, reading.cacheable), (100, 10, false));
     let unlisted = fetch(&mut ledger, cache, "C");
     assert_eq!((unlisted.value, unlisted.cacheable), (None, false));
     assert!(fetch(&mut ledger, cache, "B").cacheable);

@@ -207,7 +207,9 @@ impl<'a> OwnStocks<'a> {
     }
 
     async fn change(&self, name: StockName, change: ListingChange) -> Attempted<ChangeReceipt> {
-        let listing = Listing { key: fresh_key(), name, change };
-        retrying(RETRY_BUDGET, || change_stock(self.context.frontend.caller(), &self.catalog, &listing, None)).await
+        let listing = Listing::new(fresh_key(), name, change);
+        let caller = self.context.frontend.caller();
+        let catalog = caller.url(&self.catalog, "");
+        retrying(RETRY_BUDGET, || change_stock(caller, &catalog, &listing, None)).await
     }
 }

@@ -16,6 +16,7 @@ Examples:
   bazaar tokens new till-1 --scope trade             may trade and read
   bazaar tokens new watcher --scope read --days 90   may read, for 90 days
   bazaar tokens new app-17 --scope trade --account customer-17
+  bazaar tokens new shop --scope trade --scope manage
   bazaar tokens new ops --scope admin --scope trade";
 
 #[derive(Debug, Clone, Args)]
@@ -37,7 +38,7 @@ pub struct NewArgs {
     /// Name of the token. Tokens with the same name are one client: they share idempotency keys, holds and orders.
     #[arg(value_parser = parse_name)]
     pub name: KeyScope,
-    /// Permission: read, trade or admin. Each includes read. Can be repeated.
+    /// Permission: read, trade, manage (change stocks and set prices) or admin. Each includes read. Can be repeated.
     #[arg(long = "scope", required = true)]
     pub scopes: Vec<Permission>,
     /// The only account that the token sees and trades as [default: all accounts].

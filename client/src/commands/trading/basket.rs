@@ -7,21 +7,20 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow};
 use bazaar_domain::{
-    AccountId, IdempotencyKey, KeyScope, Reference,
-    api::baskets::{BasketBody, BasketPage, BasketView, LineBody},
+    AccountId, ApiError, IdempotencyKey, KeyScope, Operation, Reference,
+    api::baskets::{BasketBody, BasketChangeBody, BasketPage, BasketReturn, BasketReturnBody, BasketView, LineBody},
     basket::{BasketState, PricedLine},
     limits::{HOLD_SECONDS_MAX, PAGE_ORDERS_MAX},
-    operation::Settle,
+    operation::{BasketAction, ReturnedLine},
 };
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use futures::future::join_all;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{change::Change, trade::parse_quantity};
 use crate::{
-    api::frontend::fresh_key,
-    api::frontend::{Receipt, explained},
+    api::frontend::{Receipt, explained, fresh_key},
     context::Context,
     output::{
         Report, counted,
@@ -35,19 +34,21 @@ const EXAMPLES: &str = "\
 Examples:
   bazaar basket new buy GameStart 3 sell BoarCo 1        both trades happen, or neither
   bazaar basket new buy GameStart 2 --hold-seconds 600   reserve the quantity and the price
+  bazaar basket change 2 --hold-seconds 600              give basket 2 more time
   bazaar basket confirm 2                                buy what basket 2 has reserved";
 
 const NEW_EXAMPLES: &str = "\
 Examples:
   bazaar basket new buy GameStart 3 sell BoarCo 1
   bazaar basket new buy GameStart 3@16                   rejected if the price is worse than 16
+  bazaar basket new buy GameStart 3=12.50                at this price; needs the scope manage
   bazaar basket new buy GameStart 2 --hold-seconds 600 --account ann
   bazaar basket new --file invoice.txt --key invoice-7   safe to run again: it trades only once
 
 If the command ends without a result, also after Ctrl-C, its error names the key. Run it again with that --key.";
 
 const CANCELS_AT_ONCE: usize = 64;
-const LINE_FORM: &str = "expected 'buy|sell NAME QUANTITY[@LIMIT_PRICE]'";
+const LINE_FORM: &str = "expected 'buy|sell NAME QUANTITY[=PRICE][@LIMIT_PRICE]'";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -73,6 +74,15 @@ enum Action {
     /// Release what a hold has reserved.
     #[command(after_help = "Examples:\n  bazaar basket cancel 5")]
     Cancel(SettleArgs),
+    /// Give a hold other lines, a new deadline, or both. Units that it keeps also keep their price.
+    #[command(
+        after_help = "Examples:\n  bazaar basket change 5 buy GameStart 1\n  bazaar basket change 5 --hold-seconds 600"
+    )]
+    Change(ChangeArgs),
+    /// Return lines of a confirmed basket, all or none.
+    #[command(after_help = "Examples:\n  bazaar basket return 5              all that is left of basket 5\n  \
+        bazaar basket return 5 0:2 3:1      two units of its first line, and one of its fourth")]
+    Return(ReturnArgs),
     /// List the open holds, oldest first.
     #[command(
         after_help = "Examples:\n  bazaar basket holds\n  bazaar basket holds --account ann\n  bazaar basket holds --made-by app-17 --cancel"
@@ -82,7 +92,7 @@ enum Action {
 
 #[derive(Debug, Args)]
 struct NewArgs {
-    /// Three words for each line: buy|sell NAME QUANTITY[@LIMIT_PRICE].
+    /// Three words for each line: buy|sell NAME QUANTITY[=PRICE][@LIMIT_PRICE].
     #[arg(value_name = "LINE", required_unless_present = "file", conflicts_with = "file")]
     words: Vec<String>,
     /// Read the lines from a text file, or with '-' from standard input. Names need no quotes there.
@@ -112,6 +122,40 @@ struct SettleArgs {
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("changes").args(["words", "file", "hold_seconds"]).required(true).multiple(true))]
+struct ChangeArgs {
+    #[command(flatten)]
+    basket: SettleArgs,
+    /// All lines that the hold is to have, as for 'basket new'.
+    #[arg(value_name = "LINE", conflicts_with = "file")]
+    words: Vec<String>,
+    /// Read the lines from a text file, or with '-' from standard input.
+    #[arg(long)]
+    file: Option<PathBuf>,
+    /// The new deadline, counted from now.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..=i64::from(HOLD_SECONDS_MAX)))]
+    hold_seconds: Option<u32>,
+}
+
+#[derive(Debug, Args)]
+struct ReturnArgs {
+    #[command(flatten)]
+    basket: SettleArgs,
+    /// The position of a line in the basket, from 0, and the quantity to return [default: all that is left].
+    #[arg(value_name = "INDEX:QUANTITY", value_parser = parse_returned)]
+    lines: Vec<ReturnedLine>,
+    /// Do not add the units to the stock, for example because they are broken.
+    #[arg(long)]
+    no_restock: bool,
+}
+
+fn parse_returned(text: &str) -> Result<ReturnedLine, String> {
+    let form = "expected INDEX:QUANTITY, such as 0:2";
+    let (index, quantity) = text.split_once(':').ok_or(form)?;
+    Ok(ReturnedLine { index: index.parse().map_err(|_| form)?, quantity: parse_quantity(quantity)? })
+}
+
+#[derive(Debug, Args)]
 struct HoldsArgs {
     /// Show only holds of this account.
     #[arg(long, value_name = "ID")]
@@ -133,8 +177,10 @@ struct HoldsArgs {
 pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
     match args.action {
         Action::New(args) => create(context, args).await,
-        Action::Confirm(args) => settle(context, Settle::Confirm, args).await,
-        Action::Cancel(args) => settle(context, Settle::Cancel, args).await,
+        Action::Confirm(args) => settle(context, "confirm", args).await,
+        Action::Cancel(args) => settle(context, "cancel", args).await,
+        Action::Change(args) => change_hold(context, args).await,
+        Action::Return(args) => return_lines(context, args).await,
         Action::Holds(args) => holds(context, args).await,
         Action::Show { id } => {
             let basket = context.wait_for(context.frontend.basket(id)).await;
@@ -146,6 +192,58 @@ pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
 
 async fn create(context: &Context, args: NewArgs) -> Result<()> {
     let NewArgs { words, file, hold_seconds, account, reference, key } = args;
+    let (numbers, lines) = read_lines(&words, file)?;
+    let change = Change::new(key);
+    let body = BasketBody { lines, account, reference, hold_seconds };
+    Operation::Basket(body.clone().with_key(change.key.clone())).validate().map_err(usage)?;
+    let sent = change.send_to_frontend(context, context.frontend.new_basket(&change.key, &body)).await;
+    change.print(context, &sent.map_err(|error| name_lines(context, error, &numbers, &body.lines))?)
+}
+
+async fn change_hold(context: &Context, args: ChangeArgs) -> Result<()> {
+    let ChangeArgs { basket: SettleArgs { id, key }, words, file, hold_seconds } = args;
+    let has_lines = file.is_some() || !words.is_empty();
+    let (numbers, lines) = read_lines(&words, file)?;
+    let change = Change::new(key);
+    let body = BasketChangeBody { lines: has_lines.then(|| lines.clone()), hold_seconds };
+    BasketAction::from(body.clone()).validate().map_err(usage)?;
+    let request = context.frontend.on_basket::<BasketView>(&change.key, id, "change", &body);
+    let sent = change.send_to_frontend(context, request).await;
+    change.print(context, &sent.map_err(|error| name_lines(context, error, &numbers, &lines))?)
+}
+
+async fn return_lines(context: &Context, args: ReturnArgs) -> Result<()> {
+    let ReturnArgs { basket: SettleArgs { id, key }, lines, no_restock } = args;
+    let change = Change::new(key);
+    let lines = Some(lines).filter(|lines| !lines.is_empty());
+    let body = BasketReturnBody { lines, restock: no_restock.then_some(false) };
+    let request = context.frontend.on_basket::<BasketReturn>(&change.key, id, "returns", &body);
+    let sent = change.send_to_frontend(context, request).await;
+    change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
+}
+
+fn usage(error: ApiError) -> CliError {
+    CliError::new(Exit::Usage, error.message)
+}
+
+/// Prints why lines were rejected. The response has only their indexes, which refer to `lines` if the command has sent any.
+fn name_lines(context: &Context, mut error: CliError, numbers: &[usize], lines: &[LineBody]) -> CliError {
+    for rejected in error.fields.get_mut("lines").and_then(Value::as_array_mut).into_iter().flatten() {
+        let index = rejected["index"].as_u64().unwrap_or(u64::MAX) as usize;
+        let mut which = format!("the line with index {index}");
+        if let Some(LineBody { side, name, quantity, .. }) = lines.get(index) {
+            rejected["name"] = json!(name);
+            which = format!("line {} ({side} {name} {quantity})", numbers[index]);
+        }
+        if context.printer.format == Format::Table {
+            print_note(&format!("{which}: {}", rejected["message"].as_str().unwrap_or_default()));
+        }
+    }
+    error
+}
+
+/// See [`parse_lines`].
+fn read_lines(words: &[String], file: Option<PathBuf>) -> Result<(Vec<usize>, Vec<LineBody>)> {
     let text = match file {
         Some(file) if file == Path::new("-") => {
             io::read_to_string(io::stdin()).context("cannot read standard input")?
@@ -153,25 +251,7 @@ async fn create(context: &Context, args: NewArgs) -> Result<()> {
         Some(file) => fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?,
         None => words.chunks(3).map(|line| line.join(" ") + "\n").collect(),
     };
-    let (numbers, lines) = parse_lines(&text)?;
-    let change = Change::new(key);
-    let body = BasketBody { lines, account, reference, hold_seconds };
-    body.clone().with_key(change.key.clone()).validate().map_err(|error| CliError::new(Exit::Usage, error.message))?;
-    let mut error = match change.send_to_frontend(context, context.frontend.new_basket(&change.key, &body)).await {
-        Ok(receipt) => return change.print(context, &receipt),
-        Err(error) => error,
-    };
-    // The response identifies rejected lines only by their index.
-    for rejected in error.fields.get_mut("lines").and_then(Value::as_array_mut).into_iter().flatten() {
-        let index = rejected["index"].as_u64().unwrap_or(u64::MAX) as usize;
-        let Some(LineBody { side, name, quantity, .. }) = body.lines.get(index) else { continue };
-        rejected["name"] = json!(name);
-        if context.printer.format == Format::Table {
-            let reason = rejected["message"].as_str().unwrap_or_default();
-            print_note(&format!("line {} ({side} {name} {quantity}): {reason}", numbers[index]));
-        }
-    }
-    Err(error.into())
+    Ok(parse_lines(&text)?)
 }
 
 /// Returns the lines that are not blank, and their numbers in the text, from 1.
@@ -188,24 +268,49 @@ fn parse_lines(text: &str) -> Result<(Vec<usize>, Vec<LineBody>), CliError> {
 fn parse_line(line: &str) -> Result<LineBody> {
     let (side, rest) = line.split_once(char::is_whitespace).context(LINE_FORM)?;
     let (name, amount) = rest.rsplit_once(char::is_whitespace).context(LINE_FORM)?;
-    let (quantity, limit) = amount.split_once('@').map_or((amount, None), |(quantity, limit)| (quantity, Some(limit)));
+    let mut limited = amount.splitn(2, '@');
+    let mut priced = limited.next().unwrap_or_default().splitn(2, '=');
     Ok(LineBody {
         side: side.parse().context(LINE_FORM)?,
         name: name.trim().parse()?,
-        quantity: parse_quantity(quantity).map_err(|error| anyhow!("{error}; {LINE_FORM}"))?,
-        limit_price: limit.map(str::parse).transpose()?,
+        quantity: parse_quantity(priced.next().unwrap_or_default()).map_err(|error| anyhow!("{error}; {LINE_FORM}"))?,
+        price: priced.next().map(str::parse).transpose()?,
+        limit_price: limited.next().map(str::parse).transpose()?,
     })
 }
 
-async fn settle(context: &Context, action: Settle, args: SettleArgs) -> Result<()> {
+async fn settle(context: &Context, action: &str, args: SettleArgs) -> Result<()> {
     let change = Change::new(args.key);
-    let receipt = change.send_to_frontend(context, context.frontend.settle(&change.key, args.id, action)).await?;
-    change.print(context, &receipt)
+    let request = context.frontend.on_basket::<BasketView>(&change.key, args.id, action, &Nothing {});
+    let sent = change.send_to_frontend(context, request).await;
+    change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
+}
+
+/// The body `{}`.
+#[derive(Serialize)]
+struct Nothing {}
+
+impl Report for BasketReturn {
+    fn to_text(&self, _colour: bool) -> String {
+        let orders: Vec<String> = self.orders.iter().map(u64::to_string).collect();
+        format!(
+            "returned {} (orders {}), total {}",
+            counted(orders.len() as u64, "line"),
+            orders.join(", "),
+            self.total
+        )
+    }
+}
+
+impl Report for Receipt<BasketReturn> {
+    fn to_text(&self, colour: bool) -> String {
+        self.data.to_text(colour) + if self.replayed { " (this key was used before; nothing changed now)" } else { "" }
+    }
 }
 
 impl Report for Receipt<BasketView> {
     fn to_text(&self, colour: bool) -> String {
-        let note = if self.replayed { " (used before; this is the basket as it was then)" } else { "" };
+        let note = if self.replayed { " (used before; this is the basket as it is now)" } else { "" };
         format!("{}, key {}{note}", self.data.to_text(colour), self.data.key)
     }
 }
@@ -276,7 +381,9 @@ async fn cancel_all(context: &Context, args: &HoldsArgs) -> Result<()> {
     while let Some(after) = next {
         let page = frontend.holds(args.account.as_ref(), args.made_by.as_ref(), after, CANCELS_AT_ONCE);
         let BasketPage { data, next_after } = context.wait_for(page).await.map_err(|why| explained(frontend, &why))?;
-        let cancels = data.iter().map(async |hold| frontend.settle(&fresh_key(), hold.id, Settle::Cancel).await);
+        let cancels = data
+            .iter()
+            .map(async |hold| frontend.on_basket::<BasketView>(&fresh_key(), hold.id, "cancel", &Nothing {}).await);
         for result in context.wait_for(join_all(cancels)).await {
             match result {
                 Ok(_) => report.cancelled += 1,

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use bazaar_domain::{
     AccountId, Cents, IdempotencyKey, Position, Quantity, Reference, Side, StockName,
-    api::{OrderView, TradeBody},
+    api::{OrderView, TradeBody, baskets::ReturnBody},
 };
 use clap::Args;
 use serde::Serialize;
@@ -52,6 +52,9 @@ pub struct TradeArgs {
     /// Reject a buy at a higher price, or a sell at a lower one.
     #[arg(long, value_name = "PRICE", allow_negative_numbers = true)]
     pub limit_price: Option<Cents>,
+    /// Price per unit, in place of that of the stock. Needs a token with the scope manage.
+    #[arg(long, allow_negative_numbers = true)]
+    pub price: Option<Cents>,
     /// Your own text for the order, 1 to 64 printable characters.
     #[arg(long, value_name = "TEXT")]
     pub reference: Option<Reference>,
@@ -63,6 +66,7 @@ pub struct TradeArgs {
 const RETURN_EXAMPLES: &str = "\
 Examples:
   bazaar return 7                      return all that is left of order 7
+  bazaar return 7 --no-restock         refund it, but do not sell the units again
   bazaar return 7 1 --key refund-12    safe to run again: it returns one unit only once";
 
 #[derive(Debug, Args)]
@@ -74,6 +78,9 @@ pub struct ReturnArgs {
     /// Quantity to return [default: all that has not been returned yet].
     #[arg(value_parser = parse_quantity, allow_negative_numbers = true)]
     quantity: Option<Quantity>,
+    /// Do not add the units to the stock, for example because they are broken.
+    #[arg(long)]
+    no_restock: bool,
     /// Idempotency key. Returns with the same key happen once [default: a new key].
     #[arg(long)]
     key: Option<IdempotencyKey>,
@@ -116,7 +123,8 @@ fn line(order: &OrderView, is_replay: bool) -> String {
     let note = if is_replay { " (used before; this is the order from then)" } else { "" };
     let of = order.returns.map_or_else(String::new, |number| format!(" of order {number}"));
     let account = order.account.as_ref().map_or_else(String::new, |account| format!(", account {account}"));
-    format!("order {number}: {done} {quantity} {name}{of} at {price}{account}, key {key}{note}")
+    let restock = if order.restock == Some(false) { ", not restocked" } else { "" };
+    format!("order {number}: {done} {quantity} {name}{of} at {price}{restock}{account}, key {key}{note}")
 }
 
 /// Stops at the first trade that fails.
@@ -126,8 +134,8 @@ pub async fn run(context: &Context, side: Side, args: TradeArgs) -> Result<()> {
     let mut replayed = 0;
     let mut first = None;
     let mut last = None;
-    let TradeArgs { name, quantity, repeat, key, limit_price, reference, account } = args;
-    let body = TradeBody { name, side, quantity, limit_price, reference, account };
+    let TradeArgs { name, quantity, repeat, key, limit_price, price, reference, account } = args;
+    let body = TradeBody { name, side, quantity, limit_price, price, reference, account };
     let mut signals = Signals::handle()?;
     for left in (0..repeat).rev() {
         let change = Change::new(key.clone());
@@ -164,6 +172,7 @@ impl Report for Receipt<OrderView> {
 pub async fn return_order(context: &Context, args: ReturnArgs) -> Result<()> {
     let change = Change::new(args.key);
     let frontend = context.frontend.of_cluster(args.number.cluster);
-    let request = frontend.return_order(&change.key, args.number.number, args.quantity);
+    let body = ReturnBody { quantity: args.quantity, restock: args.no_restock.then_some(false) };
+    let request = frontend.return_order(&change.key, args.number.number, &body);
     change.print(context, &change.send_to_frontend(context, request).await?)
 }

@@ -4,12 +4,14 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::{
+    Listing, ListingChange, Reference, Stock,
     api::StockView,
     operation::Sellers,
+    operation::{QuantityChange, Since, Update},
     values::{Cents, IdempotencyKey, ReplicaId, RequestedPrice, StockName},
 };
 
-/// A stock in a replica's `GET /admin/inventory`.
+/// A stock that may have been removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InventoryStock {
     pub name: StockName,
@@ -18,8 +20,8 @@ pub struct InventoryStock {
     pub trade_volume: u64,
     #[schema(minimum = 1)]
     pub version: u64,
-    /// The listed quantity, including later restocks, without what was left when the stock was removed.
-    pub listed: i64,
+    pub on_hand: u64,
+    pub open: bool,
     /// Whether the stock was removed. Its record stays for audits.
     pub removed: bool,
     #[serde(default)]
@@ -32,6 +34,27 @@ pub struct InventoryStock {
     pub max_per_account: Option<u64>,
 }
 
+impl From<&Stock> for InventoryStock {
+    fn from(stock: &Stock) -> Self {
+        let Stock { name, price, on_hand, trade_volume, version, held, sellers, max_quantity, max_per_account, .. } =
+            *stock;
+        Self {
+            name,
+            price,
+            quantity: stock.quantity(),
+            trade_volume,
+            version,
+            on_hand,
+            open: stock.is_open,
+            removed: stock.is_removed,
+            held,
+            sellers,
+            max_quantity,
+            max_per_account,
+        }
+    }
+}
+
 impl InventoryStock {
     /// The stock as `GET /stocks` shows it.
     pub fn view(&self) -> StockView {
@@ -39,6 +62,8 @@ impl InventoryStock {
             name: self.name,
             price: self.price,
             quantity: self.quantity,
+            on_hand: self.on_hand,
+            open: self.open,
             trade_volume: self.trade_volume,
             version: self.version,
             held: self.held,
@@ -54,6 +79,8 @@ impl InventoryStock {
 pub struct Inventory {
     /// The stocks are as of this log index.
     pub log_index: u64,
+    /// The number of events up to that index.
+    pub events: u64,
     pub stocks: Vec<InventoryStock>,
 }
 
@@ -63,6 +90,7 @@ pub struct Inventory {
 pub enum ListingRequest {
     List {
         key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
         name: StockName,
         #[schema(value_type = RequestedPrice)]
         price: Cents,
@@ -78,23 +106,27 @@ pub enum ListingRequest {
     },
     Reprice {
         key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
         name: StockName,
         #[schema(value_type = RequestedPrice)]
         price: Cents,
     },
     Restock {
         key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
         name: StockName,
         #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
         quantity: u64,
     },
     Remove {
         key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
         name: StockName,
     },
-    /// Subtracts from the quantity. Held units stay reserved.
+    /// Subtracts from the units on hand, even below those that are held.
     Lower {
         key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
         name: StockName,
         #[schema(minimum = 1, maximum = 1_000_000_000_000_000_u64)]
         quantity: u64,
@@ -106,10 +138,20 @@ pub enum ListingRequest {
     /// Changes the given fields together. Null removes a maximum.
     Set {
         key: Option<IdempotencyKey>,
+        reference: Option<Reference>,
         name: StockName,
         #[schema(value_type = Option<RequestedPrice>)]
         price: Option<Cents>,
-        /// What can be bought now, without held units.
+        /// The units that exist, including held ones. It can be less than is held.
+        #[schema(maximum = 1_000_000_000_000_000_u64)]
+        on_hand: Option<u64>,
+        /// With `on_hand`: the stock as it was when it was counted.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        #[schema(nullable = false)]
+        since: Option<Since>,
+        /// False closes the stock.
+        open: Option<bool>,
+        /// In place of `on_hand`: what can be bought now, without held units.
         #[schema(maximum = 1_000_000_000_000_000_u64)]
         quantity: Option<u64>,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -126,6 +168,60 @@ pub enum ListingRequest {
     },
 }
 
+impl From<&Listing> for ListingRequest {
+    fn from(listing: &Listing) -> Self {
+        let Listing { key, name, change, reference } = listing.clone();
+        let key = Some(key);
+        match change {
+            ListingChange::List { price, quantity, max_quantity, sellers, max_per_account } => Self::List {
+                key,
+                reference,
+                name,
+                price,
+                quantity,
+                max_quantity,
+                sellers: Some(sellers),
+                max_per_account,
+            },
+            ListingChange::Reprice { price } => Self::Reprice { key, reference, name, price },
+            ListingChange::Restock { quantity } => Self::Restock { key, reference, name, quantity },
+            ListingChange::Remove => Self::Remove { key, reference, name },
+            ListingChange::Update(Update {
+                price,
+                quantity,
+                max_quantity,
+                sellers,
+                max_per_account,
+                open,
+                version,
+            }) => {
+                let (quantity, on_hand, since) = match quantity {
+                    Some(QuantityChange::Lower(quantity)) => {
+                        return Self::Lower { key, reference, name, quantity, version };
+                    }
+                    Some(QuantityChange::Available(quantity)) => (Some(quantity), None, None),
+                    Some(QuantityChange::Count { on_hand, since }) => (None, Some(on_hand), since),
+                    None => (None, None, None),
+                };
+                Self::Set {
+                    key,
+                    reference,
+                    name,
+                    price,
+                    on_hand,
+                    since,
+                    open,
+                    quantity,
+                    max_quantity,
+                    sellers,
+                    max_per_account,
+                    version,
+                }
+            }
+        }
+    }
+}
+
 /// An applied change of a stock.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct ListingReceipt {
@@ -133,6 +229,8 @@ pub struct ListingReceipt {
     /// The stock's version after the change.
     #[schema(minimum = 1)]
     pub stock_version: u64,
+    /// How many more units are held than exist. Whoever confirms first gets those that do.
+    pub shortfall: u64,
 }
 
 /// What a replica's audit has found about one invariant.

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use super::not_null;
 use crate::{
     basket::{Basket, BasketState, PricedLine},
-    operation::{Line, NewBasket},
+    operation::{BasketAction, Line, NewBasket, ReturnedLine},
     values::{
         AccountId, Cents, IdempotencyKey, KeyScope, Quantity, Reference, RequestedPrice, Side, StockName, Timestamp,
         Total,
@@ -52,11 +52,15 @@ pub struct LineBody {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[schema(value_type = Option<RequestedPrice>, nullable = false)]
     pub limit_price: Option<Cents>,
+    /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub price: Option<Cents>,
 }
 
 impl From<LineBody> for Line {
-    fn from(LineBody { name, side, quantity, limit_price }: LineBody) -> Self {
-        Self { name, side, quantity, limit_price }
+    fn from(LineBody { name, side, quantity, limit_price, price }: LineBody) -> Self {
+        Self { name, side, quantity, limit_price, price }
     }
 }
 
@@ -113,6 +117,60 @@ pub struct ReturnBody {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[schema(nullable = false)]
     pub quantity: Option<Quantity>,
+    /// With false, the units are not added to the stock, for example because they are broken. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(nullable = false)]
+    pub restock: Option<bool>,
+}
+
+/// A change of a hold. It needs at least one field.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BasketChangeBody {
+    /// In place of its lines. Units that it has already keep their price, so a line becomes two if the price has changed.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(min_items = 1, max_items = 2048, nullable = false)]
+    pub lines: Option<Vec<LineBody>>,
+    /// The new deadline, counted from now.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(minimum = 1, maximum = 604_800, nullable = false)]
+    pub hold_seconds: Option<u32>,
+}
+
+impl From<BasketChangeBody> for BasketAction {
+    fn from(BasketChangeBody { lines, hold_seconds }: BasketChangeBody) -> Self {
+        Self::Change { lines: lines.map(|lines| lines.into_iter().map(Line::from).collect()), hold_seconds }
+    }
+}
+
+/// A return of lines of a basket.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BasketReturnBody {
+    /// Default: all that has not been returned yet.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(min_items = 1, max_items = 2048, nullable = false)]
+    pub lines: Option<Vec<ReturnedLine>>,
+    /// With false, the units are not added to the stock, for example because they are broken. Default: true.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(nullable = false)]
+    pub restock: Option<bool>,
+}
+
+/// The result of a return of a basket.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BasketReturn {
+    /// The new orders, one sell for each returned line.
+    pub orders: Vec<u64>,
+    /// Minus the amount to refund.
+    pub total: Total,
+}
+
+impl BasketReturn {
+    /// From the fields of [`crate::Outcome::Returned`].
+    pub fn new(first: u64, count: u64, total_cents: i128) -> Self {
+        Self { orders: (first..first + count).collect(), total: Total(total_cents) }
+    }
 }
 
 /// An account, with a page of its positions.

@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod baskets;
 mod cluster;
+pub mod events;
 pub mod frontends;
 pub mod leases;
 pub mod position;
@@ -43,21 +44,24 @@ pub struct StockView {
     pub name: StockName,
     /// The price per unit.
     pub price: Cents,
-    /// The quantity available to buy.
+    /// The quantity available to buy: `on_hand` minus `held`, and never below 0.
     #[schema(maximum = 1_000_000_000_000_000_u64, example = 100)]
     pub quantity: u64,
+    /// The units that exist, including those that are held.
+    #[schema(maximum = 1_000_000_000_000_000_u64, example = 100)]
+    pub on_hand: u64,
+    /// A stock that is not open takes no buys, sells or new holds.
+    pub open: bool,
     /// The total quantity bought and sold. It stops counting at its maximum; trading continues.
     #[schema(maximum = 1_000_000_000_000_000_u64, example = 0)]
     pub trade_volume: u64,
     /// Increases by one with each order, each listing change, and each line of a hold that begins or ends.
     #[schema(minimum = 1, example = 1)]
     pub version: u64,
-    /// The quantity that open holds have reserved. It is not part of `quantity`.
-    #[serde(default)]
+    /// The quantity that open holds have reserved. After a count, it can exceed `on_hand`.
     pub held: u64,
-    #[serde(default)]
     pub sellers: Sellers,
-    /// The limit of `quantity` and `held` together.
+    /// Sells and changes of the stock cannot raise `on_hand` above this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_quantity: Option<u64>,
     /// The most that one account may own and hold together.
@@ -70,7 +74,9 @@ impl From<&Stock> for StockView {
         Self {
             name: stock.name,
             price: stock.price,
-            quantity: stock.quantity,
+            quantity: stock.quantity(),
+            on_hand: stock.on_hand,
+            open: stock.is_open,
             trade_volume: stock.trade_volume,
             version: stock.version,
             held: stock.held,
@@ -108,6 +114,10 @@ pub struct TradeBody {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[schema(value_type = Option<RequestedPrice>, nullable = false)]
     pub limit_price: Option<Cents>,
+    /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub price: Option<Cents>,
     /// Your own text for the order.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reference: Option<Reference>,
@@ -119,13 +129,24 @@ pub struct TradeBody {
 impl TradeBody {
     /// A trade at any price.
     pub fn new(name: StockName, side: Side, quantity: Quantity) -> Self {
-        Self { name, side, quantity, limit_price: None, reference: None, account: None }
+        Self { name, side, quantity, limit_price: None, price: None, reference: None, account: None }
     }
 
     /// `stock_version` is the version that the stock must have.
     pub fn with_key(self, key: IdempotencyKey, stock_version: Option<u64>) -> Trade {
-        let Self { name, side, quantity, limit_price, reference, account } = self;
-        Trade { key, name, side, quantity, limit_price, stock_version, reference, account, is_account_implied: false }
+        let Self { name, side, quantity, limit_price, price, reference, account } = self;
+        Trade {
+            key,
+            name,
+            side,
+            quantity,
+            limit_price,
+            price,
+            stock_version,
+            reference,
+            account,
+            is_account_implied: false,
+        }
     }
 }
 
@@ -143,6 +164,10 @@ pub struct KeyedTradeBody {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[schema(value_type = Option<RequestedPrice>, nullable = false)]
     pub limit_price: Option<Cents>,
+    /// The price per unit, in place of that of the stock. Needs a token with the scope `manage`.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(value_type = Option<RequestedPrice>, nullable = false)]
+    pub price: Option<Cents>,
     /// The trade is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[schema(format = "uint64", maximum = 18_446_744_073_709_551_615_u64, nullable = false)]
@@ -155,8 +180,8 @@ pub struct KeyedTradeBody {
 
 impl From<KeyedTradeBody> for Trade {
     fn from(body: KeyedTradeBody) -> Self {
-        let KeyedTradeBody { key, name, side, quantity, limit_price, stock_version, reference, account } = body;
-        TradeBody { name, side, quantity, limit_price, reference, account }.with_key(key, stock_version)
+        let KeyedTradeBody { key, name, side, quantity, limit_price, price, stock_version, reference, account } = body;
+        TradeBody { name, side, quantity, limit_price, price, reference, account }.with_key(key, stock_version)
     }
 }
 
@@ -253,6 +278,12 @@ pub struct OrderView {
     /// The number of the buy that this sell returns.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returns: Option<u64>,
+    /// For a return: whether its units were added to the stock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restock: Option<bool>,
+    /// For a buy: how much of it has been returned so far. Events leave it out.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub returned: Option<u64>,
     /// The idempotency key, or a placeholder if the trade was sent with another token.
     pub key: IdempotencyKey,
 }
@@ -279,6 +310,8 @@ impl OrderView {
             account: order.account.clone(),
             basket: order.basket,
             returns: order.returns,
+            restock: order.returns.map(|_| order.restock),
+            returned: (order.side == Side::Buy).then_some(order.returned),
             key: order.key.seen_by(scope, order.number),
         }
     }
@@ -307,6 +340,7 @@ pub enum KeyOutcome {
     Basket {
         basket: baskets::BasketView,
     },
+    Returned(baskets::BasketReturn),
     Rejected {
         rejection: RejectionView,
     },
@@ -323,6 +357,7 @@ impl<'de> Deserialize<'de> for KeyOutcome {
         struct Fields {
             basket: Option<baskets::BasketView>,
             rejection: Option<RejectionView>,
+            orders: Option<Vec<u64>>,
             number: Option<u64>,
             stock_version: Option<u64>,
         }
@@ -330,6 +365,9 @@ impl<'de> Deserialize<'de> for KeyOutcome {
         match serde_json::from_str(text.get()) {
             Ok(Fields { basket: Some(basket), .. }) => Ok(Self::Basket { basket }),
             Ok(Fields { rejection: Some(rejection), .. }) => Ok(Self::Rejected { rejection }),
+            Ok(Fields { orders: Some(_), .. }) => {
+                serde_json::from_str(text.get()).map(Self::Returned).map_err(serde::de::Error::custom)
+            }
             Ok(Fields { number: None, stock_version: Some(stock_version), .. }) => Ok(Self::Listed { stock_version }),
             _ => serde_json::from_str(text.get()).map(Self::Order).map_err(serde::de::Error::custom),
         }

@@ -24,13 +24,13 @@ impl PartialSchema for StockName {
 impl ToSchema for StockName {}
 
 pub fn stock_example() -> Value {
-    json!({"name": "GameStart", "price": 15.99, "quantity": 100, "trade_volume": 0, "version": 1, "held": 0, "sellers": "anyone"})
+    json!({"name": "GameStart", "price": 15.99, "quantity": 100, "on_hand": 100, "open": true, "trade_volume": 0, "version": 1, "held": 0, "sellers": "anyone"})
 }
 
 pub fn order_example() -> Value {
     json!({
         "number": 7, "name": "GameStart", "type": "buy", "quantity": 3, "price": 15.99, "stock_version": 12,
-        "time": "2026-03-01T09:30:00.123Z", "key": "k1",
+        "time": "2026-03-01T09:30:00.123Z", "returned": 0, "key": "k1",
     })
 }
 

@@ -104,7 +104,7 @@ impl IdempotencyKey {
         }
         let is_item = |end: usize| unquote(text[..end].trim_end()).is_some();
         let goes_on = text.match_indices([';', ',']).any(|(end, _)| is_item(end));
-        let parts: Vec<&str> = text.split(',').map(str::trim).collect();
+        let parts: Vec<&str> = text.split(',').map(|part| part.trim().trim_matches('"')).collect();
         let is_repeated = parts.len() > 1 && !parts[0].is_empty() && parts.iter().all(|part| *part == parts[0]);
         if (goes_on && unquote(text).is_none()) || is_repeated {
             return Err(InvalidValue("idempotency key has parameters or is a list; send only the key, once".into()));
@@ -279,7 +279,8 @@ impl fmt::Display for Timestamp {
 impl FromStr for Timestamp {
     type Err = InvalidValue;
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
-        let time = OffsetDateTime::parse(text, &Rfc3339).map_err(|error| InvalidValue(error.to_string()))?;
+        let invalid = |_| InvalidValue("expected a time such as 2026-03-01T09:30:00Z".into());
+        let time = OffsetDateTime::parse(text, &Rfc3339).map_err(invalid)?;
         Ok(Self::of(time.into()))
     }
 }

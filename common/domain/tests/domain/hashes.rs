@@ -39,6 +39,9 @@ fn a_digest_hashes_the_previous_digest_and_the_record() {
             account: None,
             basket: None,
             returns: None,
+            restock: true,
+            other_events: 0,
+            returned: 0,
         };
         let first = Digest::default().extended(&order);
         let text = |bytes: &[u8]| blake3::hash(bytes).to_hex().to_string();

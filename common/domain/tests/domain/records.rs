@@ -26,6 +26,9 @@ fn order(number: u64) -> Order {
         account: None,
         basket: None,
         returns: None,
+        restock: true,
+        other_events: 0,
+        returned: 0,
     }
 }
 

@@ -14,11 +14,13 @@ fn stock(quantity: u64, max_quantity: Option<u64>) -> Stock {
     Stock {
         name,
         price,
-        quantity,
+        on_hand: quantity,
         trade_volume: 0,
         version: 1,
         max_quantity,
         is_removed: false,
+        is_open: true,
+        counted_version: 1,
         held: 0,
         sellers: bazaar_domain::Sellers::Anyone,
         max_per_account: None,
@@ -31,14 +33,14 @@ fn trade(side: Side, quantity: u64) -> Trade {
 }
 
 fn listing(change: ListingChange) -> Listing {
-    Listing { key: IdempotencyKey::new("l").unwrap(), name: StockName::new("S").unwrap(), change }
+    Listing { key: IdempotencyKey::new("l").unwrap(), name: StockName::new("S").unwrap(), change, reference: None }
 }
 
 #[test]
 fn a_buy_cannot_exceed_the_quantity() {
     let before = stock(5, None);
     let after = decide(Some(&before), &trade(Side::Buy, 5)).unwrap();
-    assert_eq!((after.quantity, after.trade_volume, after.version), (0, 5, 2));
+    assert_eq!((after.on_hand, after.trade_volume, after.version), (0, 5, 2));
     let refused = decide(Some(&after), &trade(Side::Buy, 1));
     assert_eq!(refused, Err(Rejection::InsufficientQuantity { available: 0 }));
 }
@@ -73,7 +75,7 @@ fn an_unlisted_stock_cannot_be_traded() {
 #[test]
 fn a_sell_cannot_exceed_the_maximum() {
     let before = stock(5, Some(6));
-    assert_eq!(decide(Some(&before), &trade(Side::Sell, 1)).unwrap().quantity, 6);
+    assert_eq!(decide(Some(&before), &trade(Side::Sell, 1)).unwrap().on_hand, 6);
     assert_eq!(decide(Some(&before), &trade(Side::Sell, 2)), Err(Rejection::QuantityLimit { max: 6 }));
 }
 
@@ -83,7 +85,7 @@ fn neither_quantity_nor_volume_can_overflow() {
     let limit = Err(Rejection::QuantityLimit { max: STOCK_QUANTITY_MAX });
     assert_eq!(decide(Some(&full), &trade(Side::Sell, 1)), limit);
     let much_traded = Stock { trade_volume: STOCK_QUANTITY_MAX, ..stock(10, None) };
-    let after = Stock { quantity: 9, version: 2, ..much_traded };
+    let after = Stock { on_hand: 9, version: 2, ..much_traded };
     assert_eq!(decide(Some(&much_traded), &trade(Side::Buy, 1)), Ok(after), "a full volume does not stop trading");
     let restock = listing(ListingChange::Restock { quantity: u64::MAX });
     assert_eq!(decide_listing(Some(&full), 1, &restock), limit);
@@ -93,13 +95,13 @@ fn neither_quantity_nor_volume_can_overflow() {
 fn a_listing_change_increments_the_version_and_a_stock_is_listed_once() {
     let list = listing(ListingChange::list(Cents::new(1).unwrap(), 3));
     let listed = decide_listing(None, 0, &list).unwrap();
-    assert_eq!((listed.quantity, listed.version), (3, 1));
+    assert_eq!((listed.on_hand, listed.version), (3, 1));
     assert_eq!(decide_listing(Some(&listed), 1, &list), Err(Rejection::AlreadyListed));
     let reprice = listing(ListingChange::Reprice { price: Cents::new(2).unwrap() });
     let repriced = decide_listing(Some(&listed), 1, &reprice).unwrap();
-    assert_eq!((repriced.price.get(), repriced.quantity, repriced.version), (2, 3, 2));
+    assert_eq!((repriced.price.get(), repriced.on_hand, repriced.version), (2, 3, 2));
     let restocked = decide_listing(Some(&repriced), 1, &listing(ListingChange::Restock { quantity: 4 })).unwrap();
-    assert_eq!((restocked.quantity, restocked.version), (7, 3));
+    assert_eq!((restocked.on_hand, restocked.version), (7, 3));
     assert_eq!(decide_listing(None, 0, &reprice), Err(Rejection::StockNotFound));
 }
 
@@ -135,7 +137,7 @@ proptest! {
                 ListingChange::List { .. } if is_listed => Some(Rejection::AlreadyListed),
                 ListingChange::List { .. } => None,
                 _ if !is_listed => Some(Rejection::StockNotFound),
-                ListingChange::Restock { .. } if stock.as_ref().is_some_and(|stock| stock.quantity + amount > 60) => {
+                ListingChange::Restock { .. } if stock.as_ref().is_some_and(|stock| stock.on_hand + amount > 60) => {
                     Some(Rejection::QuantityLimit { max: 60 })
                 }
                 _ => None,
@@ -171,8 +173,8 @@ proptest! {
                 now = next;
             }
         }
-        prop_assert_eq!(listed + sold - bought, now.quantity);
-        prop_assert!(now.quantity <= max.unwrap_or(u64::MAX));
+        prop_assert_eq!(listed + sold - bought, now.on_hand);
+        prop_assert!(now.on_hand <= max.unwrap_or(u64::MAX));
         prop_assert_eq!(now.trade_volume, sold + bought);
         prop_assert_eq!(now.version, 1 + accepted);
     }

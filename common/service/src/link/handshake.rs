@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The value of the header `Upgrade`. Raise its number when programs can no longer read each other's messages.
-const PROTOCOL: &str = "bazaar-link/2";
+const PROTOCOL: &str = "bazaar-link/3";
 const HELLO: &str = "bazaar-hello";
 const PADDING: &str = "bazaar-padding";
 const RESPONSE_BYTES_MAX: u64 = 16 * 1024;

@@ -7,6 +7,7 @@ pub mod error;
 pub mod extract;
 pub mod fair;
 pub(crate) mod framing;
+pub mod listings;
 pub mod middleware;
 pub mod probes;
 pub mod routes;

@@ -8,6 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use serde::{Deserialize, Serialize};
+
 use crate::telemetry::warnings::{self, Topic};
 
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
@@ -16,7 +18,7 @@ const COMPACTION_BYTES_MAX: u64 = 1 << 30;
 /// Even a large disk needs no warning while it has this much: more than 20 million orders fit.
 const PLENTY_BYTES: u64 = 5 << 30;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Room {
     #[default]
     Enough,

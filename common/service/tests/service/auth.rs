@@ -107,14 +107,18 @@ fn invalid_files_are_rejected() {
     for (text, why) in [
         (entry("a", "x", "", ""), "token a: scopes: expected"),
         (entry("a b", "x", "\"read\"", ""), "token name must be"),
-        (entry("a", "x", "\"admin\"", "account = \"b\""), "token a: the scope admin acts for all accounts"),
+        (entry("a", "x", "\"admin\"", "account = \"b\""), "token a: the scopes admin and manage act for all accounts"),
         (entry("a", "x", "\"read\"", "account = \"\""), "token.account"),
+        (entry("a", "x", "\"read\"", "") + &entry("a", "y", "\"read\"", "account = \"b\""), "has another account"),
         (short, "token a: hash: expected"),
         (
             entry("a", "x", "\"read\"", "expires = 12:00:00"),
             "token a: expires: expected a date such as 2030-01-31, got 12:00:00",
         ),
-        (entry("a", "x", "\"write\"", ""), "line 4: token.scopes: expected one of `trade`, `read`, `admin`, got write"),
+        (
+            entry("a", "x", "\"write\"", ""),
+            "line 4: token.scopes: expected one of `trade`, `read`, `admin`, `manage`, got write",
+        ),
     ] {
         let error = format!("{:#}", Tokens::parse(&text).unwrap_err());
         assert!(error.contains(why), "{error}");

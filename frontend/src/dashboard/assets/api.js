@@ -118,7 +118,7 @@ async function send({ isFirst }) {
   const isRejected = error?.outcome === "not_applied" && REJECTIONS.includes(error.code);
   if (data || isRejected || (isFirst && REFUSALS.includes(error.kind))) {
     dropUndecided();
-    onDecided(body, data, error);
+    onDecided(body, data, error, path);
   } else {
     showUndecided(error.message);
   }
@@ -130,7 +130,7 @@ function forget() {
   showResult(`${doing} may have happened (key ${key}); the next click makes a new trade`, true);
 }
 
-// Calls `handler(request body, data, error)` for each operation that is decided, also for one from an earlier visit.
+// Calls `handler(request body, data, error, path)` for each operation that is decided, also for one from an earlier visit.
 export function startOperations(handler) {
   onDecided = handler;
   byId("trade-again").addEventListener("click", retry);

@@ -20,6 +20,7 @@ const cents = (price) => BigInt(Math.round(price * 100));
 const money = (sum) => (sum < 0n ? `−${money(-sum)}` : `${grouped(sum / 100n)}.${twoDigits(sum % 100n)}`);
 const amount = ({ type, quantity, price }) => cents(price) * BigInt(type === "buy" ? quantity : -quantity);
 const total = (lines) => money(lines.reduce((sum, line) => sum + amount(line), 0n));
+const utc = (time) => `${time.slice(0, 10)} ${time.slice(11, 19)} UTC`;
 const details = (...texts) => html`<small>${texts.filter(Boolean).join(" · ")}</small>`;
 const button = (action, title, subject) => html`<button data-action="${action}" aria-label="${title} ${subject}">${title}</button>`;
 const ACTIONS_TITLE = html`<span class="visually-hidden">Actions</span>`;
@@ -92,17 +93,17 @@ const stocks = new List({
     return { data: [] };
   },
   row(stock) {
-    const { name, price, quantity, held, sellers, max_per_account: max } = stock;
+    const { name, price, quantity, on_hand: onHand, held, open, sellers, max_per_account: max } = stock;
     const sides = possibleSides(stock);
     const rule = { owners: "only owners sell", nobody: "no resale" }[sellers];
     return html`<tr data-key="${name}">
-      <th scope="row">${name}${details(max !== undefined && `${grouped(max)} per account`, rule, lacksAccount(stock) && "needs an account")}</th>
+      <th scope="row"><a href="#history" data-action="history" title="Show the history">${name}</a>${details(!open && "closed", max !== undefined && `${grouped(max)} per account`, rule, lacksAccount(stock) && "needs an account")}</th>
       <td>${money(cents(price))}</td>
-      <td>${quantity > 0 ? grouped(quantity) : "sold out"}${details(held > 0 && `${grouped(held)} held`)}</td>
+      <td>${quantity > 0 ? grouped(quantity) : "sold out"}${details(held > 0 && `${grouped(held)} held`, held > onHand && `only ${grouped(onHand)} exist`)}</td>
       <td><div class="slots trading">
         ${sides.includes("buy") && button("buy", "Buy", name)}${sides.includes("sell") && button("sell", "Sell", name)}
         ${sides.length > 0 && button("add", "Add", `${name} to the basket`)}
-      </div></td></tr>`;
+      </div>${may("manage") && button("manage", "Manage", name)}</td></tr>`;
   },
 });
 
@@ -110,11 +111,11 @@ const lacksAccount = (stock) => !account() && (stock.sellers === "owners" || sto
 
 // The sides on which at least one unit can be traded, as far as this page knows.
 function possibleSides(stock) {
-  if (!may("trade") || lacksAccount(stock)) return [];
+  if (!may("trade") || !stock.open || lacksAccount(stock)) return [];
   const hasAllPositions = positions.items && !positions.next && positions.cursors.length === 0;
   const position = positions.items?.find(({ name }) => name === stock.name) ?? (hasAllPositions && { quantity: 0, held: 0 });
   const isAtLimit = position && position.quantity + position.held >= (stock.max_per_account ?? Infinity);
-  const isFull = stock.quantity + stock.held >= (stock.max_quantity ?? Infinity);
+  const isFull = stock.on_hand >= (stock.max_quantity ?? Infinity);
   const maySell = stock.sellers === "owners" ? !position || position.quantity > 0 : stock.sellers !== "nobody";
   return [stock.quantity > 0 && !isAtLimit && "buy", maySell && !isFull && "sell"].filter(Boolean);
 }
@@ -141,7 +142,7 @@ const holds = new List({
     return html`<tr data-key="${id}">
       <th scope="row">${shown}${details(more, `basket ${id}`, !account() && hold.account, `total ${total(lines)}`)}</th>
       <td><span role="timer">${leftMs > 0 ? countdown(Math.floor(leftMs / 1000)) : "expired"}</span></td>
-      <td>${leftMs > 0 && mayChange(hold) && [button("confirm", "Confirm", `basket ${id}`), button("cancel", "Cancel", `basket ${id}`)]}</td></tr>`;
+      <td>${leftMs > 0 && mayChange(hold) && ["Confirm", "Change", "Cancel"].map((title) => button(title.toLowerCase(), title, `basket ${id}`))}</td></tr>`;
   },
 });
 
@@ -169,17 +170,32 @@ const orders = new List({
     return page;
   },
   row(order) {
-    const { number, time, basket, returns } = order;
-    const returned = orders.items.reduce((sum, other) => sum + (other.returns === number ? other.quantity : 0), 0);
+    const { number, time, basket, returns, returned } = order;
     const origin = returns ? `from order ${returns}` : basket && `basket ${basket}`;
     return html`<tr data-key="${number}">
-      <th scope="row">${inWords(order)}${details(`order ${number}`, time && `${time.slice(0, 10)} ${time.slice(11, 19)} UTC`, !account() && order.account, origin)}</th>
+      <th scope="row">${inWords(order)}${details(`order ${number}`, utc(time), !account() && order.account, origin, order.restock === false && "not restocked")}</th>
       <td>${money(cents(order.price))}</td>
       <td>${order.type === "buy" && returned < order.quantity && mayChange(order) && button("return", "Return", `order ${number}`)}</td></tr>`;
   },
 });
 
-const lists = { stocks, holds, positions, orders };
+const signed = (units) => (units > 0 ? `+${grouped(units)}` : units < 0 && `−${grouped(-units)}`);
+
+// The history of the stock `name`, oldest first.
+const events = new List({
+  id: "events",
+  titles: ["Event", "On hand", "Held"],
+  empty: () => "No events.",
+  read: (get, after) => (events.name ? get("/events", { name: events.name, after, limit: 10 }) : { data: [] }),
+  row({ number, time, type, token, reference, changes }) {
+    const change = changes.find(({ name }) => name === events.name);
+    return html`<tr data-key="${number}">
+      <th scope="row">${events.name}: ${type.replace("_", " ")}${details(utc(time), token, reference)}</th>
+      <td>${signed(change.on_hand)}</td><td>${signed(change.held)}</td></tr>`;
+  },
+});
+
+const lists = { stocks, holds, positions, orders, events };
 
 // The lines that the user has chosen, by name: { name, type, quantity, price, sellers, problem? }.
 const basket = new Map();
@@ -233,24 +249,69 @@ function submitBasket(doing, holdSeconds) {
   submit(doing, "/baskets", { lines: [...basket.values()].map(requestLine), account: account(), hold_seconds: holdSeconds });
 }
 
+// Shows a dialog, and calls `send` if the user submits it with its first button.
+function ask(id, title, send) {
+  byId(`${id}-title`).textContent = title;
+  byId(id).onsubmit = ({ submitter }) => void (submitter.value && send());
+  byId(id).showModal();
+}
+
 function askForReturn({ number, name, quantity, price }) {
   // After a restore, the same number can belong to another order.
   const headers = { "X-Cluster-Id": orders.cluster };
   const input = Object.assign(byId("return-quantity"), { value: "", max: quantity });
-  byId("return-title").textContent = `Return order ${number}: ${grouped(quantity)} ${name} at ${money(cents(price))}`;
-  byId("return").onsubmit = ({ submitter }) => {
-    const body = input.value ? { quantity: input.valueAsNumber } : {};
-    if (submitter.value === "return") submit(`returning order ${number}`, `/orders/${number}/returns`, body, headers);
-  };
-  byId("return").showModal();
+  const broken = Object.assign(byId("return-broken"), { checked: false });
+  ask("return", `Return order ${number}: ${grouped(quantity)} ${name} at ${money(cents(price))}`, () => {
+    const body = { quantity: input.value ? input.valueAsNumber : undefined, restock: !broken.checked };
+    submit(`returning order ${number}`, `/orders/${number}/returns`, body, headers);
+  });
 }
 
-function handleClick({ target, detail: clicks }) {
+function askForStockChange({ name, price, on_hand: onHand, open, version }) {
+  const headers = { "X-Cluster-Id": stocks.cluster };
+  const count = Object.assign(byId("manage-count"), { value: "", placeholder: onHand });
+  const newPrice = Object.assign(byId("manage-price"), { value: "", placeholder: money(cents(price)) });
+  const isOpen = Object.assign(byId("manage-open"), { checked: open });
+  ask("manage", `Manage ${name}`, () => {
+    const changes = {
+      // What is sold while the dialog is open still counts.
+      ...(count.value && { on_hand: count.valueAsNumber, since: { version, on_hand: onHand } }),
+      ...(newPrice.value && { price: newPrice.valueAsNumber }),
+      ...(isOpen.checked !== open && { open: isOpen.checked }),
+    };
+    if (Object.keys(changes).length > 0) submit(`changing ${name}`, "/admin/stocks", { action: "set", name, ...changes }, headers);
+  });
+}
+
+function askForHoldChange({ id, lines }) {
+  const field = ({ name, quantity }) => html`<label>${name}<input type="number" required min="0" value="${quantity}"></label>`;
+  byId("change-lines").replaceChildren();
+  show(byId("change-lines"), html`${lines.map(field)}`);
+  const minutes = Object.assign(byId("change-minutes"), { value: "" });
+  ask("change", `Change basket ${id}`, () => {
+    const inputs = byId("change-lines").querySelectorAll("input");
+    // Added units cost at most what the line does.
+    const wanted = lines.map((line, index) => requestLine({ ...line, quantity: inputs[index].valueAsNumber }));
+    const seconds = minutes.value ? minutes.valueAsNumber * 60 : undefined;
+    submit(`changing basket ${id}`, `/baskets/${id}/change`, { lines: wanted.filter(({ quantity }) => quantity > 0), hold_seconds: seconds });
+  });
+}
+
+function handleClick(event) {
+  const { target, detail: clicks } = event;
   const { action } = target.dataset;
   // The second half of a double click could hit a new price, or a row that has moved up.
   if (!action || (clicks > 1 && !["add", "next", "previous"].includes(action))) return;
   const [list, key] = [lists[target.closest("section").id], target.closest("tr")?.dataset.key];
   if (["buy", "sell", "add"].includes(action)) chooseStock(action, stocks.items.find(({ name }) => name === key));
+  if (action === "manage") askForStockChange(stocks.items.find(({ name }) => name === key));
+  if (action === "change") askForHoldChange(holds.items.find(({ id }) => String(id) === key));
+  if (action === "history") {
+    // The fragment of the address selects the view.
+    event.preventDefault();
+    Object.assign(events, { name: key, items: undefined }).turnTo([]);
+    Object.assign(byId("history"), { hidden: false }).scrollIntoView({ block: "nearest" });
+  }
   if (action === "remove") basket.delete(key);
   if (action === "order") submitBasket("ordering the basket");
   if (action === "hold") submitBasket("holding the basket", Number(byId("hold-seconds").value));
@@ -278,8 +339,10 @@ function handleInput({ target }) {
   renderBasket();
 }
 
-function showDecision(sent, data, error) {
-  for (const [index, { name, type, quantity }] of (sent.lines ?? []).entries()) {
+function showDecision(sent, data, error, path) {
+  // The lines of a changed hold are not those of the basket on this page.
+  const ordered = path === "/baskets" ? sent.lines : [];
+  for (const [index, { name, type, quantity }] of ordered.entries()) {
     const [line, failure] = [basket.get(name), error?.lines?.find((failed) => failed.index === index)];
     // Units that were added while the request was in flight stay in the basket.
     if (data && line?.type === type && line.quantity > quantity) line.quantity -= quantity;
@@ -287,7 +350,10 @@ function showDecision(sent, data, error) {
     else if (line) Object.assign(line, { problem: failure?.message, price: failure?.price ?? line.price });
   }
   if (error) {
-    showResult(error.lines && basket.size > 0 ? "the basket was rejected, and nothing has changed; check the marked lines" : error.message, true);
+    const isMarked = error.lines && ordered.length > 0 && basket.size > 0;
+    showResult(isMarked ? "the basket was rejected, and nothing has changed; check the marked lines" : error.message, true);
+  } else if ("shortfall" in data) {
+    showResult(`changed ${data.name}${data.shortfall > 0 ? `; ${grouped(data.shortfall)} more are held than exist` : ""}`, data.shortfall > 0);
   } else if (data.lines) {
     showResult(`basket ${data.id} ${data.state}: total ${total(data.lines)}`, false);
     // The oldest holds come first, so a new one can be on a later page.
@@ -295,7 +361,7 @@ function showDecision(sent, data, error) {
   } else {
     showResult(`order ${data.number}: ${inWords(data)} at ${money(cents(data.price))}`, false);
     const stock = stocks.items?.find(({ name, version }) => name === data.name && version < data.stock_version);
-    if (stock) stock.quantity += data.type === "buy" ? -data.quantity : data.quantity;
+    if (stock && data.restock !== false) stock.quantity += data.type === "buy" ? -data.quantity : data.quantity;
   }
   for (const list of Object.values(lists)) list.refresh();
   render();

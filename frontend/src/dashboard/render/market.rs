@@ -1,6 +1,6 @@
 //! The fixed elements of the view Market. `assets/market.js` fills the lists.
 
-use bazaar_domain::limits::TRADE_QUANTITY_MAX;
+use bazaar_domain::limits::{HOLD_SECONDS_MAX, TRADE_QUANTITY_MAX};
 use maud::{Markup, html};
 
 use super::section;
@@ -19,7 +19,7 @@ pub(super) fn view() -> Markup {
     html! {
         div #market-view {
             div.columns {
-                div.column { (section("stocks", "Stocks", &stocks)) (list("orders", "Latest orders")) }
+                div.column { (section("stocks", "Stocks", &stocks)) (list("orders", "Latest orders")) div #history hidden { (list("events", "History")) } }
                 div.column { div.trading { (list("basket", "Basket")) } (list("holds", "Holds")) (list("positions", "Positions")) }
             }
             div #result {
@@ -31,7 +31,27 @@ pub(super) fn view() -> Markup {
                 form method="dialog" {
                     h2 #return-title { }
                     div.fields { label { "Quantity" input #return-quantity type="number" min="1" placeholder="all that is left"; } }
+                    label { input #return-broken type="checkbox"; " Do not sell these units again" }
                     div.buttons { button.primary value="return" { "Return" } button formnovalidate { "Keep" } }
+                }
+            }
+            dialog #manage aria-labelledby="manage-title" {
+                form method="dialog" {
+                    h2 #manage-title { }
+                    div.fields {
+                        label { "On hand" input #manage-count type="number" min="0"; }
+                        label { "Price" input #manage-price type="number" min="0" step="0.01"; }
+                    }
+                    label { input #manage-open type="checkbox"; " Open for sale" }
+                    div.buttons { button.primary value="save" { "Save" } button formnovalidate { "Close" } }
+                }
+            }
+            dialog #change aria-labelledby="change-title" {
+                form method="dialog" {
+                    h2 #change-title { }
+                    div #change-lines .fields { }
+                    div.fields { label { "Minutes from now" input #change-minutes type="number" min="1" max=(HOLD_SECONDS_MAX / 60) placeholder="same deadline"; } }
+                    div.buttons { button.primary value="save" { "Save" } button formnovalidate { "Close" } }
                 }
             }
         }

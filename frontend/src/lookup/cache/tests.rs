@@ -16,7 +16,7 @@ fn stock(text: &str, version: u64) -> Stock {
     Stock {
         name: name(text),
         price: Cents::new(1_599).unwrap(),
-        quantity: 100,
+        on_hand: 100,
         trade_volume: 0,
         version,
         held: 0,
@@ -24,6 +24,8 @@ fn stock(text: &str, version: u64) -> Stock {
         max_per_account: None,
         max_quantity: None,
         is_removed: false,
+        is_open: true,
+        counted_version: 1,
     }
 }
 
@@ -109,7 +111,7 @@ fn a_removed_stock_is_not_prefetched_into_the_cache() {
 fn a_cached_stock_is_a_hit_with_the_documented_body() {
     let mut cache = leased(&["GameStart"]);
     let Lookup::Hit(hit) = cache.lookup(&name("GameStart"), at(3)) else { panic!("not cached") };
-    let expected = "{\"data\":{\"name\":\"GameStart\",\"price\":15.99,\"quantity\":100,\"trade_volume\":0,\
+    let expected = "{\"data\":{\"name\":\"GameStart\",\"price\":15.99,\"quantity\":100,\"on_hand\":100,\"open\":true,\"trade_volume\":0,\
          \"version\":1,\"held\":0,\"sellers\":\"anyone\"}}\n";
     assert_eq!(hit.body, expected);
     assert_eq!(hit.etag, "\"1\"");

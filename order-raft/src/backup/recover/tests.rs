@@ -28,7 +28,7 @@ impl Log {
     /// Entry 0 makes the replicas 1 to 3 voters, and entry 1 lists a stock.
     fn new() -> Self {
         let change = ListingChange::list(Cents::new(100).unwrap(), 1_000);
-        let listing = Listing { key: "list".parse().unwrap(), name: "A".parse().unwrap(), change };
+        let listing = Listing { key: "list".parse().unwrap(), name: "A".parse().unwrap(), change, reference: None };
         Self(Vec::new()).voters(0, &[&[1, 2, 3]]).command(1, &Command::new(vec![listing]))
     }
 

@@ -38,7 +38,8 @@ fn problems(spoil: impl FnOnce(&StateDb)) -> Vec<String> {
             hold_seconds,
         })
     };
-    let back = Return { key: key("back"), number: 1, quantity: Quantity::new(1).ok(), actor: Actor::Admin };
+    let back =
+        Return { key: key("back"), number: 1, quantity: Quantity::new(1).ok(), restock: true, actor: Actor::Admin };
     apply(&state, 2, &Command::new(vec![basket("bought", None), basket("held", Some(60)), Operation::Return(back)]));
     let db = state.flush_db().unwrap();
     let intact = verify(&db).unwrap().into_iter().map(|finding| (finding.checked, finding.problems.len()));

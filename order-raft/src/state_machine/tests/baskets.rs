@@ -4,7 +4,7 @@ use bazaar_domain::{
     KeyScope, Operation, Sellers,
     basket::{BasketState, RejectedLines},
     limits::{HOLDS_MAX, PRICE_CENTS_MAX, TRADE_QUANTITY_MAX},
-    operation::{Actor, NewBasket, QuantityChange, Return, Settle, Settlement, Update},
+    operation::{Actor, BasketAction, BasketRequest, NewBasket, QuantityChange, Return, Update},
     query::{BasketById, FindOrders, RejectedLinesOf},
 };
 
@@ -74,8 +74,14 @@ impl Shop {
         self.run(Trade { key: self.key(), account: "ann".parse().ok(), ..trade("k", "A", side, quantity) }.into())
     }
 
-    fn settle(&self, id: u64, action: Settle) -> Result<Outcome, Rejection> {
-        self.run(Operation::Settle(Settlement { key: self.key(), id, action, actor: self.actor.clone(), lines: 1 }))
+    fn settle(&self, id: u64, action: BasketAction) -> Result<Outcome, Rejection> {
+        self.run(Operation::OnBasket(BasketRequest {
+            key: self.key(),
+            id,
+            action,
+            actor: self.actor.clone(),
+            lines: 1,
+        }))
     }
 
     /// The quantity 0 returns the rest.
@@ -84,12 +90,13 @@ impl Shop {
             key: self.key(),
             number,
             quantity: Quantity::new(quantity).ok(),
+            restock: true,
             actor: self.actor.clone(),
         }))
     }
 
     fn change(&self, change: ListingChange) -> Result<Outcome, Rejection> {
-        self.run(Listing { key: self.key(), name: name("A"), change }.into())
+        self.run(Listing { key: self.key(), name: name("A"), change, reference: None }.into())
     }
 
     fn update(&self, update: Update) -> Result<Outcome, Rejection> {
@@ -106,18 +113,18 @@ impl Shop {
 
     /// Of A: available, held, and owned by `ann`.
     fn units(&self) -> (u64, u64, i64) {
-        let stock = self.state.inventory().unwrap().1[0].stock;
+        let stock = self.state.inventory().unwrap().stocks[0];
         let page = query(&self.state, PositionsOf { account: "ann".parse().unwrap(), after: None, limit: 1 }).0;
         let position = page.items.first().map(|(_, position)| *position).unwrap_or_default();
         assert_eq!(position.held, stock.held);
-        (stock.quantity, stock.held, position.quantity)
+        (stock.quantity(), stock.held, position.quantity)
     }
 }
 
 #[test]
 fn a_rejected_basket_names_every_failing_line_and_changes_nothing() {
     let shop = Shop::new();
-    let before = shop.state.inventory().unwrap().1;
+    let before = shop.state.inventory().unwrap().stocks;
     let lines = [("A", Buy, 60), ("A", Buy, 60), ("C", Buy, 1), ("A", Buy, 40), ("B", Sell, 151)];
     let failed = vec![
         (1, Rejection::InsufficientQuantity { available: 40 }),
@@ -127,7 +134,7 @@ fn a_rejected_basket_names_every_failing_line_and_changes_nothing() {
     let key = shop.key();
     assert_eq!(shop.basket(&lines, None), Ok(Outcome::BasketRejected));
     assert_eq!(query(&shop.state, RejectedLinesOf(key)).0, Some(RejectedLines(failed)));
-    assert_eq!((shop.state.inventory().unwrap().1, shop.units()), (before, (100, 0, 0)));
+    assert_eq!((shop.state.inventory().unwrap().stocks, shop.units()), (before, (100, 0, 0)));
 
     assert_eq!(shop.basket(&[("A", Buy, 60), ("B", Sell, 1), ("A", Buy, 40)], None), Ok(Outcome::Basket { id: 1 }));
     assert_eq!([1, 2, 3].map(|number| shop.order(number).stock_version), [2, 2, 3]);
@@ -152,7 +159,7 @@ fn no_change_of_the_stock_stops_the_confirmation_of_a_live_hold() {
     let id = shop.hold(30);
     assert_eq!(shop.trade(Sell, 101), Err(Rejection::QuantityLimit { max: 200 }));
     assert_eq!(shop.change(ListingChange::Remove), Err(Rejection::StockHeld { held: 30 }));
-    let empty = Update { quantity: Some(QuantityChange::Set(0)), price: Cents::new(9).ok(), ..Update::default() };
+    let empty = Update { quantity: Some(QuantityChange::Available(0)), price: Cents::new(9).ok(), ..Update::default() };
     assert_eq!(
         shop.update(Update { max_quantity: Some(Some(29)), ..empty }),
         Err(Rejection::QuantityLimit { max: 29 })
@@ -161,11 +168,27 @@ fn no_change_of_the_stock_stops_the_confirmation_of_a_live_hold() {
     shop.now_ms += 9_999;
     shop.apply(Vec::new());
     for _ in 0..2 {
-        shop.settle(id, Settle::Confirm).unwrap();
+        shop.settle(id, BasketAction::Confirm).unwrap();
         assert_eq!((shop.read(id).first_order, shop.order(1).price.get(), shop.units()), (Some(1), 1_599, (0, 0, 30)));
         shop.now_ms += 1;
     }
-    assert_eq!(shop.settle(id, Settle::Cancel), Err(Rejection::BasketConfirmed));
+    assert_eq!(shop.settle(id, BasketAction::Cancel), Err(Rejection::BasketConfirmed));
+}
+
+#[test]
+fn without_space_only_a_request_that_ends_a_hold_gets_an_entry() {
+    let shop = Shop::new();
+    let [large, small] = [30, 1].map(|units| shop.hold(units));
+    shop.update(Update { quantity: Some(QuantityChange::Count { on_hand: 5, since: None }), ..Update::default() })
+        .unwrap();
+    let decide = |id, action| {
+        let request = BasketRequest { key: shop.key(), id, action, actor: Actor::Admin, lines: 1 };
+        shop.state.decide_without_log(&[Operation::OnBasket(request)]).unwrap().0.remove(0)
+    };
+    assert_eq!(decide(large, BasketAction::Confirm), Some(Decision::NoSpace));
+    assert_eq!([decide(large, BasketAction::Cancel), decide(small, BasketAction::Confirm)], [None, None]);
+    shop.settle(small, BasketAction::Confirm).unwrap();
+    assert_eq!(decide(small, BasketAction::Confirm), Some(Decision::Basket(Box::new(shop.read(small)))));
 }
 
 #[test]
@@ -175,7 +198,7 @@ fn a_late_confirmation_is_final_without_a_sweep_and_after_a_restart() {
     let mut shop = shop.restarted();
     shop.now_ms += 10_000;
     for _ in 0..2 {
-        assert_eq!((shop.settle(id, Settle::Confirm), shop.units()), (Err(Rejection::HoldExpired), (100, 0, 0)));
+        assert_eq!((shop.settle(id, BasketAction::Confirm), shop.units()), (Err(Rejection::HoldExpired), (100, 0, 0)));
         // The next leader has a slower clock.
         shop.now_ms -= 5_000;
     }
@@ -201,7 +224,8 @@ fn a_jump_by_a_year_neither_blocks_units_nor_breaks_later_holds() {
 #[test]
 fn sweeps_and_the_number_of_holds_are_bounded() {
     let mut shop = Shop::new();
-    let plenty = Update { quantity: Some(QuantityChange::Set(1_000)), max_quantity: Some(None), ..Update::default() };
+    let plenty =
+        Update { quantity: Some(QuantityChange::Available(1_000)), max_quantity: Some(None), ..Update::default() };
     shop.update(plenty).unwrap();
     (0..600).for_each(|_| _ = shop.hold(1));
     let made = Timestamp::from_millis(0);
@@ -248,7 +272,7 @@ fn two_tickets_cannot_become_four() {
     let id = shop.hold(2);
     assert_eq!(shop.trade(Buy, 1), Err(Rejection::AccountLimit { available: 0 }));
     assert_eq!(shop.trade(Sell, 1), Err(Rejection::InsufficientPosition { available: 0 }));
-    shop.settle(id, Settle::Confirm).unwrap();
+    shop.settle(id, BasketAction::Confirm).unwrap();
     shop.trade(Sell, 2).unwrap();
     assert_eq!(shop.give_back(1, 0), Err(Rejection::InsufficientPosition { available: 0 }));
 }
@@ -257,14 +281,14 @@ fn two_tickets_cannot_become_four() {
 fn a_basket_belongs_to_its_token_even_if_an_admin_confirms_it() {
     let mut shop = Shop::new();
     let id = shop.hold(2);
-    let guessed = Settlement { key: shop.key(), id, action: Settle::Cancel, actor: Actor::Admin, lines: 0 };
-    assert_eq!(shop.run(Operation::Settle(guessed)), Err(Rejection::BasketNotFound));
+    let guessed = BasketRequest { key: shop.key(), id, action: BasketAction::Cancel, actor: Actor::Admin, lines: 0 };
+    assert_eq!(shop.run(Operation::OnBasket(guessed)), Err(Rejection::BasketNotFound));
     shop.token = "other";
-    assert_eq!(shop.settle(id, Settle::Cancel), Err(Rejection::OtherToken));
+    assert_eq!(shop.settle(id, BasketAction::Cancel), Err(Rejection::OtherToken));
     shop.actor = Actor::Bound("bob".parse().unwrap());
-    assert_eq!(shop.settle(id, Settle::Cancel), Err(Rejection::BasketNotFound));
+    assert_eq!(shop.settle(id, BasketAction::Cancel), Err(Rejection::BasketNotFound));
     shop.actor = Actor::Admin;
-    shop.settle(id, Settle::Confirm).unwrap();
+    shop.settle(id, BasketAction::Confirm).unwrap();
     shop.actor = Actor::Token;
     assert_eq!(shop.give_back(1, 1), Err(Rejection::OtherToken));
     shop.token = "till";

@@ -10,7 +10,7 @@ use std::{
 use bazaar_domain::{
     AccountId, codec,
     limits::{BASKET_LINES_MAX, PAGE_ORDERS_MAX},
-    operation::{Actor, NewBasket, Return, Settle, Settlement},
+    operation::{Actor, BasketAction, BasketRequest, NewBasket, Return},
     query::*,
 };
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
@@ -45,8 +45,8 @@ fn basket(text: &str, quantity: u64, hold_seconds: Option<u32>) -> Operation {
     Operation::Basket(NewBasket { key, lines, account, is_account_implied: false, reference, hold_seconds })
 }
 
-fn settle(text: &str, id: u64, action: Settle, lines: usize) -> Operation {
-    Operation::Settle(Settlement { key: long_key(text), id, action, actor: Actor::Token, lines: lines as u16 })
+fn settle(text: &str, id: u64, action: BasketAction, lines: usize) -> Operation {
+    Operation::OnBasket(BasketRequest { key: long_key(text), id, action, actor: Actor::Token, lines: lines as u16 })
 }
 
 /// Basket 1 is confirmed, and the baskets 2 to 4 are held.
@@ -61,7 +61,9 @@ fn prepared() -> (tempfile::TempDir, Arc<State>) {
 }
 
 fn operations() -> Vec<(&'static str, Operation)> {
-    let back = Return { key: long_key("back"), number: 1, quantity: None, actor: Actor::Token };
+    let back = Return { key: long_key("back"), number: 1, quantity: None, restock: true, actor: Actor::Token };
+    let change = |lines| BasketAction::Change { lines, hold_seconds: Some(60) };
+    let other_lines = (0..BASKET_LINES_MAX).map(|line| trade("k", &stock(line), Side::Buy, 2).line()).collect();
     vec![
         ("trade", buy("new").into()),
         ("trade, repeated", buy("new").into()),
@@ -72,11 +74,15 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ("basket, rejected", basket("again", 1_000, None)),
         ("basket, rejected and repeated", basket("rejected", 1_000, None)),
         ("hold", basket("hold", 1, Some(60))),
-        ("confirm", settle("confirm", 2, Settle::Confirm, BASKET_LINES_MAX)),
-        ("confirm again", settle("twice", 2, Settle::Confirm, BASKET_LINES_MAX)),
-        ("cancel", settle("cancel", 3, Settle::Cancel, BASKET_LINES_MAX)),
-        ("confirm with a guessed id", settle("guess", 4, Settle::Confirm, 0)),
+        ("confirm", settle("confirm", 2, BasketAction::Confirm, BASKET_LINES_MAX)),
+        ("confirm again", settle("twice", 2, BasketAction::Confirm, BASKET_LINES_MAX)),
+        ("cancel", settle("cancel", 3, BasketAction::Cancel, BASKET_LINES_MAX)),
+        ("change of the deadline", settle("later", 4, change(None), BASKET_LINES_MAX)),
+        ("change to other lines", settle("other", 4, change(Some(other_lines)), BASKET_LINES_MAX)),
+        ("confirm, weighed before a change", settle("light", 4, BasketAction::Confirm, 1)),
+        ("confirm with a guessed id", settle("guess", 4, BasketAction::Confirm, 0)),
         ("return of a basket's line", Operation::Return(back)),
+        ("return of a basket", settle("all", 1, BasketAction::Return { lines: None, restock: true }, BASKET_LINES_MAX)),
     ]
 }
 
@@ -92,6 +98,9 @@ fn queries() -> Vec<(&'static str, Query)> {
         ("orders", OrdersAfter { after: 0, limit }.into()),
         ("orders of an account", find(None, Some(account.clone())).into()),
         ("orders of an account, none with that stock", find(Some(name("none")), Some(account.clone())).into()),
+        ("events", FindEvents { after: 0, limit, ..FindEvents::default() }.into()),
+        ("events of holds", FindEvents { after: 2 * BASKET_LINES_MAX as u64, limit, ..FindEvents::default() }.into()),
+        ("events of a stock", FindEvents { name: Some(name(&stock(0))), limit, ..FindEvents::default() }.into()),
         ("stocks", StocksFrom { from: Bound::Unbounded, limit }.into()),
         ("changed stocks", StocksChangedAfter(0).into()),
         ("basket", BasketById(1).into()),

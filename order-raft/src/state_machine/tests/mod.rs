@@ -5,15 +5,17 @@ mod baskets;
 mod costs;
 mod storage;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Bound};
 
 use bazaar_domain::{
-    self, Cents, Command, IdempotencyKey, Listing, ListingChange, Quantity, Reference, Rejection, Side, StockName,
-    Timestamp, Trade,
+    self, Cents, Command, IdempotencyKey, Listing, ListingChange, Order, Quantity, Reference, Rejection, Side, Stock,
+    StockName, Timestamp, Trade,
+    basket::Basket,
     digest::Digest,
-    limits::STOCK_QUANTITY_MAX,
+    feed::Event,
+    limits::{BASKET_LINES_MAX, STOCK_QUANTITY_MAX},
     order::{Decision, Outcome},
-    query::{NewestOrder, OrderByNumber, OutcomeByKey, Query, StocksFrom, TypedQuery},
+    query::{FindEvents, NewestOrder, OrderByNumber, OutcomeByKey, PositionsOf, Query, StocksFrom, TypedQuery},
 };
 use openraft::{EntryPayload, RaftSnapshotBuilder, storage::RaftStateMachine, vote::RaftLeaderId};
 use proptest::prelude::*;
@@ -50,7 +52,7 @@ fn listing(stock: &str, quantity: u64) -> Listing {
         sellers: Default::default(),
         max_per_account: None,
     };
-    Listing { key: key(&format!("list-{stock}")), name: name(stock), change }
+    Listing { key: key(&format!("list-{stock}")), name: name(stock), change, reference: None }
 }
 
 fn trade(key_text: &str, stock: &str, side: Side, quantity: u64) -> Trade {
@@ -88,11 +90,11 @@ fn a_replayed_key_returns_its_outcome_and_changes_nothing() {
     let buy = Command::new(vec![trade("k", "A", Side::Buy, 30)]);
     let accepted = Outcome::Accepted { number: 1, stock_version: 2 };
     assert_eq!(apply(&state, 2, &buy), [ordered(accepted)]);
-    let before = state.inventory().unwrap().1;
+    let before = state.inventory().unwrap().stocks;
     assert_eq!(apply(&state, 3, &buy), [Decision::Replayed(accepted)]);
     let other = Command::new(vec![trade("k", "A", Side::Buy, 31)]);
     assert_eq!(apply(&state, 4, &other), [Decision::KeyReused]);
-    assert_eq!(state.inventory().unwrap().1, before);
+    assert_eq!(state.inventory().unwrap().stocks, before);
     assert_eq!(state.totals().orders, 1);
 }
 
@@ -144,7 +146,7 @@ fn an_order_keeps_its_time_and_reference() {
 }
 
 /// Sets counters of the stock A that only millions of trades could reach.
-fn change_record(state: &State, change: impl FnOnce(&mut StockRecord)) {
+fn change_record(state: &State, change: impl FnOnce(&mut Stock)) {
     change(state.inner.write().state.stocks.get_mut(&name("A")).unwrap());
 }
 
@@ -152,21 +154,11 @@ fn change_record(state: &State, change: impl FnOnce(&mut StockRecord)) {
 fn a_full_volume_rejects_no_trade() {
     let (_folder, state) = open();
     apply(&state, 1, &listed());
-    change_record(&state, |record| record.stock.trade_volume = STOCK_QUANTITY_MAX - 1);
+    change_record(&state, |record| record.trade_volume = STOCK_QUANTITY_MAX - 1);
     let decisions = apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 2)]));
     assert!(matches!(decisions[..], [Decision::Ordered { .. }]));
-    let stock = state.inventory().unwrap().1[0].stock;
-    assert_eq!((stock.quantity, stock.trade_volume), (98, STOCK_QUANTITY_MAX));
-}
-
-#[test]
-fn a_stock_can_be_restocked_however_much_was_listed_before() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    change_record(&state, |record| record.listed = i64::MAX);
-    let restock = Listing { key: key("more"), name: name("A"), change: ListingChange::Restock { quantity: 1 } };
-    let decisions = apply(&state, 2, &Command::new(vec![restock]));
-    assert_eq!(decisions, [Decision::Fresh(Outcome::Listed { stock_version: 2 })]);
+    let stock = state.inventory().unwrap().stocks[0];
+    assert_eq!((stock.on_hand, stock.trade_volume), (98, STOCK_QUANTITY_MAX));
 }
 
 #[test]
@@ -193,9 +185,10 @@ fn a_removed_stock_is_not_found_also_after_a_restart_and_continues_its_versions(
     apply(&state, 1, &listed());
     // Clients sold more than was listed, so the listed quantity becomes negative.
     apply(&state, 2, &Command::new(vec![trade("sell", "B", Side::Sell, 90)]));
-    let change = |text: &str, change| Command::new(vec![Listing { key: key(text), name: name("B"), change }]);
+    let change =
+        |text: &str, change| Command::new(vec![Listing { key: key(text), name: name("B"), change, reference: None }]);
     let removed = apply(&state, 3, &change("remove", ListingChange::Remove));
-    assert_eq!(removed, [Decision::Fresh(Outcome::Listed { stock_version: 3 })]);
+    assert_eq!(removed, [Decision::Fresh(Outcome::Listed { stock_version: 3, shortfall: 0 })]);
     drop(state);
     let state = State::open(folder.path()).unwrap();
     let not_found = [Decision::Fresh(Outcome::Rejected(Rejection::StockNotFound))];
@@ -203,13 +196,13 @@ fn a_removed_stock_is_not_found_also_after_a_restart_and_continues_its_versions(
     assert_eq!(apply(&state, 5, &change("again", ListingChange::Remove)), not_found);
     let stocks = query(&state, StocksFrom { from: Bound::Unbounded, limit: 9 }).0.items;
     assert_eq!(stocks.iter().map(|stock| stock.name).collect::<Vec<_>>(), [name("A")]);
-    let record = |state: &State| state.inventory().unwrap().1[1];
-    assert_eq!((record(&state).stock.quantity, record(&state).listed), (0, -90));
+    let record = |state: &State| state.inventory().unwrap().stocks[1];
+    assert_eq!(record(&state).on_hand, 0);
     let price = Cents::new(1).unwrap();
     let list = ListingChange::list(price, 7);
     let listed = apply(&state, 6, &change("list", list));
-    assert_eq!(listed, [Decision::Fresh(Outcome::Listed { stock_version: 4 })]);
-    assert_eq!((record(&state).stock.quantity, record(&state).listed), (7, -83));
+    assert_eq!(listed, [Decision::Fresh(Outcome::Listed { stock_version: 4, shortfall: 0 })]);
+    assert_eq!(record(&state).on_hand, 7);
 }
 
 prop_compose! {
@@ -266,9 +259,14 @@ fn check_consistency(state: &State) {
     }
     assert_eq!(digest, totals.digest);
     assert_eq!(db.digest_at(totals.orders + 1).unwrap(), None);
-    for StockRecord { stock, listed } in state.inventory().unwrap().1 {
+    for stock in state.inventory().unwrap().stocks {
         let (net, volume, version) = traded.get(&stock.name).copied().unwrap_or((0, 0, 1));
-        assert_eq!(i128::from(stock.quantity), i128::from(listed) + net);
+        let Event::Other(listed) =
+            query(state, FindEvents { name: Some(stock.name), limit: 1, ..FindEvents::default() }).0.events.remove(0)
+        else {
+            panic!("an order came before the listing")
+        };
+        assert_eq!(i128::from(stock.on_hand), i128::from(listed.changes[0].on_hand) + net);
         assert_eq!((stock.trade_volume, stock.version), (volume, version));
     }
 }

@@ -73,7 +73,7 @@ fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
     let (_folder, state) = open();
     // Enough for one flush, but not for two.
     let trades: Vec<Trade> = (0..store::WRITE_BUFFER_BYTES / 250)
-        .map(|number| trade(&format!("{number:0>250}"), "A", Side::Sell, 1))
+        .map(|number| trade(&format!("{number:0>250}"), "A", [Side::Buy, Side::Sell][number % 2], 1))
         .collect();
     let commands = trades.chunks(ENTRY_TRADES).map(|trades| Command::new(trades.to_vec()));
     let entries: Vec<Entry> =
@@ -105,20 +105,6 @@ fn a_killed_replica_has_everything_up_to_its_newest_checkpoint() {
     assert_eq!(restarted.flush_db().unwrap().dump().unwrap(), rows);
 }
 
-#[test]
-fn the_write_ahead_log_of_an_earlier_version_is_read() {
-    let (_folder, state) = open();
-    apply(&state, 1, &listed());
-    let generation = state.generations.current().unwrap();
-    drop(state);
-    let families = ["default", store::ORDERS, store::OUTCOMES, store::STOCKS, store::META];
-    let earlier = rocksdb::DB::open_cf(&rocksdb::Options::default(), &generation, families).unwrap();
-    let position = Position { last_applied: Some(log_id(7)), ..Position::default() };
-    let record = bazaar_domain::codec::encode(&position);
-    earlier.put_cf(earlier.cf_handle(store::META).unwrap(), store::POSITION_KEY, record).unwrap();
-    assert_eq!(killed(&generation).1.applied_index(), 7);
-}
-
 /// Reads could otherwise miss orders that were acknowledged but not written yet.
 #[test]
 fn nothing_can_be_read_after_a_failed_apply() {
@@ -140,6 +126,15 @@ async fn a_failed_flush_is_a_fault_at_the_next_write() {
     apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 1)]));
     state.flush_db().unwrap_err();
     assert!(state.failed().await.message.contains("cannot use the state database"));
+}
+
+#[test]
+fn a_backup_that_misses_a_file_starts_a_repair() {
+    let (_folder, state) = open();
+    apply(&state, 1, &listed());
+    let generation = state.generations.current().unwrap();
+    std::fs::remove_file(generation.join(std::fs::read_to_string(generation.join("CURRENT")).unwrap().trim())).unwrap();
+    assert!(state.temporary_checkpoint().is_err() && state.old_damage().is_some());
 }
 
 /// On a file system without hard links, checkpoints are copies.

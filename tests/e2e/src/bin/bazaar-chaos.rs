@@ -24,7 +24,7 @@ const RANDOM_ONLY: [&str; 4] = ["minutes", "seed", "faults", "frontends"];
 
 /// Injects random faults into a cluster under load, and checks everything that its clients saw.
 ///
-/// Each process runs in its own network namespace. This needs Linux, root, ip (iproute2), nft (nftables) and a C compiler.
+/// Each process runs in its own network namespace. This needs Linux, root, ip (iproute2) and nft (nftables).
 #[derive(Debug, Parser)]
 struct Arguments {
     /// How long to run, in minutes.

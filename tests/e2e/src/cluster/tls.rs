@@ -48,7 +48,8 @@ impl Cluster {
     /// Like [`Self::enable_tls`], and requires tokens. The test uses one that may trade and administer.
     pub fn enable_tls_and_tokens(&mut self) -> Result<()> {
         let hash = hash("test");
-        let entry = format!("[[token]]\nname = \"test\"\nhash = \"{hash}\"\nscopes = [\"trade\", \"admin\"]\n");
+        let entry =
+            format!("[[token]]\nname = \"test\"\nhash = \"{hash}\"\nscopes = [\"trade\", \"manage\", \"admin\"]\n");
         fs::write(self.folder().join("tokens.toml"), entry)?;
         self.extra_config.push_str("\n[auth]\ntokens = \"tokens.toml\"");
         self.enable_tls()?;

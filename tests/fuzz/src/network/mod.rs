@@ -153,7 +153,7 @@ fn responses() -> Vec<Frame<PeerStatus>> {
         program_version: 1,
         summary: Default::default(),
         is_damaged: false,
-        is_full: false,
+        room: Default::default(),
         quorum_round_trip: Some(Duration::from_millis(1)),
         lost_leader: Some(LostLeader { vote: vote(), last_log_id: Some(log_id(2, 7)) }),
     };

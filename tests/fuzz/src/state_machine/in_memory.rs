@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange, codec,
     digest::Digest,
-    inventory::StockRecord,
+    inventory::Stock,
     order::{Decision, StoredOutcome},
 };
 use bazaar_order_raft::raft::fault::Fault;
@@ -17,8 +17,8 @@ use bazaar_order_raft::{
         recent::RecentEntries,
         rows::HOLD,
         store::{
-            LAST_BASKET_KEY, META, ORDERS, OUTCOMES, POSITION_KEY, Position, ROWS, Row, STOCKS, TOTALS_KEY,
-            VERSION_KEY, digest_key, put_rows,
+            LAST_BASKET_KEY, META, ORDERS, OTHER_EVENTS_KEY, OUTCOMES, POSITION_KEY, Position, ROWS, Row, STOCKS,
+            TOTALS_KEY, VERSION_KEY, digest_key, put_rows,
         },
     },
 };
@@ -71,14 +71,20 @@ impl InMemory {
     fn load(rows: Rows) -> Self {
         let position: Position = rows.read(META, POSITION_KEY).unwrap_or_default();
         let totals = rows.read(META, TOTALS_KEY).unwrap_or_default();
-        let records: Vec<StockRecord> = rows.of_family(STOCKS);
-        let stocks = records.into_iter().map(|record| (record.stock.name, record)).collect();
+        let records: Vec<Stock> = rows.of_family(STOCKS);
+        let stocks = records.into_iter().map(|stock| (stock.name, stock)).collect();
         let recent = RecentEntries::starting_at(index_of(position.last_applied));
         let version = rows.read(META, VERSION_KEY).unwrap_or_default();
         let holds = rows.0.keys().filter(|(family, key)| *family == ROWS && key[0] == HOLD);
         let holds = holds.filter_map(|(_, key)| rows.read(ROWS, key)).collect();
         let last_basket = rows.read(META, LAST_BASKET_KEY).unwrap_or_default();
-        Self { rows, state: AppliedState { stocks, totals, holds, last_basket, version }, position, recent }
+        let other_events = rows.read(META, OTHER_EVENTS_KEY).unwrap_or_default();
+        Self {
+            rows,
+            state: AppliedState { stocks, totals, holds, last_basket, other_events, version },
+            position,
+            recent,
+        }
     }
 }
 
@@ -126,7 +132,7 @@ impl Replica for InMemory {
         self.state.totals
     }
 
-    fn inventory(&self) -> Vec<StockRecord> {
+    fn inventory(&self) -> Vec<Stock> {
         self.state.stocks.range(..).copied().collect()
     }
 

@@ -12,7 +12,7 @@ use arbitrary::Unstructured;
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange,
     digest::Digest,
-    inventory::{AccountPosition, StockRecord},
+    inventory::{AccountPosition, Stock},
     order::{Decision, StoredOutcome},
 };
 use bazaar_order_raft::{
@@ -46,7 +46,7 @@ trait Replica {
     /// Discards the state in memory and loads the stored state.
     fn restart(&mut self);
     fn totals(&self) -> Totals;
-    fn inventory(&self) -> Vec<StockRecord>;
+    fn inventory(&self) -> Vec<Stock>;
     fn outcome(&self, key: &IdempotencyKey) -> Option<StoredOutcome>;
     fn orders(&self) -> Vec<Order>;
     fn digest_at(&self, number: u64) -> Option<Digest>;
@@ -168,7 +168,7 @@ impl<R: Replica> Pair<R> {
         for basket in &self.model.baskets {
             assert_eq!(self.follower.row(&rows::numbered(rows::BASKET, basket.id)), Some(basket.clone()));
         }
-        for StockRecord { stock, .. } in self.model.inventory() {
+        for stock in self.model.inventory() {
             for account in shop::accounts() {
                 let position =
                     Some(self.model.position(&account, stock.name)).filter(|it| *it != AccountPosition::default());
@@ -220,8 +220,8 @@ mod tests {
     use super::*;
 
     const RUNS: u32 = 100;
-    /// All but those for too many stocks and too many holds.
-    const KINDS_OF_REJECTIONS: usize = 19;
+    /// All but those for too many stocks, holds and lines.
+    const KINDS_OF_REJECTIONS: usize = 20;
 
     #[test]
     fn generated_runs_match_the_model_and_reach_every_rejection() {

@@ -158,7 +158,7 @@ fn listing(u: &mut Unstructured<'_>) -> Result<Listing> {
         2 => ListingChange::Restock { quantity: number(u, &bounds)? },
         _ => ListingChange::Remove,
     };
-    Ok(Listing { key: key(u)?, name: stock(u)?, change })
+    Ok(Listing { key: key(u)?, name: stock(u)?, change, reference: None })
 }
 
 /// Alternating sells and buys with new keys.

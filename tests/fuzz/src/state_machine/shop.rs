@@ -4,9 +4,11 @@
 use arbitrary::{Result, Unstructured};
 use bazaar_domain::{
     AccountId, Cents, Command, IdempotencyKey, KeyScope, Listing, ListingChange, Operation, Quantity, Reference,
-    Sellers, Side, StockName, Timestamp, Trade,
+    Sellers, Side, Stock, StockName, Timestamp, Trade,
     limits::{HOLD_SECONDS_MAX, PRICE_CENTS_MAX, STOCK_QUANTITY_MAX, TRADE_QUANTITY_MAX},
-    operation::{Actor, Line, NewBasket, QuantityChange, Return, Settle, Settlement, Update},
+    operation::{
+        Actor, BasketAction, BasketRequest, Line, NewBasket, QuantityChange, Return, ReturnedLine, Since, Update,
+    },
 };
 use bazaar_reference::Model;
 
@@ -53,11 +55,11 @@ impl Shop {
 
     fn open(&mut self, u: &mut Unstructured<'_>) -> Result<()> {
         for text in NAMES {
-            self.sent.push(Listing { key: key(text), name: name(text), change: list(u)? }.into());
+            self.sent.push(Listing { key: key(text), name: name(text), change: list(u)?, reference: None }.into());
         }
         if u.ratio(1_u8, 16)? {
             let change = ListingChange::list(price(u)?, STOCK_QUANTITY_MAX);
-            self.sent.push(Listing { key: key("large"), name: name("large"), change }.into());
+            self.sent.push(Listing { key: key("large"), name: name("large"), change, reference: None }.into());
             for text in ["large-1", "large-2", "large-3"] {
                 let line = Line { name: name("large"), limit_price: None, ..line(u, true)? };
                 let lines = vec![line; LARGE_HOLD_LINES];
@@ -81,17 +83,28 @@ impl Shop {
         let account = if u.ratio(1_u8, 6)? { None } else { Some(account(u)?) };
         let is_account_implied = account.is_some() && self.sent.len().is_multiple_of(3);
         let reference = sometimes(u, 4, |_| Ok(Reference::new("cart 17").expect("a valid reference")))?;
-        Ok(match u.int_in_range(0..=15)? {
+        Ok(match u.int_in_range(0..=18)? {
             0 => u.choose(&self.sent)?.clone(),
             1..=3 => {
                 let name = name(u.choose(&NAMES)?);
-                Listing { key, name, change: self.change(u, name)? }.into()
+                Listing { key, name, change: self.change(u, name)?, reference }.into()
             }
             4 | 5 => {
-                let Line { name, side, quantity, limit_price } = line(u, false)?;
+                let Line { name, side, quantity, limit_price, price } = line(u, false)?;
                 let stock_version = self.version(u, name)?;
-                Trade { key, name, side, quantity, limit_price, stock_version, reference, account, is_account_implied }
-                    .into()
+                Trade {
+                    key,
+                    name,
+                    side,
+                    quantity,
+                    limit_price,
+                    price,
+                    stock_version,
+                    reference,
+                    account,
+                    is_account_implied,
+                }
+                .into()
             }
             6..=10 => {
                 let hold_seconds = *u.choose(&[None, None, Some(1), Some(2), Some(HOLD_SECONDS_MAX)])?;
@@ -99,14 +112,20 @@ impl Shop {
                     (0..u.int_in_range(1..=3)?).map(|_| line(u, hold_seconds.is_some())).collect::<Result<_>>()?;
                 Operation::Basket(NewBasket { key, lines, account, is_account_implied, reference, hold_seconds })
             }
-            11..=13 => {
-                let action = *u.choose(&[Settle::Confirm, Settle::Confirm, Settle::Cancel])?;
+            11..=16 => {
                 let id = recent(u, self.model.baskets.len())?;
-                Operation::Settle(Settlement { key, id, action, actor: actor(u)?, lines: u16::from(id % 8 != 7) })
+                let lines = *u.choose(&[0, 1, 8, 8, 8, 8, 8, 8])?;
+                Operation::OnBasket(BasketRequest { key, id, action: action(u)?, actor: actor(u)?, lines })
             }
             _ => {
                 let number = recent(u, self.model.orders.len())?;
-                Operation::Return(Return { key, number, quantity: sometimes(u, 2, quantity)?, actor: actor(u)? })
+                Operation::Return(Return {
+                    key,
+                    number,
+                    quantity: sometimes(u, 2, quantity)?,
+                    restock: u.ratio(2_u8, 3)?,
+                    actor: actor(u)?,
+                })
             }
         })
     }
@@ -123,8 +142,11 @@ impl Shop {
 
     /// Sometimes the version from before the entry.
     fn version(&self, u: &mut Unstructured<'_>, name: StockName) -> Result<Option<u64>> {
-        let record = || self.model.inventory().into_iter().find(|record| record.stock.name == name);
-        sometimes(u, 4, |_| Ok(record().map_or(0, |record| record.stock.version)))
+        sometimes(u, 4, |_| Ok(self.stock(name).map_or(0, |stock| stock.version)))
+    }
+
+    fn stock(&self, name: StockName) -> Option<Stock> {
+        self.model.inventory().into_iter().find(|stock| stock.name == name)
     }
 
     fn change(&self, u: &mut Unstructured<'_>, name: StockName) -> Result<ListingChange> {
@@ -134,14 +156,25 @@ impl Shop {
             4 => ListingChange::Restock { quantity: amount(u, 10)? },
             _ => ListingChange::Update(Update {
                 price: sometimes(u, 2, price)?,
-                quantity: match u.int_in_range(0..=2)? {
-                    0 => Some(QuantityChange::Set(amount(u, 30)?)),
+                quantity: match u.int_in_range(0..=5)? {
+                    0 => Some(QuantityChange::Available(amount(u, 30)?)),
+                    2 | 3 => {
+                        let age = u.int_in_range(0..=2)?;
+                        let since = self
+                            .stock(name)
+                            .map(|it| Since { version: it.version.saturating_sub(age), on_hand: it.on_hand });
+                        Some(QuantityChange::Count {
+                            on_hand: amount(u, 8)?,
+                            since: sometimes(u, 2, |_| Ok(since))?.flatten(),
+                        })
+                    }
                     1 => Some(QuantityChange::Lower(amount(u, 5)?)),
                     _ => None,
                 },
                 max_quantity: sometimes(u, 3, |u| sometimes(u, 2, |u| amount(u, 30)))?,
                 sellers: sometimes(u, 3, sellers)?,
                 max_per_account: sometimes(u, 3, max_per_account)?,
+                open: sometimes(u, 3, |u| u.ratio(2_u8, 3))?,
                 version: self.version(u, name)?,
             }),
         })
@@ -188,6 +221,25 @@ fn actor(u: &mut Unstructured<'_>) -> Result<Actor> {
     u.choose(&[Actor::Admin, Actor::Admin, Actor::Token, bound]).cloned()
 }
 
+fn action(u: &mut Unstructured<'_>) -> Result<BasketAction> {
+    Ok(match u.int_in_range(0..=6)? {
+        0 | 1 => BasketAction::Confirm,
+        2 => BasketAction::Cancel,
+        3 | 4 => {
+            let lines: Vec<Line> = (0..u.int_in_range(0..=3)?).map(|_| line(u, true)).collect::<Result<_>>()?;
+            let hold_seconds = if lines.is_empty() { Some(2) } else { sometimes(u, 2, |_| Ok(1))? };
+            BasketAction::Change { lines: Some(lines).filter(|lines| !lines.is_empty()), hold_seconds }
+        }
+        _ => {
+            let indexes = *u.choose(&[&[0][..], &[1, 0], &[0, 1, 2]])?;
+            let lines = |u: &mut Unstructured<'_>| {
+                indexes.iter().map(|index| Ok(ReturnedLine { index: *index, quantity: quantity(u)? })).collect()
+            };
+            BasketAction::Return { lines: sometimes(u, 2, lines)?, restock: u.ratio(2_u8, 3)? }
+        }
+    })
+}
+
 fn sellers(u: &mut Unstructured<'_>) -> Result<Sellers> {
     u.choose(&[Sellers::Anyone, Sellers::Owners, Sellers::Nobody]).copied()
 }
@@ -210,5 +262,11 @@ fn list(u: &mut Unstructured<'_>) -> Result<ListingChange> {
 
 fn line(u: &mut Unstructured<'_>, is_held: bool) -> Result<Line> {
     let side = if is_held || u.ratio(3_u8, 5)? { Side::Buy } else { Side::Sell };
-    Ok(Line { name: name(u.choose(&NAMES)?), side, quantity: quantity(u)?, limit_price: sometimes(u, 8, price)? })
+    Ok(Line {
+        name: name(u.choose(&NAMES)?),
+        side,
+        quantity: quantity(u)?,
+        limit_price: sometimes(u, 8, price)?,
+        price: sometimes(u, 6, price)?,
+    })
 }

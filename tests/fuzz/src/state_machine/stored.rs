@@ -5,9 +5,10 @@ use std::{fs, path::Path, sync::Arc};
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange,
     digest::Digest,
-    inventory::{AccountPosition, StockRecord},
+    feed::Event,
+    inventory::{AccountPosition, Stock},
     order::{Decision, StoredOutcome},
-    query::{FindOrders, OpenHolds, PositionsOf, TypedQuery},
+    query::{FindEvents, FindOrders, OpenHolds, PositionsOf, TypedQuery},
 };
 use bazaar_order_raft::{
     raft::types::{Entry, LogId},
@@ -51,6 +52,17 @@ impl Stored {
                 Some(next) => query.after = next,
                 None => return orders,
             }
+        }
+    }
+
+    /// Like [`Self::find_all`].
+    fn events(&self, mut query: FindEvents) -> Vec<Event> {
+        let mut events = Vec::new();
+        loop {
+            let found = self.query(&query);
+            events.extend(found.events);
+            let Some(next) = found.next else { return events };
+            query.after = next;
         }
     }
 
@@ -117,8 +129,8 @@ impl Replica for Stored {
         self.state().totals()
     }
 
-    fn inventory(&self) -> Vec<StockRecord> {
-        self.state().inventory().expect("the database works").1
+    fn inventory(&self) -> Vec<Stock> {
+        self.state().inventory().expect("the database works").stocks
     }
 
     fn outcome(&self, key: &IdempotencyKey) -> Option<StoredOutcome> {
@@ -143,7 +155,7 @@ impl Replica for Stored {
     }
 
     fn compare_queries(&self, model: &Model) {
-        let names: Vec<_> = model.inventory().iter().map(|record| record.stock.name).collect();
+        let names: Vec<_> = model.inventory().iter().map(|stock| stock.name).collect();
         for account in shop::accounts() {
             let positions = names.iter().map(|name| (*name, model.position(&account, *name)));
             let positions: Vec<_> = positions.filter(|(_, position)| *position != AccountPosition::default()).collect();
@@ -158,8 +170,20 @@ impl Replica for Stored {
             );
             for name in names.iter().copied().map(Some).chain([None]) {
                 let orders = model.orders.iter().filter(|order| account.is_none() || order.account == account);
-                let mut orders: Vec<_> =
-                    orders.filter(|order| name.is_none_or(|name| name == order.name)).cloned().collect();
+                let mut orders: Vec<_> = orders
+                    .filter(|order| name.is_none_or(|name| name == order.name))
+                    .map(|order| Order { returned: model.returned(order.number), ..order.clone() })
+                    .collect();
+                let is_about =
+                    |event: &&Event| name.is_none_or(|name| event.changes().iter().any(|it| it.name == name));
+                let events =
+                    model.events.iter().filter(|event| account.is_none() || event.account() == account.as_ref());
+                let events: Vec<_> = events.filter(is_about).cloned().collect();
+                let limit = 1 + events.len() / 4;
+                assert_eq!(
+                    self.events(FindEvents { name, account: account.clone(), after: 0, since: None, limit }),
+                    events
+                );
                 for newest_first in [false, true] {
                     let account = account.clone();
                     let limit = 1 + orders.len() / 4;

@@ -18,7 +18,7 @@ use super::{
 };
 
 pub(super) const CLIENTS: usize = 4;
-const RESTOCK: &str = "/admin/stocks";
+const MANAGE: &str = "/admin/stocks";
 const ACCOUNTS: [&str; 3] = ["ann", "bob", "eve"];
 /// Most clients give up early, so that they go on to find stale reads while a request hangs.
 const TIMEOUTS_MS: [u64; 5] = [200, 200, 500, 1_500, 12_000];
@@ -41,6 +41,8 @@ pub(super) struct Clients<'a> {
     /// The highest order number and basket id that a response has shown.
     pub(super) last_order: Cell<u64>,
     last_basket: Cell<u64>,
+    /// A reader of the feed has got this far.
+    last_event: Cell<u64>,
     is_stopped: Cell<bool>,
 }
 
@@ -54,6 +56,7 @@ impl<'a> Clients<'a> {
             keys: Cell::new(0),
             last_order: Cell::new(0),
             last_basket: Cell::new(0),
+            last_event: Cell::new(0),
             is_stopped: Cell::new(false),
         }
     }
@@ -84,7 +87,11 @@ impl<'a> Clients<'a> {
         while !self.is_stopped.get() {
             if self.context.one_in(2) {
                 let write = self.choose_write();
-                let node = if write.path == RESTOCK { Node::Catalog } else { self.context.pick(&FRONTENDS) };
+                let node = if write.path == MANAGE && self.context.one_in(2) {
+                    Node::Catalog
+                } else {
+                    self.context.pick(&FRONTENDS)
+                };
                 let data = self.send(self.post(node, &write).timeout(self.timeout())).await?;
                 // A stale read is most likely right after a write.
                 if let Some(name) = data.as_ref().and_then(|data| data["name"].as_str()) {
@@ -111,10 +118,7 @@ impl<'a> Clients<'a> {
     }
 
     fn new_write(&self, path: impl Into<String>, body: Value) -> Write {
-        let path = path.into();
-        // The keys of the catalog belong to no token, so clients must not look them up.
-        let key = if path == RESTOCK { format!("listing-{}", self.new_key()) } else { self.new_key() };
-        let write = Write { path, key, body };
+        let write = Write { path: path.into(), key: self.new_key(), body };
         self.writes.borrow_mut().push(write.clone());
         write
     }
@@ -128,6 +132,25 @@ impl<'a> Clients<'a> {
         json!({ "name": self.context.pick(&STOCKS).0, "type": side, "quantity": self.context.random(1..=2) })
     }
 
+    fn lines(&self) -> Vec<Value> {
+        let mut lines: Vec<Value> = (0..self.context.random(1..=3)).map(|_| self.line("buy")).collect();
+        if self.context.one_in(4) {
+            lines[0]["price"] = json!(1.25);
+        }
+        lines
+    }
+
+    /// Leaves out the first stock, which [`Self::can_trade`] needs.
+    fn stock_change(&self) -> Value {
+        let context = self.context;
+        let (name, listed) = context.pick(&STOCKS[1..]);
+        match context.random(0..4) {
+            0 => json!({ "action": "restock", "name": name, "quantity": 1 }),
+            1 => json!({ "action": "set", "name": name, "open": !context.one_in(3) }),
+            _ => json!({ "action": "set", "name": name, "on_hand": context.random(0..=listed), "open": true }),
+        }
+    }
+
     fn trade(&self) -> Value {
         let mut trade = self.line(self.context.pick(&["buy", "sell"]));
         trade["account"] = json!(self.context.pick(&ACCOUNTS));
@@ -136,7 +159,7 @@ impl<'a> Clients<'a> {
 
     fn choose_write(&self) -> Write {
         let context = self.context;
-        match context.random(0..20) {
+        match context.random(0..24) {
             0..7 => self.new_write("/orders", self.trade()),
             7 => {
                 let mut orders: Vec<Value> = (0..context.random(2..40)).map(|_| self.trade()).collect();
@@ -144,8 +167,7 @@ impl<'a> Clients<'a> {
                 self.new_write("/orders/batch", json!({ "orders": orders }))
             }
             8..11 => {
-                let lines: Vec<Value> = (0..context.random(1..=3)).map(|_| self.line("buy")).collect();
-                let mut basket = json!({ "lines": lines, "account": context.pick(&ACCOUNTS) });
+                let mut basket = json!({ "lines": self.lines(), "account": context.pick(&ACCOUNTS) });
                 if !context.one_in(4) {
                     basket["hold_seconds"] = json!(context.pick(&[1, 1, 3]));
                 }
@@ -157,12 +179,20 @@ impl<'a> Clients<'a> {
             }
             14..16 => {
                 let number = self.recent(self.last_order.get(), 4);
-                self.new_write(format!("/orders/{number}/returns"), json!({ "quantity": 1 }))
+                self.new_write(
+                    format!("/orders/{number}/returns"),
+                    json!({ "quantity": 1, "restock": !context.one_in(3) }),
+                )
             }
-            16 => {
-                let name = context.pick(&STOCKS).0;
-                self.new_write(RESTOCK, json!({ "action": "restock", "name": name, "quantity": 1 }))
+            16..18 => self.new_write(MANAGE, self.stock_change()),
+            18..20 => {
+                let mut change = json!({ "hold_seconds": context.pick(&[1, 3]) });
+                if !context.one_in(3) {
+                    change["lines"] = json!(self.lines());
+                }
+                self.new_write(format!("/baskets/{}/change", self.recent(self.last_basket.get(), 3)), change)
             }
+            20 => self.new_write(format!("/baskets/{}/returns", self.recent(self.last_basket.get(), 5)), json!({})),
             // A retry, of a recent write or of any. There is one, from the check that the cluster has started.
             _ => {
                 let writes = self.writes.borrow();
@@ -189,6 +219,7 @@ impl<'a> Clients<'a> {
             1 => format!("/accounts/{}", self.context.pick(&ACCOUNTS)),
             2 => format!("/baskets/{}", self.recent(self.last_basket.get(), 3)),
             3..6 => self.order_read(),
+            6 => format!("/events?after={}", self.last_event.get()),
             _ => format!("/stocks/{}", self.context.pick(&STOCKS).0),
         }
     }
@@ -220,6 +251,11 @@ impl<'a> Clients<'a> {
             let shown = serde_json::from_slice::<Value>(body)?["data"].take();
             self.last_order.update(|last| last.max(shown["number"].as_u64().unwrap_or(0)));
             self.last_basket.update(|last| last.max(shown["id"].as_u64().unwrap_or(0)));
+            let last = shown.as_array().and_then(|items| items.last());
+            self.last_order
+                .update(|order| order.max(last.and_then(|item| item["transaction_number"].as_u64()).unwrap_or(0)));
+            let last = last.filter(|item| item["changes"].is_array());
+            self.last_event.update(|event| last.and_then(|item| item["number"].as_u64()).unwrap_or(event));
             data = Some(shown);
         }
         self.history.borrow_mut().push(exchange);

@@ -115,11 +115,13 @@ impl<'a> Cluster<'a> {
     /// Writes the configuration and the certificates.
     pub(super) async fn prepare(context: &'a Context) -> Result<Self> {
         let size = context.pick(&[3, 3, 3, 5]);
-        let kept_entries = context.random(50..150);
+        let kept_entries = context.random(20..60);
         let settings = [
-            format!("raft.snapshot_every_entries = {}", context.random(20..200)),
+            format!("raft.snapshot_every_entries = {}", context.random(5..60)),
             format!("raft.log_kept_entries = {kept_entries}"),
             format!("raft.leader_preference = '{}'", context.pick(&["none", "none", "highest-id"])),
+            // With the default, a deposed leader stops answering before its successor begins, which hides mistakes.
+            format!("raft.quorum_ack_age_max_ms = {}", context.pick(&[600, 3_000])),
             format!("frontend.cache_size = {}", context.pick(&[2, 100, 100])),
         ];
         context.tell(format_args!("{size} replicas, {}", settings.join(", ")));
@@ -290,7 +292,7 @@ auth.tokens = 'tokens.toml'
     fs::write(FULL_CONFIG, config)?;
     let stocks = STOCKS.map(|(name, units)| format!("[[stock]]\nname = '{name}'\nprice = 2.50\nquantity = {units}\n"));
     fs::write("stocks.toml", stocks.concat() + "sellers = 'owners'\nmax_per_account = 2\n")?;
-    let token = format!("[[token]]\nname = 'shop'\nhash = '{}'\nscopes = ['trade', 'admin']\n", hash(TOKEN));
+    let token = format!("[[token]]\nname = 'shop'\nhash = '{}'\nscopes = ['trade', 'manage', 'admin']\n", hash(TOKEN));
     Ok(fs::write("tokens.toml", token)?)
 }
 

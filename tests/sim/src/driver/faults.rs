@@ -16,7 +16,7 @@ use tokio::{sync::watch, time::sleep};
 use super::{
     Context,
     clients::Clients,
-    cluster::{Cluster, Node},
+    cluster::{Cluster, FRONTENDS, Node},
     damage::Harm,
 };
 use crate::kernel::call::{Call, Impairment, Setting, Signal};
@@ -275,8 +275,11 @@ impl<'a> Faults<'a> {
 
     async fn partition(&self, node: Node) -> Result<()> {
         let rarity = self.context.random(2..8);
-        let (apart, mut others): (Vec<_>, Vec<_>) =
-            self.cluster.nodes().into_iter().partition(|other| *other == node || self.context.one_in(rarity));
+        // With one frontend on each side, clients can see both.
+        let frontend = self.context.one_in(2).then(|| self.context.pick(&FRONTENDS));
+        let (apart, mut others): (Vec<_>, Vec<_>) = self.cluster.nodes().into_iter().partition(|other| {
+            *other == node || frontend.map_or_else(|| self.context.one_in(rarity), |it| it == *other)
+        });
         others.push(self.cluster.spare);
         self.impair(Fault::Partition, &apart, &others, (true, true), Impairment::Cut).await
     }

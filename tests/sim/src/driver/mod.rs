@@ -141,7 +141,11 @@ async fn run(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
         },
         async { try_join_all((0..clients::CLIENTS).map(|_| clients.run_one())).await.map(drop) },
     )?;
-    if is_healed { rules::agrees_with_oracle(cluster, clients).await } else { Ok(()) }
+    if is_healed {
+        rules::replicas_agree(cluster, clients).await
+    } else {
+        rules::oracle_agrees(cluster, clients).await.map(drop)
+    }
 }
 
 /// Returns whether the cluster has healed. If not, the faults have destroyed more than it can repair.

@@ -2,8 +2,9 @@
 
 use std::{fs, time::Duration};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use bazaar_domain::api::{Data, DigestView, ErrorBody};
+use bazaar_oracle::Model;
 use futures::future::join_all;
 use serde_json::Value;
 use tokio::time::sleep;
@@ -154,8 +155,18 @@ pub(super) async fn heals(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: 
     }
 }
 
+/// Checks all responses against the log.
+pub(super) async fn oracle_agrees(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<Model> {
+    for replica in &cluster.replicas {
+        let committed = cluster.observe(*replica).await.and_then(|health| health.committed);
+        let copied = cluster.log.last_index();
+        ensure!(committed <= Some(copied + cluster.kept_entries), "the copy of the log has a gap after index {copied}");
+    }
+    bazaar_oracle::check(&cluster.log.commands()?, &clients.history())
+}
+
 /// Checks all responses, the orders of each replica, and that a recovery finds them all.
-pub(super) async fn agrees_with_oracle(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
+pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
     let context = cluster.context;
     // It reads all orders of all replicas, and so may find damage that needs another repair.
     let deadline = context.now() + HEAL_MAX;
@@ -165,15 +176,17 @@ pub(super) async fn agrees_with_oracle(cluster: &Cluster<'_>, clients: &Clients<
     }
     let mut digests = Vec::new();
     for replica in &cluster.replicas {
-        let response = cluster.client.get(replica.url() + "/admin/digest").send().await;
-        if let Ok(Data { data }) = async { response?.json::<Data<DigestView>>().await }.await {
-            digests.push((replica, data));
-        }
-        let committed = cluster.observe(*replica).await.and_then(|health| health.committed);
-        let copied = cluster.log.last_index();
-        ensure!(committed <= Some(copied + cluster.kept_entries), "the copy of the log has a gap after index {copied}");
+        let read =
+            async || cluster.client.get(replica.url() + "/admin/digest").send().await?.json::<Data<DigestView>>().await;
+        digests.push(loop {
+            match read().await {
+                Ok(Data { data }) => break (replica, data),
+                Err(error) => ensure!(context.now() < deadline + HEAL_MAX, "{replica} has no digest: {error}"),
+            }
+            sleep(POLL_PAUSE).await;
+        });
     }
-    let model = bazaar_oracle::check(&cluster.log.commands()?, &clients.history())?;
+    let model = oracle_agrees(cluster, clients).await?;
     for (replica, DigestView { number, digest, .. }) in digests {
         let expected = model.digest_at(number as usize).map(|digest| digest.to_string());
         ensure!(expected == Some(digest), "the first {number} orders of {replica} differ from those of the model");
@@ -186,11 +199,11 @@ pub(super) async fn agrees_with_oracle(cluster: &Cluster<'_>, clients: &Clients<
         context.count("snapshots installed", log.matches("installed a snapshot").count());
         context.count("repairs", log.matches("has damaged data and does not vote").count());
     }
-    if context.one_in(4) { recovers(cluster, clients.last_order.get()).await } else { Ok(()) }
+    if context.one_in(4) { recovers(cluster, &model).await } else { Ok(()) }
 }
 
 /// Every order that is intact somewhere can be recovered. This damages all logs but one, and all states but one.
-async fn recovers(cluster: &Cluster<'_>, acknowledged: u64) -> Result<()> {
+async fn recovers(cluster: &Cluster<'_>, model: &Model) -> Result<()> {
     let context = cluster.context;
     let mut stopped = Vec::new();
     for replica in &cluster.replicas {
@@ -205,9 +218,11 @@ async fn recovers(cluster: &Cluster<'_>, acknowledged: u64) -> Result<()> {
     let directories: Vec<String> = cluster.replicas.iter().map(Node::to_string).collect();
     let arguments = format!("recover {FULL_CONFIG} recovered {}", directories.join(" "));
     let (_, output) = command(context, "bazaar-order-raft", &arguments).await?;
-    match first_json(&output).and_then(|report| report["orders"].as_u64()) {
-        Some(orders) if orders >= acknowledged => context.count("recoveries", 1),
-        _ => bail!("a recovery lacks some of the {acknowledged} orders: {output}"),
-    }
+    let report = first_json(&output).unwrap_or_default();
+    let orders = model.orders.len();
+    // A trade of a client that has given up can still commit after the log was copied.
+    let is_complete = report["orders"].as_u64() > Some(orders as u64) || report["digest"] == model.digest().to_string();
+    ensure!(is_complete, "a recovery lacks some of the {orders} orders: {output}");
+    context.count("recoveries", 1);
     Ok(())
 }

@@ -134,6 +134,7 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
                 rotate::Step::Sign => context.printer.print(&renew(&config, args)?),
                 _ => show::run(context, &args.folder.dir)?,
             }
+            step.finish(&args.folder.dir.join(AUTHORITY_KEY))?;
             crate::output::terminal::print_note(step.advice());
         }
         CertsAction::Show(args) => show::run(context, &args.dir)?,
@@ -161,7 +162,7 @@ fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.folder.dir;
     let key = dir.join(AUTHORITY_KEY);
     let pem = std::fs::read_to_string(&key).map_err(|error| {
-        let next = "renew bundles with 'bazaar setup', or create an authority with: bazaar certs init";
+        let next = "put it back for this command, renew bundles with 'bazaar setup', or create an authority with: bazaar certs init";
         anyhow!("cannot read the authority's key {}: {error}; {next}", key.display())
     })?;
     let mut subjects = subjects(config, &args.hosts);

@@ -22,7 +22,7 @@ pub enum Step {
 
 impl Step {
     /// Changes the authority's `key` and the file with the `trusted` certificates. After [`Self::Sign`], the caller issues
-    /// the certificates. An interrupted step can be repeated.
+    /// the certificates, and then calls [`Self::finish`]. An interrupted step can be repeated.
     pub(crate) fn apply(self, key: &Path, trusted: &Path) -> Result<()> {
         let read = |file: &Path| fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()));
         let next_key = key.with_extension("next.key");
@@ -44,7 +44,7 @@ impl Step {
                     of(&Issuer::of_key(&read(&next_key)?)?).is_some(),
                     "the step 'trust' was interrupted; repeat it"
                 );
-                fs::rename(&next_key, key).with_context(|| format!("cannot replace {}", key.display()))?;
+                files::replace(&[NewFile::secret(key.to_owned(), read(&next_key)?)])?;
             }
             Self::Sign => ensure!(certificates.len() > 1, "there is no new authority; begin with the step 'trust'"),
             Self::Retire if next_key.exists() => bail!("the old authority is still in use; run the step 'sign' first"),
@@ -53,6 +53,15 @@ impl Step {
                 let current = current.with_context(|| format!("{} lacks the current authority", trusted.display()))?;
                 trust(pem::encode_config(current, pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF)))?;
             }
+        }
+        Ok(())
+    }
+
+    /// Permits [`Self::Retire`], once no certificate of the old authority is left.
+    pub(crate) fn finish(self, key: &Path) -> Result<()> {
+        let next_key = key.with_extension("next.key");
+        if self == Self::Sign && next_key.exists() {
+            fs::remove_file(&next_key).with_context(|| format!("cannot delete {}", next_key.display()))?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
-use bazaar_domain::{StockName, api::OrderView};
+use bazaar_domain::{IdempotencyKey, StockName, api::OrderView};
 
 use crate::{load::record::Records, output::verdicts::Row};
 
@@ -18,6 +18,8 @@ const PROBLEMS_MAX: usize = 100;
 pub struct OrderAudit {
     last_number: u64,
     last_basket: Option<u64>,
+    /// The key of the last order and the number of the buy that it returns, if it is a return.
+    last_return: Option<(IdempotencyKey, u64)>,
     highest_versions: BTreeMap<StockName, u64>,
     keys: KeySet,
     records: Records,
@@ -48,7 +50,11 @@ impl OrderAudit {
         // The orders of a basket share one key. The replicas' audits verify that they are exactly its lines.
         let continues_basket = order.basket.is_some() && order.basket == self.last_basket;
         self.last_basket = order.basket;
-        let is_repeated = !continues_basket && !self.keys.insert(order.key.as_str());
+        // So do the returns of a basket, each for another buy.
+        let this_return = order.returns.map(|number| (order.key.clone(), number));
+        let continues_return = matches!((&self.last_return, &this_return), (Some(last), Some(this)) if last.0 == this.0 && last.1 != this.1);
+        self.last_return = this_return;
+        let is_repeated = !continues_basket && !continues_return && !self.keys.insert(order.key.as_str());
         if is_repeated {
             keep(&mut self.doubles, || format!("order {} has the key {} of an earlier order", order.number, order.key));
         }
@@ -144,6 +150,8 @@ mod tests {
             account: None,
             basket: None,
             returns: None,
+            restock: None,
+            returned: None,
         }
     }
 

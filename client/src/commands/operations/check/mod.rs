@@ -11,14 +11,14 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use bazaar_domain::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX};
+use bazaar_domain::{Address, config::ReadConsistency, limits::PAGE_ORDERS_MAX, query::FindEvents};
 use clap::Args;
 use futures::future::{join, join_all};
 use tokio::time::Instant;
 
 use crate::{
     api::{
-        admin::{Replica, catalog_stocks, must_be_permitted},
+        admin::{Replica, must_be_permitted, stocks_at},
         frontend::{Frontend, explained},
         retry::retrying,
     },
@@ -30,7 +30,7 @@ use crate::{
     },
 };
 use audit::OrderAudit;
-use stocks::{Conservation, Inventories, StockCopies};
+use stocks::{Inventories, Inventory, Rebuilt, StockCopies};
 
 /// How long to wait until all replicas have applied the same orders, and until all copies of the stocks agree.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -127,18 +127,18 @@ async fn check(
         rows.push(replicas::digest_row(&reachable, if same_count.passed { most } else { common }).await);
         rows.push(same_count);
     }
-    // The inventories are read before the orders, so that every order that they include is found.
+    // The inventories are read before the events, so that every event that they include is found.
     let inventories = read_inventories(&reachable).await;
     let mut audit = OrderAudit::new(records);
-    let mut conservation = Conservation::new(&inventories, most);
-    if let Err(failure) = read_orders(frontend, &mut audit, &mut conservation).await {
+    let mut rebuilt = Rebuilt::new(&inventories);
+    if let Err(failure) = read_feed(frontend, &mut audit, &mut rebuilt).await {
         let details =
             format!("cannot read the orders after {} from {}: {failure}", audit.last_number(), frontend.url());
         rows.push(Row::fail("orders can be read", details));
         return rows;
     }
     rows.extend(audit.rows(most));
-    rows.push(conservation.row());
+    rows.push(rebuilt.row());
     rows.push(agreement_row(frontend, catalog, &reachable, &inventories).await);
     rows.extend(replicas::audit_rows(&reachable).await);
     rows
@@ -164,19 +164,16 @@ async fn agreement_row(frontend: &Frontend, catalog: &Address, reachable: &[Repl
     }
 }
 
-/// Reads the orders that exist now. Clients may add new ones faster than they can be read.
-async fn read_orders(
-    frontend: &Frontend,
-    audit: &mut OrderAudit,
-    conservation: &mut Conservation<'_>,
-) -> Result<(), Failure> {
+/// Reads the events and orders that exist now. Clients may add new ones faster than they can be read.
+async fn read_feed(frontend: &Frontend, audit: &mut OrderAudit, rebuilt: &mut Rebuilt<'_>) -> Result<(), Failure> {
     let newest = retrying(PAGE_RETRY_BUDGET, || frontend.newest_order()).await.result?;
     let mut next = Some(0);
-    while let Some(after) = next.filter(|after| *after < newest) {
-        let page = retrying(PAGE_RETRY_BUDGET, || frontend.orders(after, PAGE_ORDERS_MAX)).await.result?;
-        for order in &page.data {
-            audit.take(order);
-            conservation.take(order);
+    while let Some(after) = next.filter(|after| *after < rebuilt.needed() || audit.last_number() < newest) {
+        let wanted = FindEvents { after, limit: PAGE_ORDERS_MAX, ..FindEvents::default() };
+        let page = retrying(PAGE_RETRY_BUDGET, || frontend.events(&wanted)).await.result?;
+        for event in &page.data {
+            event.order.iter().for_each(|order| audit.take(order));
+            rebuilt.take(event);
         }
         // A faulty server must not cause an endless loop.
         next = page.next_after.filter(|next| *next > after);
@@ -186,16 +183,22 @@ async fn read_orders(
 
 async fn read_inventories(reachable: &[Replica]) -> Inventories {
     let inventories = reachable.iter().map(async |replica| {
-        let stocks = replica.inventory().await.map_err(|failure| failure.to_string());
-        (replica.id, stocks.map(|inventory| inventory.stocks.into_iter().map(|stock| (stock.name, stock)).collect()))
+        let inventory = replica.inventory().await.map(|inventory| Inventory {
+            events: inventory.events,
+            stocks: inventory.stocks.into_iter().map(|stock| (stock.name, stock)).collect(),
+        });
+        (replica.id, inventory.map_err(|failure| failure.to_string()))
     });
     join_all(inventories).await
 }
 
 async fn read_stocks(frontend: &Frontend, catalog: &Address, reachable: &[Replica]) -> StockCopies {
     // A distant or slow catalog gets no lease, but its copy can still be compared.
-    let (catalog, frontend) =
-        join(catalog_stocks(frontend.caller(), catalog, ReadConsistency::StaleOk), frontend.stocks()).await;
+    let (catalog, frontend) = join(
+        stocks_at(frontend.caller(), &frontend.caller().url(catalog, ""), ReadConsistency::StaleOk),
+        frontend.stocks(),
+    )
+    .await;
     StockCopies {
         replicas: read_inventories(reachable).await,
         catalog: catalog.map(|(stocks, _)| stocks).map_err(|failure| failure.to_string()),

@@ -1,16 +1,24 @@
-//! Compares the stocks with the orders, and all copies of the stocks with each other.
+//! Compares the stocks with the feed, and all copies of the stocks with each other.
 
 use std::collections::BTreeMap;
 
 use bazaar_domain::{
-    ReplicaId, Side, StockName,
-    api::{OrderView, StockView, admin::InventoryStock},
+    ReplicaId, StockName,
+    api::{StockView, admin::InventoryStock, events::EventView},
     limits::STOCK_QUANTITY_MAX,
 };
 
 use crate::output::{counted, verdicts::Row};
 
-type Inventory = BTreeMap<StockName, InventoryStock>;
+const REBUILT: &str = "the events add up to on_hand and held";
+
+/// The stocks of one replica, after so many events.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Inventory {
+    pub events: u64,
+    pub stocks: BTreeMap<StockName, InventoryStock>,
+}
+
 /// The stocks of each replica, or why they could not be read.
 pub type Inventories = Vec<(ReplicaId, Result<Inventory, String>)>;
 
@@ -23,88 +31,106 @@ pub struct StockCopies {
     pub frontend: Result<Vec<StockView>, String>,
 }
 
-/// Totals of the orders of one stock.
+/// Totals of the events of one stock. 128 bits cannot overflow, whatever a faulty replica returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Sums {
-    orders: u64,
-    /// Quantity bought by clients.
-    bought: i128,
-    /// Quantity sold by clients.
-    sold: i128,
-    /// The stock's version after its newest order.
+    on_hand: i128,
+    held: i128,
+    volume: i128,
+    /// The highest version that an event has shown.
     version: u64,
 }
 
-/// Compares each inventory with the orders that were made before it was read.
-pub struct Conservation<'a> {
+/// Rebuilds the stocks from the feed alone, and compares each inventory with them when its last event is reached.
+pub struct Rebuilt<'a> {
     inventories: &'a Inventories,
-    /// One for each inventory.
-    sums: Vec<BTreeMap<StockName, Sums>>,
-    applied_orders: u64,
+    sums: BTreeMap<StockName, Sums>,
+    last_number: u64,
+    problems: Vec<String>,
 }
 
-impl<'a> Conservation<'a> {
-    /// Every replica had at least `applied_orders` before its inventory was read.
-    pub fn new(inventories: &'a Inventories, applied_orders: u64) -> Self {
-        Self { inventories, sums: vec![BTreeMap::new(); inventories.len()], applied_orders }
+impl<'a> Rebuilt<'a> {
+    pub fn new(inventories: &'a Inventories) -> Self {
+        let mut rebuilt = Self { inventories, sums: BTreeMap::new(), last_number: 0, problems: Vec::new() };
+        rebuilt.compare();
+        rebuilt
     }
 
-    pub fn take(&mut self, order: &OrderView) {
-        for ((_, inventory), sums) in self.inventories.iter().zip(&mut self.sums) {
-            let version = || Some(inventory.as_ref().ok()?.get(&order.name)?.version);
-            // The version alone would excuse a stock that has missed its last orders.
-            if order.number > self.applied_orders && Some(order.stock_version) > version() {
-                continue;
-            }
-            let sums = sums.entry(order.name).or_default();
-            sums.orders += 1;
-            sums.version = order.stock_version.max(sums.version);
-            match order.side {
-                Side::Buy => sums.bought += i128::from(order.quantity.get()),
-                Side::Sell => sums.sold += i128::from(order.quantity.get()),
+    /// The number of the last event that an inventory includes.
+    pub fn needed(&self) -> u64 {
+        self.inventories.iter().filter_map(|(_, it)| Some(it.as_ref().ok()?.events)).max().unwrap_or(0)
+    }
+
+    pub fn take(&mut self, event: &EventView) {
+        // One gap makes all later sums wrong, so it is the only one to report.
+        if event.number != self.last_number + 1 && self.problems.is_empty() {
+            self.problems.push(format!("event {} follows event {}", event.number, self.last_number));
+        }
+        self.last_number = event.number;
+        for change in &event.changes {
+            let sums = self.sums.entry(change.name).or_default();
+            sums.on_hand += i128::from(change.on_hand);
+            sums.held += i128::from(change.held);
+        }
+        if let Some(order) = &event.order {
+            let sums = self.sums.entry(order.name).or_default();
+            sums.volume += i128::from(order.quantity.get());
+            sums.version = sums.version.max(order.stock_version);
+        }
+        self.compare();
+    }
+
+    fn compare(&mut self) {
+        for (id, inventory) in self.inventories {
+            if let Ok(inventory) = inventory
+                && inventory.events == self.last_number
+            {
+                self.problems
+                    .extend(wrong_stocks(inventory, &self.sums).iter().map(|text| format!("replica {id}: {text}")));
             }
         }
     }
 
-    pub fn row(&self) -> Row {
-        let mut problems = Vec::new();
+    pub fn row(mut self) -> Row {
         let mut stocks = 0;
-        for ((id, inventory), sums) in self.inventories.iter().zip(&self.sums) {
+        for (id, inventory) in self.inventories {
             match inventory {
-                Ok(inventory) => {
-                    problems.extend(wrong_stocks(inventory, sums).iter().map(|text| format!("replica {id}: {text}")));
-                    stocks = inventory.values().filter(|stock| !stock.removed).count();
-                }
-                Err(reason) => problems.push(format!("cannot read the stocks of replica {id}: {reason}")),
+                Ok(inventory) => stocks = inventory.stocks.values().filter(|stock| !stock.removed).count(),
+                Err(reason) => self.problems.push(format!("cannot read the stocks of replica {id}: {reason}")),
             }
         }
         if self.inventories.is_empty() {
-            problems.push("no replica answers".into());
+            self.problems.push("no replica answers".into());
+        }
+        if self.last_number < self.needed() {
+            self.problems.push(format!(
+                "the replicas have {} events, but the frontend only {}",
+                self.needed(),
+                self.last_number
+            ));
         }
         let passed = format!("{} on {} replicas", counted(stocks as u64, "stock"), self.inventories.len());
-        Row::of("listed + sold - bought = quantity + held", &problems, passed)
+        Row::of(REBUILT, &self.problems, passed)
     }
 }
 
-/// The stocks of a replica that do not match the orders.
-fn wrong_stocks(known: &Inventory, sums: &BTreeMap<StockName, Sums>) -> Vec<String> {
+/// The stocks of a replica that do not match the events.
+fn wrong_stocks(Inventory { stocks, .. }: &Inventory, sums: &BTreeMap<StockName, Sums>) -> Vec<String> {
     let unlisted =
-        sums.keys().filter(|name| !known.contains_key(name)).map(|name| format!("{name} has orders but no stock"));
-    let wrong = known.values().filter_map(|stock| {
-        let Sums { orders, bought, sold, version } = sums.get(&stock.name).copied().unwrap_or_default();
-        let InventoryStock { name, quantity, held, trade_volume, listed, version: found_version, .. } = stock;
-        // 128 bits cannot overflow here, whatever a faulty replica returns.
-        let expected = i128::from(*listed) + sold - bought;
-        let volume = bought + sold;
-        // `listed` wraps around at 64 bits, and the volume stops counting at its maximum.
-        if quantity.wrapping_add(*held) != expected as u64 {
+        sums.keys().filter(|name| !stocks.contains_key(name)).map(|name| format!("{name} has events but no stock"));
+    let wrong = stocks.values().filter_map(|stock| {
+        let sums = sums.get(&stock.name).copied().unwrap_or_default();
+        let InventoryStock { name, on_hand, held, trade_volume, version, .. } = *stock;
+        if (sums.on_hand, sums.held) != (on_hand.into(), held.into()) {
             Some(format!(
-                "{name}: {listed} listed + {sold} sold - {bought} bought = {expected}, but it has {quantity} + {held} held"
+                "{name}: the events give {} on hand and {} held, but it has {on_hand} and {held}",
+                sums.on_hand, sums.held
             ))
-        } else if i128::from(*trade_volume) != volume.min(STOCK_QUANTITY_MAX.into()) {
-            Some(format!("{name}: the volume of all orders is {volume}, but trade_volume is {trade_volume}"))
-        } else if *found_version < version.max(orders + 1) {
-            Some(format!("{name}: has {orders} orders up to version {version}, but its version is {found_version}"))
+        // The volume stops counting at its maximum.
+        } else if i128::from(trade_volume) != sums.volume.min(STOCK_QUANTITY_MAX.into()) {
+            Some(format!("{name}: the volume of all orders is {}, but trade_volume is {trade_volume}", sums.volume))
+        } else if version < sums.version {
+            Some(format!("{name}: has orders up to version {}, but its version is {version}", sums.version))
         } else {
             None
         }
@@ -116,7 +142,7 @@ fn wrong_stocks(known: &Inventory, sums: &BTreeMap<StockName, Sums>) -> Vec<Stri
 fn newest(inventories: &Inventories) -> BTreeMap<StockName, (ReplicaId, &InventoryStock)> {
     let mut newest = BTreeMap::new();
     for (id, inventory) in inventories {
-        for (name, stock) in inventory.iter().flatten() {
+        for (name, stock) in inventory.iter().flat_map(|inventory| &inventory.stocks) {
             let known = newest.entry(*name).or_insert((*id, stock));
             if stock.version > known.1.version {
                 *known = (*id, stock);
@@ -131,7 +157,7 @@ fn newest(inventories: &Inventories) -> BTreeMap<StockName, (ReplicaId, &Invento
 pub fn agreement(earlier: &Inventories, copies: &StockCopies) -> Row {
     let shown = |stock: &InventoryStock| (!stock.removed).then(|| stock.view());
     let replicas = copies.replicas.iter().map(|(id, inventory)| {
-        let views = inventory.as_ref().map(|inventory| inventory.values().filter_map(shown).collect());
+        let views = inventory.as_ref().map(|inventory| inventory.stocks.values().filter_map(shown).collect());
         (format!("replica {id}"), views.map_err(Clone::clone))
     });
     let others =
@@ -176,6 +202,7 @@ fn text(stock: Option<StockView>) -> String {
 #[cfg(test)]
 mod tests {
     use bazaar_domain::Cents;
+    use serde_json::json;
 
     use super::*;
 
@@ -191,7 +218,8 @@ mod tests {
             quantity: 94,
             trade_volume: 14,
             version: 5,
-            listed: 100,
+            on_hand: 94,
+            open: true,
             removed: false,
             held: 0,
             sellers: bazaar_domain::Sellers::Anyone,
@@ -200,12 +228,25 @@ mod tests {
         }
     }
 
-    fn sums() -> BTreeMap<StockName, Sums> {
-        [(name(), Sums { orders: 3, bought: 10, sold: 4, version: 5 })].into()
+    fn event(number: u64, on_hand: i64, held: i64) -> EventView {
+        let changes = [json!({ "name": name(), "on_hand": on_hand, "held": held })];
+        let time = "2026-03-01T09:30:00.123Z";
+        let mut event = json!({ "number": number, "time": time, "type": "stock_changed", "changes": changes });
+        if number > 1 && on_hand != 0 {
+            event["order"] = json!({
+                "number": number - 1, "name": name(), "type": if on_hand < 0 { "buy" } else { "sell" },
+                "quantity": on_hand.abs(), "price": 1, "stock_version": number + 1, "key": "k", "time": time,
+            });
+        }
+        serde_json::from_value(event).unwrap()
+    }
+
+    fn events() -> Vec<EventView> {
+        vec![event(1, 100, 0), event(2, -7, 0), event(3, -3, 0), event(4, 4, 0)]
     }
 
     fn copies(stock: &InventoryStock) -> StockCopies {
-        let inventory = Inventory::from([(stock.name, stock.clone())]);
+        let inventory = Inventory { events: 4, stocks: [(stock.name, stock.clone())].into() };
         StockCopies {
             replicas: vec![(1, Ok(inventory.clone())), (2, Ok(inventory))],
             catalog: Ok(vec![stock.view()]),
@@ -213,66 +254,46 @@ mod tests {
         }
     }
 
-    fn failed(copies: &StockCopies, sums: &BTreeMap<StockName, Sums>) -> Vec<String> {
-        let sums = vec![sums.clone(); copies.replicas.len()];
-        let rows = [
-            Conservation { sums, ..Conservation::new(&copies.replicas, 0) }.row(),
-            agreement(&copies.replicas, copies),
-        ];
+    fn failed(copies: &StockCopies, events: &[EventView]) -> Vec<String> {
+        let mut rebuilt = Rebuilt::new(&copies.replicas);
+        events.iter().for_each(|event| rebuilt.take(event));
+        let rows = [rebuilt.row(), agreement(&copies.replicas, copies)];
         rows.into_iter().filter(|row| !row.passed).map(|row| row.name).collect()
     }
 
     #[test]
-    fn counters_at_their_limits_match_the_orders() {
-        let much_traded = InventoryStock { trade_volume: STOCK_QUANTITY_MAX, ..stock() };
-        let sums = [(name(), Sums { orders: 3, bought: (1 << 64) + 10, sold: 4, version: 5 })].into();
-        assert!(failed(&copies(&much_traded), &sums).is_empty());
+    fn stocks_that_match_the_events_before_their_inventory_pass() {
+        assert!(failed(&copies(&stock()), &events()).is_empty());
+        assert!(failed(&copies(&stock()), &[events(), vec![event(5, 0, 2)]].concat()).is_empty());
     }
 
     #[test]
-    fn stocks_that_match_the_orders_pass() {
-        assert!(failed(&copies(&stock()), &sums()).is_empty());
-    }
-
-    #[test]
-    fn a_wrong_quantity_volume_or_version_is_found_even_if_all_copies_agree() {
+    fn a_wrong_number_is_found_even_if_all_copies_agree() {
         for wrong in [
-            InventoryStock { quantity: 93, ..stock() },
+            InventoryStock { on_hand: 93, ..stock() },
             InventoryStock { held: 1, ..stock() },
             InventoryStock { trade_volume: 13, ..stock() },
             InventoryStock { version: 4, ..stock() },
-            InventoryStock { listed: i64::MAX, ..stock() },
+            InventoryStock { name: StockName::new("Other").unwrap(), ..stock() },
         ] {
-            assert_eq!(failed(&copies(&wrong), &sums()), ["listed + sold - bought = quantity + held"], "{wrong:?}");
+            assert_eq!(failed(&copies(&wrong), &events()), [REBUILT], "{wrong:?}");
         }
     }
 
     #[test]
-    fn a_removed_stock_is_audited_but_only_replicas_show_it() {
-        // Clients sold more than was listed.
-        let removed = InventoryStock { quantity: 0, listed: -3, version: 6, removed: true, ..stock() };
-        let sums = [(name(), Sums { orders: 3, bought: 5, sold: 8, version: 5 })].into();
-        let shown = copies(&InventoryStock { trade_volume: 13, ..removed });
-        let copies = StockCopies { catalog: Ok(vec![]), frontend: Ok(vec![]), ..shown.clone() };
-        assert!(failed(&copies, &sums).is_empty());
-        assert_eq!(failed(&shown, &sums), ["replicas, catalog and frontend agree on all stocks"]);
+    fn a_feed_that_has_a_gap_or_ends_early_is_found() {
+        let gap = [event(1, 100, 0), event(2, -10, 0), event(4, 4, 0)];
+        assert_eq!(failed(&copies(&stock()), &gap), [REBUILT]);
+        assert_eq!(failed(&copies(&stock()), &events()[..3]), [REBUILT]);
     }
 
     #[test]
-    fn only_orders_after_the_inventory_are_left_out() {
-        let inventories = copies(&InventoryStock { quantity: 90, held: 4, ..stock() }).replicas;
-        let passes = |applied_orders| {
-            let mut conservation = Conservation::new(&inventories, applied_orders);
-            for (number, side, quantity, version) in [(1, "buy", 10, 2), (2, "sell", 4, 5), (3, "buy", 1, 6)] {
-                let order = serde_json::json!({
-                    "number": number, "name": name(), "type": side, "quantity": quantity, "price": 1,
-                    "stock_version": version, "key": "k", "time": "2026-03-01T09:30:00.123Z",
-                });
-                conservation.take(&serde_json::from_value(order).unwrap());
-            }
-            conservation.row().passed
-        };
-        assert_eq!([0, 2, 3].map(passes), [true, true, false]);
+    fn a_removed_stock_is_audited_but_only_replicas_show_it() {
+        let shown = copies(&InventoryStock { removed: true, ..stock() });
+        let copies = StockCopies { catalog: Ok(vec![]), frontend: Ok(vec![]), ..shown.clone() };
+        assert!(failed(&copies, &events()).is_empty());
+        assert_eq!(failed(&copies, &events()[..3]), [REBUILT]);
+        assert_eq!(failed(&shown, &events()), ["replicas, catalog and frontend agree on all stocks"]);
     }
 
     #[test]
@@ -288,13 +309,6 @@ mod tests {
     }
 
     #[test]
-    fn orders_of_a_missing_stock_are_found() {
-        let mut more = sums();
-        more.insert(StockName::new("Ghost").unwrap(), Sums { orders: 1, ..Sums::default() });
-        assert_eq!(failed(&copies(&stock()), &more).len(), 1);
-    }
-
-    #[test]
     fn each_copy_that_differs_is_named() {
         let old = InventoryStock { version: 4, ..stock() };
         let mut wrong = copies(&stock());
@@ -304,13 +318,13 @@ mod tests {
         wrong.frontend = Err("timeout".into());
         assert!(agreement(&wrong.replicas, &wrong).details.contains("cannot read the stocks of the frontend: timeout"));
         let mut replica = copies(&stock());
-        replica.replicas[1].1 = Ok(Inventory::new());
+        replica.replicas[1].1 = Ok(Inventory::default());
         assert!(agreement(&replica.replicas, &replica).details.contains("replica 2 has none"));
     }
 
     #[test]
     fn the_quantities_cannot_be_checked_without_a_replica() {
         let none = StockCopies { replicas: vec![], ..copies(&stock()) };
-        assert_eq!(failed(&none, &sums()), ["listed + sold - bought = quantity + held"]);
+        assert_eq!(failed(&none, &events()), [REBUILT]);
     }
 }

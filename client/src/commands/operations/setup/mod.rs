@@ -104,6 +104,7 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
         step.apply(&args.dir.join(AUTHORITY_KEY), &args.dir.join(OPERATOR).join("certs").join(AUTHORITY))?;
     }
     let hosts = Source::read(&args.dir)?.write_bundles(args.rotate == Some(Step::Sign))?;
+    args.rotate.map_or(Ok(()), |step| step.finish(&args.dir.join(AUTHORITY_KEY)))?;
     Ok(SetupReport { config, authority_key: args.dir.join(AUTHORITY_KEY), hosts, is_new })
 }
 

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use bazaar_domain::{Position, api::OrderView};
+use bazaar_domain::{
+    Position,
+    api::{OrderView, events::EventView},
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::{OrdersArgs, details};
+use super::{OrdersArgs, details, events};
 use crate::{
     api::{
         frontend::{Frontend, explained},
@@ -41,6 +44,7 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     let frontend = &context.frontend;
     let position = match args.after.clone() {
         Some(after) => after,
+        None if args.events => end_of_feed(frontend).await.map_err(|failure| explained(frontend, &failure))?,
         None => {
             let number = frontend.newest_order().await.map_err(|failure| explained(frontend, &failure))?;
             // After the reads, because they wait for a leader and this request does not.
@@ -49,7 +53,7 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     };
     let sees_all = frontend.sees_all_orders().await.map_err(|failure| explained(frontend, &failure))?;
     let has_gaps = !sees_all || args.account.is_some();
-    print_hint(&format!("waiting for orders after {}; press Ctrl-C to stop", position.number));
+    print_hint(&format!("waiting for {}s after {}; press Ctrl-C to stop", noun(args), position.number));
     let mut cursor = Cursor { args, printer: context.printer, position, has_gaps, count: 0, is_output_closed: false };
     let result = until_interrupted(follow(frontend, &mut cursor)).await;
     // If the output is closed, nobody knows which order was the last one that its reader has seen.
@@ -57,6 +61,23 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
         print_note(&format!("continue with --after {}", cursor.position));
     }
     result
+}
+
+fn noun(args: &OrdersArgs) -> &'static str {
+    if args.events { "event" } else { "order" }
+}
+
+/// A stream begins with its position.
+async fn end_of_feed(frontend: &Frontend) -> Result<Position, Failure> {
+    let mut response = frontend.stream("events", None, None).await?;
+    let mut parser = Parser::default();
+    while let Some(chunk) = timeout(SILENCE_MAX, response.chunk()).await.map_err(|_| Failure::Timeout)?? {
+        let events = parser.take(&chunk).map_err(Failure::Broken)?;
+        if let Some(position) = events.iter().find_map(|event| event.id.as_deref()?.parse().ok()) {
+            return Ok(position);
+        }
+    }
+    Err(Failure::Broken("the stream ended before it began".into()))
 }
 
 async fn follow(frontend: &Frontend, cursor: &mut Cursor<'_>) -> Result<()> {
@@ -73,7 +94,8 @@ async fn follow(frontend: &Frontend, cursor: &mut Cursor<'_>) -> Result<()> {
         };
         wait = if cursor.position.number > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
         print_note(&format!(
-            "disconnected after order {} ({why}); reconnecting in {} ms",
+            "disconnected after {} {} ({why}); reconnecting in {} ms",
+            noun(cursor.args),
             cursor.position.number,
             wait.as_millis()
         ));
@@ -89,7 +111,8 @@ enum Problem {
 
 /// Reads one connection to its end.
 async fn one_stream(frontend: &Frontend, cursor: &mut Cursor<'_>, was_connected: &mut bool) -> Result<End, Problem> {
-    let response = frontend.order_stream(&cursor.position.to_string(), cursor.args.account.as_ref()).await;
+    let items = format!("{}s", noun(cursor.args));
+    let response = frontend.stream(&items, Some(&cursor.position.to_string()), cursor.args.account.as_ref()).await;
     let mut response = response.map_err(Problem::Request)?;
     *was_connected = true;
     let mut parser = Parser::default();
@@ -117,12 +140,12 @@ struct Reset {
     message: String,
 }
 
-/// An order in JSON output.
+/// An order or an event in JSON output.
 #[derive(Serialize)]
-struct OrderLine<'a> {
+struct Followed<'a, T> {
     #[serde(flatten)]
-    order: &'a OrderView,
-    /// The value for `--after` that continues after this order.
+    item: &'a T,
+    /// The value for `--after` that continues after it.
     position: String,
 }
 
@@ -147,24 +170,42 @@ impl Cursor<'_> {
         if event.kind == "reset" {
             let reset: Reset =
                 serde_json::from_str(&event.data).map_err(|error| format!("invalid reset event: {error}"))?;
-            print_note(&format!("starting again from order 1: {}", reset.message));
+            print_note(&format!("starting again from {} 1: {}", noun(self.args), reset.message));
             self.position.number = 0;
         }
-        if event.kind != "order" {
-            return Ok(false);
+        let invalid = |error| format!("invalid {} in the stream: {error}", noun(self.args));
+        let stock = self.args.stock;
+        match event.kind.as_str() {
+            "start" | "reset" => Ok(false),
+            _ if self.args.events => {
+                let event: EventView = serde_json::from_str(&event.data).map_err(invalid)?;
+                let is_wanted = stock.is_none_or(|stock| event.changes.iter().any(|change| change.name == stock));
+                self.advance(event.number, is_wanted.then_some(&event), events::line)
+            }
+            "order" => {
+                let order: OrderView = serde_json::from_str(&event.data).map_err(invalid)?;
+                self.advance(order.number, Some(&order).filter(|_| stock.is_none_or(|stock| stock == order.name)), line)
+            }
+            _ => Ok(false),
         }
-        let order: OrderView =
-            serde_json::from_str(&event.data).map_err(|error| format!("invalid order in the stream: {error}"))?;
-        if order.number <= self.position.number || (!self.has_gaps && order.number != self.position.number + 1) {
-            return Err(format!("the stream skipped from order {} to order {}", self.position.number, order.number));
+    }
+
+    fn advance<T: Serialize>(
+        &mut self,
+        number: u64,
+        wanted: Option<&T>,
+        line: fn(&T) -> String,
+    ) -> Result<bool, String> {
+        let last = self.position.number;
+        if number <= last || (!self.has_gaps && number != last + 1) {
+            let noun = noun(self.args);
+            return Err(format!("the stream skipped from {noun} {last} to {noun} {number}"));
         }
-        self.position.number = order.number;
-        if self.args.stock.is_some_and(|stock| stock != order.name) {
-            return Ok(false);
-        }
+        self.position.number = number;
+        let Some(item) = wanted else { return Ok(false) };
         self.count += 1;
-        let followed = OrderLine { order: &order, position: self.position.to_string() };
-        self.is_output_closed = !print_line(self.printer.line(&followed, || line(&order)));
+        let followed = Followed { item, position: self.position.to_string() };
+        self.is_output_closed = !print_line(self.printer.line(&followed, || line(item)));
         Ok(self.is_output_closed || Some(self.count) == self.args.limit)
     }
 }

@@ -1,10 +1,11 @@
 //! `bazaar order` and `bazaar orders`.
 
+mod events;
 mod follow;
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    AccountId, IdempotencyKey, Position, StockName,
+    AccountId, IdempotencyKey, Position, StockName, Timestamp,
     api::{KeyOutcome, OrderView},
 };
 use clap::Args;
@@ -38,6 +39,7 @@ Examples:
   bazaar orders --account ann                list the newest 20 orders of one account
   bazaar orders --follow                     show new orders until Ctrl-C
   bazaar orders --follow --after 0 --output json
+  bazaar orders --events --stock GameStart   explain the quantity of a stock
 
 --follow reconnects after a lost connection, and never skips or repeats an order. To continue in a later run, pass the
 last position to --after. It has the form NUMBER@CLUSTER, so that a restore from a backup is noticed. --follow prints it
@@ -73,6 +75,12 @@ pub struct OrdersArgs {
     /// Keep showing new orders until Ctrl-C.
     #[arg(long, short)]
     pub follow: bool,
+    /// Show all events: also holds and changes of stocks. They have their own numbers, and the list begins with the first.
+    #[arg(long)]
+    pub events: bool,
+    /// Begin with the first event at this time, such as 2026-03-01T09:30:00Z.
+    #[arg(long, value_name = "TIME", requires = "events", conflicts_with = "follow")]
+    pub since: Option<Timestamp>,
 }
 
 impl Report for OrderView {
@@ -82,11 +90,12 @@ impl Report for OrderView {
 }
 
 /// The fields that most orders lack.
-fn details(order: &OrderView) -> [(&'static str, Option<String>); 3] {
+fn details(order: &OrderView) -> [(&'static str, Option<String>); 4] {
     [
         ("account", order.account.as_ref().map(ToString::to_string)),
         ("basket", order.basket.map(|id| id.to_string())),
         ("returns", order.returns.map(|number| number.to_string())),
+        ("returned", order.returned.filter(|units| *units > 0).map(|units| units.to_string())),
     ]
 }
 
@@ -94,7 +103,7 @@ fn orders_table(orders: &[OrderView], colour: bool) -> String {
     let mut header = vec!["ORDER", "TIME", "NAME", "TYPE", "QUANTITY", "PRICE", "STOCK VERSION", "KEY"];
     let has_details = orders.iter().flat_map(details).any(|(_, value)| value.is_some());
     if has_details {
-        header.extend(["ACCOUNT", "BASKET", "RETURN OF"]);
+        header.extend(["ACCOUNT", "BASKET", "RETURN OF", "RETURNED"]);
     }
     header.push("REFERENCE");
     let mut rows = table(&header, colour);
@@ -153,6 +162,7 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
     match response.map_err(|failure| explained(frontend, &failure))? {
         KeyOutcome::Order(order) => context.printer.print(&order),
         KeyOutcome::Basket { basket } => context.printer.print(&basket),
+        KeyOutcome::Returned(returned) => context.printer.print(&returned),
         KeyOutcome::Rejected { rejection } => {
             bail!(refused(&format!("the trade with this key was rejected: {}", rejection.message)))
         }
@@ -171,6 +181,9 @@ pub async fn run(context: &Context, args: OrdersArgs) -> Result<()> {
         None => context.frontend.cluster_id().await,
     };
     let frontend = context.frontend.of_cluster(cluster_id.as_deref().map(Into::into));
+    if args.events {
+        return events::list(context, &frontend, &args, cluster_id).await;
+    }
     let after = args.after.as_ref().map(|after| after.number);
     let limit = args.limit.unwrap_or(LIMIT_DEFAULT) as usize;
     let orders = frontend.find_orders(args.stock, args.account.as_ref(), after, limit).await;

@@ -10,24 +10,24 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use bazaar_domain::{
-    Address, Cents, ErrorKind, Listing, ListingChange, Stock, StockName,
+    Cents, ErrorKind, Listing, ListingChange, Reference, Stock, StockName,
     api::StockView,
     config::{
         ReadConsistency,
         stocks_file::{FIELDS, Import, Purpose, Row, import_stocks},
     },
     inventory::decide_listing,
-    operation::{QuantityChange, Update},
+    operation::{QuantityChange, Since, Update},
 };
 use bazaar_service::Caller;
 use clap::Args;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
-use super::catalog_error;
+use super::{Target, shortfall_text};
 use crate::{
     api::{
-        admin::{catalog_stocks, change_stock},
+        admin::{change_stock, stocks_at},
         frontend::fresh_key,
         retry::retrying,
     },
@@ -53,8 +53,9 @@ Numbers can be formatted like 1,234.50 or 1.234,50, but are never rounded. The w
 anything changes. If adding is interrupted, run the command again: it continues.
 
 With --update, existing stocks need only a name. Missing columns and empty cells change nothing; 'none' removes a
-maximum. If a stock is traded during the import, its quantity is not overwritten: it is named, and the exit code is 5.
-A second --update sets the quantities again, which puts units on sale that were sold since the first.";
+maximum. The quantity is a count of the units on hand, including held ones. What is sold or returned during the import still
+counts. A stock that somebody else counts meanwhile keeps all its values: it is named, and the exit code is 5. Import
+each count only once: a second run puts the units on sale again that were sold since the first.";
 
 #[derive(Debug, Args)]
 pub(super) struct ImportArgs {
@@ -69,6 +70,9 @@ pub(super) struct ImportArgs {
     /// Show what would change, and change nothing.
     #[arg(long)]
     dry_run: bool,
+    /// Your own text for the events of these changes, 1 to 64 printable characters.
+    #[arg(long, value_name = "TEXT")]
+    reference: Option<Reference>,
 }
 
 /// The leader combines changes that arrive together.
@@ -84,6 +88,8 @@ struct ImportReport {
     added: Vec<StockName>,
     /// The old and the new values of each stock.
     updated: BTreeMap<StockName, Vec<String>>,
+    /// How many more units of each stock are held than exist.
+    shortfalls: BTreeMap<StockName, u64>,
     /// The reason for each stock.
     rejected: BTreeMap<StockName, String>,
     /// The other stocks that existed before.
@@ -124,10 +130,11 @@ impl Report for ImportReport {
             }
         }
         for &OtherPrice { name, price, price_in_file } in &self.other_prices {
-            let reprice = Listing { key: fresh_key(), name, change: ListingChange::Reprice { price: price_in_file } };
+            let reprice = Listing::new(fresh_key(), name, ListingChange::Reprice { price: price_in_file });
             let command = reprice.command_line();
             lines.push(format!("{name} costs {price}, but {price_in_file} in the file; to change it, run: {command}"));
         }
+        lines.extend(self.shortfalls.iter().map(|(name, units)| shortfall_text(*name, *units)));
         lines.extend(self.rejected.iter().map(|(name, reason)| format!("cannot import {name}: {reason}")));
         lines.join("\n")
     }
@@ -164,16 +171,17 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
     stocks.sort_unstable_by_key(|row| row.name);
 
     let caller = context.frontend.caller();
-    let catalog = context.cluster()?.catalog.service;
+    let target = Target::find(context).await?;
     let existing =
-        context.printer.wait_for("the stocks", catalog_stocks(caller, &catalog, ReadConsistency::Strong)).await;
-    let (existing, cluster) = existing.map_err(|failure| catalog_error(&caller.url(&catalog, ""), &failure))?;
+        context.printer.wait_for("the stocks", stocks_at(caller, &target.url, ReadConsistency::Strong)).await;
+    let (existing, cluster) =
+        existing.map_err(|failure| CliError::caused_by(&failure, (target.explain)(&target.url, &failure)))?;
     let existing: HashMap<_, _> = existing.into_iter().map(|stock| (stock.name, stock)).collect();
     let mut report = ImportReport { dry_run: args.dry_run, notes, ..ImportReport::default() };
     let mut changes = Vec::new();
     for row in &stocks {
         match report.plan(row, existing.get(&row.name), purpose) {
-            Ok(change) => changes.extend(change),
+            Ok(change) => changes.extend(change.map(|change| Listing { reference: args.reference.clone(), ..change })),
             Err(reason) => drop(report.rejected.insert(row.name, reason.to_string())),
         }
     }
@@ -181,7 +189,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
         if let Some((name, reason)) = report.rejected.first_key_value() {
             bail!(invalid(format!("{name}: {reason}; --dry-run names all such stocks")));
         }
-        let work = report.apply(caller, &catalog, cluster.as_deref(), changes, purpose);
+        let work = report.apply(caller, &target, cluster.as_deref(), changes, purpose);
         context.printer.wait_for("all stocks to be imported", work).await?;
     }
     context.printer.print(&report);
@@ -205,18 +213,23 @@ impl ImportReport {
             name.check_listable()?;
             let change = row.to_list().context("a new stock needs a price and a quantity")?;
             self.added.push(name);
-            return Ok(Some(Listing { key, name, change }));
+            return Ok(Some(Listing::new(key, name, change)));
         };
-        let StockView { price, quantity, version, held, sellers, max_quantity, max_per_account, .. } = *stock;
-        let new_quantity = row.values.quantity.filter(|new| *new != QuantityChange::Set(quantity));
+        let StockView { price, on_hand, version, held, sellers, max_quantity, max_per_account, .. } = *stock;
+        let count = match row.values.quantity {
+            // A plain count would undo the trades since the read.
+            Some(QuantityChange::Count { on_hand: counted, .. }) if counted != on_hand => {
+                Some(QuantityChange::Count { on_hand: counted, since: Some(Since { version, on_hand }) })
+            }
+            _ => None,
+        };
         let update = Update {
             price: row.values.price.filter(|new| *new != price),
-            quantity: new_quantity,
+            quantity: count,
             max_quantity: row.values.max_quantity.filter(|new| *new != max_quantity),
             sellers: row.values.sellers.filter(|new| *new != sellers),
             max_per_account: row.values.max_per_account.filter(|new| *new != max_per_account),
-            // A quantity would undo the trades since the read. Prices and rules must also reach a stock that is busy.
-            version: new_quantity.map(|_| version),
+            ..Update::default()
         };
         if purpose == Purpose::Add || update == Update::default() {
             self.unchanged.push(name);
@@ -226,9 +239,13 @@ impl ImportReport {
             self.other_rules.extend((update.sellers.is_some() || update.max_per_account.is_some()).then_some(name));
             return Ok(None);
         }
-        let listing = Listing { key, name, change: ListingChange::Update(update) };
-        let old = Stock { version, held, sellers, max_quantity, max_per_account, ..Stock::new(name, price, quantity) };
-        self.updated.insert(name, differences(&old, &decide_listing(Some(&old), 1, &listing)?));
+        let listing = Listing::new(key, name, ListingChange::Update(update));
+        let old = Stock { version, held, sellers, max_quantity, max_per_account, ..Stock::new(name, price, on_hand) };
+        let new = decide_listing(Some(&old), 1, &listing)?;
+        self.updated.insert(name, differences(&old, &new));
+        if self.dry_run && new.shortfall() > 0 {
+            self.shortfalls.insert(name, new.shortfall());
+        }
         Ok(Some(listing))
     }
 
@@ -236,7 +253,7 @@ impl ImportReport {
     async fn apply(
         &mut self,
         caller: &Caller,
-        catalog: &Address,
+        target: &Target,
         cluster: Option<&str>,
         changes: Vec<Listing>,
         purpose: Purpose,
@@ -252,12 +269,18 @@ impl ImportReport {
             "run this again to continue"
         };
         let send = async |listing: Listing| {
-            let sent = retrying(RETRY_BUDGET, || change_stock(caller, catalog, &listing, cluster)).await;
+            let sent = retrying(RETRY_BUDGET, || change_stock(caller, &target.url, &listing, cluster)).await;
             (listing.name, sent.result)
         };
         let mut results = stream::iter(changes).map(send).buffer_unordered(CHANGES_AT_ONCE).enumerate();
         while let Some((done, (name, result))) = results.next().await {
-            let Err(failure) = result else { continue };
+            let failure = match result {
+                Ok(receipt) => {
+                    self.shortfalls.extend((receipt.shortfall > 0).then_some((name, receipt.shortfall)));
+                    continue;
+                }
+                Err(failure) => failure,
+            };
             match failure.kind() {
                 // Somebody else has just added it.
                 Some(AlreadyListed) if purpose == Purpose::Add => self.unchanged.push(name),
@@ -266,7 +289,7 @@ impl ImportReport {
                     self.rejected.insert(name, failure.to_string());
                 }
                 _ => {
-                    let why = catalog_error(&caller.url(catalog, ""), &failure);
+                    let why = (target.explain)(&target.url, &failure);
                     let message = format!("{name} failed after {done} of {count} stocks: {why}; {next}");
                     bail!(CliError::caused_by(&failure, message));
                 }
@@ -281,12 +304,10 @@ impl ImportReport {
 /// One text such as `price 9.99 -> 10.49` for each value that differs.
 fn differences(old: &Stock, new: &Stock) -> Vec<String> {
     let maximum = |max: Option<u64>| max.map_or_else(|| "none".into(), |max| max.to_string());
-    // A count of the shelves includes held units, so the user must see that they come on top.
-    let held = if old.held > 0 { format!(" (and {} held)", old.held) } else { String::new() };
     let values = |stock: &Stock| {
         [
             ("price", stock.price.to_string()),
-            ("quantity", format!("{}{held}", stock.quantity)),
+            ("on_hand", stock.on_hand.to_string()),
             ("max_quantity", maximum(stock.max_quantity)),
             ("sellers", stock.sellers.to_string()),
             ("max_per_account", maximum(stock.max_per_account)),

@@ -1,10 +1,10 @@
-//! `bazaar stocks`: lists the stocks, and changes them through the catalog.
+//! `bazaar stocks`: lists the stocks, and changes them.
 
 mod import;
 
 use anyhow::Result;
 use bazaar_domain::{
-    Cents, IdempotencyKey, Listing, ListingChange, Position, Sellers, StockName,
+    Cents, IdempotencyKey, Listing, ListingChange, Position, Reference, Sellers, StockName,
     api::{StockView, stock_list::StockPage},
     config::stocks_file::{FIELDS, parse_maximum},
     limits::{PAGE_STOCKS_MAX, STOCK_QUANTITY_MAX},
@@ -15,17 +15,12 @@ use serde::Serialize;
 
 use crate::{
     api::{
-        admin::change_stock,
+        admin::{ChangeReceipt, change_stock},
         frontend::{Frontend, explained, sentence},
     },
     commands::trading::change::Change,
     context::Context,
-    output::{
-        Report,
-        exit::{CliError, Failure},
-        table, table_text,
-        terminal::Signals,
-    },
+    output::{Report, exit::Failure, table, table_text, terminal::Signals},
 };
 
 const EXAMPLES: &str = "\
@@ -35,12 +30,15 @@ Examples:
   bazaar stocks reprice NewCo 10.49
   bazaar stocks restock NewCo 100
   bazaar stocks lower NewCo 3
+  bazaar stocks set NewCo --on-hand 480 --reference count-12
   bazaar stocks set NewCo --sellers owners --max-per-account 2
+  bazaar stocks close NewCo
   bazaar stocks remove NewCo
   bazaar stocks import stocks.csv
 
-Changes go to the catalog, at its address in the configuration. With TLS they need the operator's certificate, and if
-tokens are required, one with the scope admin. A name that begins with '-' goes last, after '--'.";
+With a token that has the scope manage, changes go to the frontend. Otherwise they go to the catalog, at its address in
+the configuration: with TLS that needs the operator's certificate, and if tokens are required, one with the scope admin.
+A name that begins with '-' goes last, after '--'.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -68,7 +66,7 @@ enum StocksCommand {
         /// Price per unit, with at most two decimals.
         #[arg(long, allow_negative_numbers = true)]
         price: Cents,
-        /// Quantity that clients can buy.
+        /// Units on hand.
         #[arg(long, value_parser = clap::value_parser!(u64).range(..=STOCK_QUANTITY_MAX))]
         quantity: u64,
         #[command(flatten)]
@@ -87,7 +85,7 @@ enum StocksCommand {
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Add to the quantity of a stock.
+    /// Add to the units on hand.
     #[command(after_help = "Examples:\n  bazaar stocks restock NewCo 100\n  \
                             bazaar stocks restock NewCo 100 --key delivery-7      safe to run again: it adds only once")]
     Restock {
@@ -99,7 +97,7 @@ enum StocksCommand {
         #[command(flatten)]
         key: KeyArgs,
     },
-    /// Subtract from the quantity of a stock. Held units stay reserved.
+    /// Subtract from the units on hand, even if fewer are left than are held.
     #[command(after_help = "Examples:\n  bazaar stocks lower NewCo 3")]
     Lower {
         /// Name of the stock.
@@ -111,20 +109,42 @@ enum StocksCommand {
         update: UpdateArgs,
     },
     /// Set the price, the quantity or the rules of a stock, in one step.
-    #[command(after_help = "Examples:\n  bazaar stocks set NewCo --quantity 80 --if-version 12\n  \
+    #[command(after_help = "Examples:\n  bazaar stocks set NewCo --on-hand 80 --if-version 12\n  \
                             bazaar stocks set NewCo --sellers nobody --max-per-account none")]
-    #[command(group = ArgGroup::new("values").args(&FIELDS[1..]).required(true).multiple(true))]
+    #[command(group = ArgGroup::new("values").args(&FIELDS[1..]).args(["on_hand", "open"]).required(true).multiple(true))]
     Set {
         /// Name of the stock.
         name: StockName,
         /// Price per unit, with at most two decimals.
         #[arg(long, allow_negative_numbers = true)]
         price: Option<Cents>,
-        /// Quantity that clients can buy now, without held units.
+        /// Units that exist, including held ones. If fewer exist than are held, the first to confirm get them.
+        #[arg(long, value_name = "QUANTITY", value_parser = clap::value_parser!(u64).range(..=STOCK_QUANTITY_MAX), allow_negative_numbers = true, conflicts_with = "quantity")]
+        on_hand: Option<u64>,
+        /// Whether clients can buy, sell and hold.
+        #[arg(long)]
+        open: Option<bool>,
+        /// Quantity that clients can buy now, beside the held units. For a count, use --on-hand.
         #[arg(long, value_parser = clap::value_parser!(u64).range(..=STOCK_QUANTITY_MAX), allow_negative_numbers = true)]
         quantity: Option<u64>,
         #[command(flatten)]
         rules: RuleArgs,
+        #[command(flatten)]
+        update: UpdateArgs,
+    },
+    /// Stop buys, sells and new holds. Open holds can still be confirmed, and orders returned.
+    #[command(after_help = "Examples:\n  bazaar stocks close NewCo")]
+    Close {
+        /// Name of the stock.
+        name: StockName,
+        #[command(flatten)]
+        update: UpdateArgs,
+    },
+    /// Open a closed stock again.
+    #[command(after_help = "Examples:\n  bazaar stocks open NewCo")]
+    Open {
+        /// Name of the stock.
+        name: StockName,
         #[command(flatten)]
         update: UpdateArgs,
     },
@@ -146,7 +166,7 @@ type Maximum = Option<u64>;
 
 #[derive(Debug, Args)]
 struct RuleArgs {
-    /// Limit of the quantity and the held units together, or 'none'. Sells beyond it are rejected.
+    /// Limit of the units on hand, or 'none'. Sells beyond it are rejected.
     #[arg(long, value_name = "QUANTITY", value_parser = parse_maximum)]
     max_quantity: Option<Maximum>,
     /// Who may sell: 'anyone' (the default of a new stock), 'owners' or 'nobody'.
@@ -171,6 +191,9 @@ struct KeyArgs {
     /// Idempotency key, 1 to 255 printable ASCII characters. A change with the same key happens once [default: a new key].
     #[arg(long)]
     key: Option<IdempotencyKey>,
+    /// Your own text for the event of this change, 1 to 64 printable characters.
+    #[arg(long, value_name = "TEXT")]
+    reference: Option<Reference>,
 }
 
 #[derive(Debug, Serialize)]
@@ -185,10 +208,12 @@ impl Report for StocksReport {
 }
 
 pub(super) fn stocks_table<'a>(stocks: impl IntoIterator<Item = &'a StockView>, colour: bool) -> String {
-    let mut rows = table(&["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION", "HELD", "RULES"], colour);
+    let mut rows = table(&["NAME", "PRICE", "QUANTITY", "VOLUME", "VERSION", "HELD", "ON HAND", "RULES"], colour);
     for stock in stocks {
-        let numbers = [stock.quantity, stock.trade_volume, stock.version, stock.held].map(|number| number.to_string());
+        let numbers = [stock.quantity, stock.trade_volume, stock.version, stock.held, stock.on_hand]
+            .map(|number| number.to_string());
         let rules = [
+            (!stock.open).then(|| "closed".into()),
             (stock.sellers != Sellers::Anyone).then(|| format!("sellers={}", stock.sellers)),
             stock.max_per_account.map(|max| format!("max_per_account={max}")),
             stock.max_quantity.map(|max| format!("max_quantity={max}")),
@@ -204,6 +229,7 @@ struct ChangeReport {
     done: String,
     name: StockName,
     stock_version: u64,
+    shortfall: u64,
     key: IdempotencyKey,
     replayed: bool,
 }
@@ -211,8 +237,13 @@ struct ChangeReport {
 impl Report for ChangeReport {
     fn to_text(&self, _colour: bool) -> String {
         let note = if self.replayed { " (this key was used before; nothing changed now)" } else { "" };
-        format!("{}{note}", self.done)
+        let shortfall = (self.shortfall > 0).then(|| format!("\n{}", shortfall_text(self.name, self.shortfall)));
+        format!("{}{note}{}", self.done, shortfall.unwrap_or_default())
     }
+}
+
+fn shortfall_text(name: StockName, shortfall: u64) -> String {
+    format!("{name} has a shortfall of {shortfall}: more is held than exists, and the first to confirm get the units")
 }
 
 pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
@@ -222,7 +253,7 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
         cluster = if_version.and_then(|version| version.cluster);
         (name, ListingChange::Update(Update { version, ..values }), key)
     };
-    let (name, change, KeyArgs { key }) = match args.command {
+    let (name, change, KeyArgs { key, reference }) = match args.command {
         None => return list(context, None).await,
         Some(StocksCommand::List { prefix }) => return list(context, prefix).await,
         Some(StocksCommand::Import(args)) => return import::run(context, &args).await,
@@ -235,22 +266,30 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
         Some(StocksCommand::Lower { name, quantity, update }) => {
             conditional(name, Update { quantity: Some(QuantityChange::Lower(quantity)), ..Update::default() }, update)
         }
-        Some(StocksCommand::Set { name, price, quantity, rules, update }) => {
+        Some(StocksCommand::Set { name, price, on_hand, open, quantity, rules, update }) => {
             let RuleArgs { max_quantity, sellers, max_per_account } = rules;
-            let quantity = quantity.map(QuantityChange::Set);
-            conditional(name, Update { price, quantity, max_quantity, sellers, max_per_account, version: None }, update)
+            let count = on_hand.map(|on_hand| QuantityChange::Count { on_hand, since: None });
+            let quantity = count.or(quantity.map(QuantityChange::Available));
+            conditional(
+                name,
+                Update { price, quantity, max_quantity, sellers, max_per_account, open, version: None },
+                update,
+            )
+        }
+        Some(StocksCommand::Close { name, update }) => {
+            conditional(name, Update { open: Some(false), ..Update::default() }, update)
+        }
+        Some(StocksCommand::Open { name, update }) => {
+            conditional(name, Update { open: Some(true), ..Update::default() }, update)
         }
         Some(StocksCommand::Reprice { name, price, key }) => (name, ListingChange::Reprice { price }, key),
         Some(StocksCommand::Restock { name, quantity, key }) => (name, ListingChange::Restock { quantity }, key),
         Some(StocksCommand::Remove { name, key }) => (name, ListingChange::Remove, key),
     };
     let keyed = Change::new(key);
-    let listing = Listing { key: keyed.key.clone(), name, change };
-    let caller = context.frontend.caller();
-    let catalog = context.cluster()?.catalog.service;
-    let url = caller.url(&catalog, "");
-    let request = change_stock(caller, &catalog, &listing, cluster.as_deref());
-    let explain = |url: &str, failure: &Failure| catalog_error(url, failure).to_string();
+    let listing = Listing { key: keyed.key.clone(), name, change, reference };
+    let Target { url, explain } = Target::find(context).await?;
+    let request = change_stock(context.frontend.caller(), &url, &listing, cluster.as_deref());
     let changed = keyed.send(context.printer, &mut Signals::handle()?, &url, request, explain).await?;
     let done = match listing.change {
         ListingChange::List { price, quantity, .. } => {
@@ -262,11 +301,13 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
         ListingChange::Update(Update { quantity: Some(QuantityChange::Lower(by)), .. }) => {
             format!("lowered {name} by {by}")
         }
+        ListingChange::Update(Update { open: Some(is_open), quantity: None, .. }) => {
+            format!("{} {name}", if is_open { "opened" } else { "closed" })
+        }
         ListingChange::Update(_) => format!("updated {name} to version {}", changed.stock_version),
     };
-    let stock_version = changed.stock_version;
-    let replayed = changed.replayed;
-    context.printer.print(&ChangeReport { done, name, stock_version, key: listing.key, replayed });
+    let ChangeReceipt { stock_version, shortfall, replayed } = changed;
+    context.printer.print(&ChangeReport { done, name, stock_version, shortfall, key: listing.key, replayed });
     keyed.check_printed()
 }
 
@@ -288,11 +329,36 @@ async fn read_stocks(frontend: &Frontend, prefix: Option<String>) -> Result<Vec<
     Ok(frontend.stocks().await?.into_iter().filter(|stock| stock.name.as_str().starts_with(&page.prefix)).collect())
 }
 
-/// The error of a request to the catalog.
-fn catalog_error(url: &str, failure: &Failure) -> CliError {
-    let message = match failure {
+/// The process that gets the changes. A key means the same request to both.
+struct Target {
+    url: String,
+    /// Describes a failure of the process at a URL.
+    explain: fn(&str, &Failure) -> String,
+}
+
+impl Target {
+    /// The frontend if the token has the scope `manage`, and otherwise the catalog.
+    async fn find(context: &Context) -> Result<Self> {
+        let frontend = &context.frontend;
+        let access = frontend.access();
+        if access.authorization().is_some() && !access.has_bundle_token() {
+            match context.wait_for(frontend.may_manage()).await {
+                Ok(true) => return Ok(Self { url: frontend.url().into(), explain: sentence }),
+                // An operator can change stocks while no frontend runs.
+                Err(failure) if context.cluster().is_err() => return Err(explained(frontend, &failure)),
+                _ => {}
+            }
+        }
+        Ok(Self { url: frontend.caller().url(&context.cluster()?.catalog.service, ""), explain: catalog_sentence })
+    }
+}
+
+fn catalog_sentence(url: &str, failure: &Failure) -> String {
+    match failure {
         Failure::Refused => format!("cannot connect to the catalog at {url}; see 'bazaar status', or check --config"),
+        _ if failure.is_denied() => {
+            format!("{failure}; without the operator's rights, use a token with the scope 'manage'")
+        }
         _ => sentence(url, failure),
-    };
-    CliError::caused_by(failure, message)
+    }
 }

@@ -39,6 +39,7 @@ pub fn parse_stocks(text: &str) -> Result<Vec<Listing>, ConfigError> {
     let listing = |row: &Row| Listing {
         key: IdempotencyKey::new(&format!("initial-listing:{}", row.name)).expect("a short ASCII key"),
         name: row.name,
+        reference: None,
         change: row.to_list().expect("price and quantity were required"),
     };
     Ok(import.stocks.iter().map(listing).collect())
@@ -72,7 +73,7 @@ impl Row {
     /// The change that lists the stock; `None` if the price or the quantity is missing.
     pub fn to_list(&self) -> Option<ListingChange> {
         let Update { price, quantity, max_quantity, sellers, max_per_account, .. } = self.values;
-        let QuantityChange::Set(quantity) = quantity? else { return None };
+        let QuantityChange::Count { on_hand: quantity, .. } = quantity? else { return None };
         let sellers = sellers.unwrap_or_default();
         let max_quantity = max_quantity.flatten();
         let max_per_account = max_per_account.flatten();
@@ -214,7 +215,8 @@ impl Entry {
         let quantity = self.read("quantity", faults, |text| amount(text, 0));
         let values = Update {
             price: self.read("price", faults, price),
-            quantity: quantity.map(QuantityChange::Set),
+            quantity: quantity.map(|on_hand| QuantityChange::Count { on_hand, since: None }),
+            open: None,
             max_quantity: self.read("max_quantity", faults, parse_maximum),
             sellers: self.read("sellers", faults, |text| text.to_lowercase().parse()),
             max_per_account: self.read("max_per_account", faults, parse_maximum),

@@ -23,7 +23,7 @@ const MISSING_TOKEN: &str = "missing token; send the header 'Authorization: Bear
 /// Who has sent a request. Cheap to clone.
 #[derive(Debug, Clone)]
 pub enum Sender {
-    /// Tokens are off, so everyone may do everything.
+    /// Tokens are off, so everyone may do everything but manage stocks, which needs the catalog's port then.
     Unrestricted,
     /// Tokens are on, but the request has needed none.
     Anonymous,
@@ -48,10 +48,19 @@ impl Sender {
 
     pub fn permits(&self, wanted: Permission) -> bool {
         match self {
-            Self::Unrestricted => true,
+            Self::Unrestricted => wanted != Permission::Manage,
             Self::Anonymous => wanted == Permission::Read,
             Self::Token(token) => token.permits(wanted),
         }
+    }
+
+    /// # Errors
+    /// `forbidden` unless the sender has the scope `manage`. `what` is what needs it.
+    pub fn require_manager(&self, what: &str) -> Result<(), ApiError> {
+        if self.permits(Permission::Manage) {
+            return Ok(());
+        }
+        Err(ApiError::new(ErrorKind::Forbidden, format!("{what} needs a token with the scope 'manage'")))
     }
 
     /// Whether the sender may see the data of all accounts.

@@ -27,10 +27,12 @@ pub enum Permission {
     /// Change stocks and members, transfer the leadership, and end others' holds or return their orders. Includes
     /// [`Self::Read`].
     Admin,
+    /// Change stocks through a frontend, and with [`Self::Trade`], set the prices of trades. Includes [`Self::Read`].
+    Manage,
 }
 
 impl Permission {
-    pub const ALL: [Self; 3] = [Self::Read, Self::Trade, Self::Admin];
+    pub const ALL: [Self; 4] = [Self::Read, Self::Trade, Self::Admin, Self::Manage];
 }
 
 impl fmt::Display for Permission {
@@ -39,6 +41,7 @@ impl fmt::Display for Permission {
             Self::Trade => "trade",
             Self::Read => "read",
             Self::Admin => "admin",
+            Self::Manage => "manage",
         })
     }
 }
@@ -47,7 +50,10 @@ impl FromStr for Permission {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::ALL.into_iter().find(|one| one.to_string() == text).ok_or_else(|| "expected trade, read or admin".into())
+        Self::ALL
+            .into_iter()
+            .find(|one| one.to_string() == text)
+            .ok_or_else(|| "expected trade, read, manage or admin".into())
     }
 }
 
@@ -70,8 +76,8 @@ pub struct Token {
 
 impl Token {
     pub(super) fn permits(&self, wanted: Permission) -> bool {
-        let has = |one| self.scopes.contains(&one);
-        has(wanted) || (wanted == Permission::Read && (has(Permission::Trade) || has(Permission::Admin)))
+        // Every token has a scope, and each includes reading.
+        wanted == Permission::Read || self.scopes.contains(&wanted)
     }
 
     fn is_valid(&self) -> bool {
@@ -105,7 +111,10 @@ impl Tokens {
     pub fn parse(text: &str) -> Result<Self> {
         let File { tokens } = parse_toml(text)?;
         ensure!(tokens.len() <= TOKENS_MAX, "too many tokens: {} of at most {TOKENS_MAX}", tokens.len());
-        Ok(Self(tokens.into_iter().map(|entry| token(entry).map(|it| (it.hash, Arc::new(it)))).collect::<Result<_>>()?))
+        let tokens: Vec<Token> = tokens.into_iter().map(token).collect::<Result<_>>()?;
+        let mut accounts = Accounts::new();
+        tokens.iter().try_for_each(|token| check_account(&mut accounts, token))?;
+        Ok(Self(tokens.into_iter().map(|it| (it.hash, Arc::new(it))).collect()))
     }
 
     /// Parses each entry on its own. Returns the valid ones, and the mistakes in the others.
@@ -120,10 +129,20 @@ impl Tokens {
             }
             entries.last_mut().expect("there is a first one").1 += line;
         }
+        // A stray header must not cut `account` or `expires` off an entry, which would then be valid with more rights.
+        entries.dedup_by(|(_, later), (_, first)| {
+            let is_stray =
+                !later.lines().any(|line| ["name", "hash"].iter().any(|key| line.trim_start().starts_with(key)));
+            first.extend(is_stray.then_some(later.as_str()));
+            is_stray
+        });
         let mut tokens = HashMap::new();
         let mut mistakes = Vec::new();
+        let mut accounts = Accounts::new();
         for (line, entry) in entries {
-            match Self::parse(&entry) {
+            let fits =
+                |valid: Self| valid.0.values().try_for_each(|it| check_account(&mut accounts, it)).map(|()| valid);
+            match Self::parse(&entry).and_then(fits) {
                 Ok(_) if tokens.len() >= TOKENS_MAX => mistakes.push(anyhow!("more than {TOKENS_MAX} tokens")),
                 Ok(Self(valid)) => tokens.extend(valid),
                 Err(error) => mistakes.push(error.context(format!("in the entry that begins at line {line}"))),
@@ -157,12 +176,23 @@ impl Tokens {
     }
 }
 
+/// The account of each name.
+type Accounts = HashMap<String, Option<AccountId>>;
+
+/// Tokens with one name share their keys. With two accounts, the trade of one would be taken for a retry of the other.
+fn check_account(accounts: &mut Accounts, Token { name, account, .. }: &Token) -> Result<()> {
+    let first = accounts.entry(name.to_string()).or_insert_with(|| account.clone());
+    ensure!(first == account, "token {name}: an earlier token with this name has another account; choose another name");
+    Ok(())
+}
+
 fn token(entry: Entry) -> Result<Token> {
     let name = KeyScope::new(&entry.name)?;
-    ensure!(!entry.scopes.is_empty(), "token {name}: scopes: expected at least one of trade, read and admin");
+    ensure!(!entry.scopes.is_empty(), "token {name}: scopes: expected at least one of trade, read, manage and admin");
     ensure!(
-        entry.account.is_none() || !entry.scopes.contains(&Permission::Admin),
-        "token {name}: the scope admin acts for all accounts; remove the scope or the account"
+        entry.account.is_none()
+            || !entry.scopes.iter().any(|scope| matches!(scope, Permission::Admin | Permission::Manage)),
+        "token {name}: the scopes admin and manage act for all accounts; remove the scope or the account"
     );
     let hash = blake3::Hash::from_hex(&entry.hash)
         .with_context(|| format!("token {name}: hash: expected the output of 'bazaar tokens new'"))?;
@@ -200,8 +230,13 @@ mod tests {
     #[test]
     fn a_mistake_costs_only_its_own_entry() {
         let good = [entry("shop", "old", ""), entry("shop", "new", "")];
-        let mistakes =
-            [entry("a", "x", "scope = 1"), entry("a", "x", "\"unclosed"), entry("a b", "x", ""), "[[tokn]]\n".into()];
+        let mistakes = [
+            entry("a", "x", "scope = 1"),
+            entry("a", "x", "\"unclosed"),
+            entry("a b", "x", ""),
+            entry("a", "x", "[[token]]\naccount = 'b'\n"),
+            "[[tokn]]\nname = 'a'\n".into(),
+        ];
         for mistake in mistakes {
             let text = format!("{}{mistake}{}", good[0], good[1]);
             let (tokens, mistakes) = Tokens::parse_entries(&text);

@@ -47,7 +47,7 @@ pub(crate) fn column(list: &Value, field: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_hold_ends_once_and_every_retry_gets_its_first_response() -> Result<()> {
+async fn a_hold_ends_once_and_every_retry_shows_it_as_it_is_now() -> Result<()> {
     let cluster = &Cluster::start().await?;
     let hold = |key, seconds: u32| {
         keyed(cluster, "/baskets", key).json(&json!({"lines": [buy("S1", 2), buy("S2", 1)], "hold_seconds": seconds}))
@@ -74,7 +74,7 @@ async fn a_hold_ends_once_and_every_retry_gets_its_first_response() -> Result<()
         assert_eq!(data(request).await?, confirmed);
     }
     let (headers, again) = exchange(200, hold("first", 600)).await?;
-    assert_eq!((again, headers["idempotency-replayed"].to_str()?), (held, "true"));
+    assert_eq!((again, headers["idempotency-replayed"].to_str()?), (json!({"data": confirmed}), "true"));
     assert_eq!(data(get(cluster, "/orders/by-key/first")).await?["basket"], confirmed);
     let typed: Data<KeyOutcome> = get(cluster, "/orders/by-key/pay").send().await?.json().await?;
     assert!(matches!(typed.data, KeyOutcome::Basket { basket } if basket.orders == [1, 2]));

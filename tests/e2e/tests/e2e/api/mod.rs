@@ -6,5 +6,6 @@ mod exactly_once;
 mod large;
 mod python;
 mod shop_day;
+mod stock_keeping;
 mod stocks;
 pub(crate) mod stream;

@@ -20,7 +20,7 @@ use crate::commands::local_cluster::run;
 
 const GENERATOR: &str = "openapi-python-client==0.29.1";
 /// The generated client has a file for each type. More than this, and nobody finds the right one.
-const MODELS_MAX: usize = 48;
+const MODELS_MAX: usize = 75;
 /// Each process is dead while the client makes this many trades.
 const TRADES: usize = 50;
 

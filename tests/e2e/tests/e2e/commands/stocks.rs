@@ -122,11 +122,11 @@ async fn updates_change_only_the_given_values_and_a_dry_run_changes_nothing() ->
     }
     fs::write(&file, "name,price,quantity,sellers\nT,,4,nobody\nTee,1,1,\n")?;
     let plan = succeeds(&cluster, "stocks import new.csv --update --dry-run")?;
-    ensure!(plan.starts_with("T: quantity 20 -> 4, sellers owners -> nobody\nwould add 1 stock (Tee)\n"), "{plan}");
-    shows("T 5.00 20 0 3 0 sellers=owners max_per_account=2")?;
+    ensure!(plan.starts_with("T: on_hand 20 -> 4, sellers owners -> nobody\nwould add 1 stock (Tee)\n"), "{plan}");
+    shows("T 5.00 20 0 3 0 20 sellers=owners max_per_account=2")?;
     for _ in 0..2 {
         succeeds(&cluster, "stocks import new.csv --update")?;
-        shows("T 5.00 4 0 4 0 sellers=nobody max_per_account=2 Tee 1.00 1 0 1 0")?;
+        shows("T 5.00 4 0 4 0 4 sellers=nobody max_per_account=2 Tee 1.00 1 0 1 0 1")?;
     }
     succeeds(&cluster, "check").map(drop)
 }

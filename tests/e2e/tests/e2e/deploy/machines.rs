@@ -63,8 +63,8 @@ scp -r other/host-3 10.0.0.2:
 says 'another host or cluster' ssh 10.0.0.2 host-3/install
 "#;
 
-/// The blocks for the installation, for the operator's shell, for an update, for a new authority, and for a lost machine.
-fn guide() -> Result<[String; 5]> {
+/// The blocks for the installation, for the operator's shell, for an update, two for a new authority, and for a lost machine.
+fn guide() -> Result<[String; 6]> {
     let text = fs::read_to_string(project().join("docs/deploy.md"))?;
     let (_, section) = text.split_once("\n## Three machines\n").context("the section is missing")?;
     let (section, _) = section.split_once("\n### On AWS\n").context("the end of the section is missing")?;
@@ -100,7 +100,7 @@ fn as_operator(commands: &str) -> Result<()> {
 
 #[test]
 fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -> Result<()> {
-    let [install, shell, update, rotate, replace] = guide()?;
+    let [install, shell, update, trust, retire, replace] = guide()?;
     ensure!(install.lines().count() <= 10 && !install.contains([';', '&', '|']), "more than ten commands:\n{install}");
     as_operator(&format!(
         r#"first=10.0.0.1
@@ -118,7 +118,8 @@ fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -
 
         bazaar workload --requests 10 --clients 1 --all-stocks --records acknowledged
         cp -r bundles/operator stale
-        {rotate}
+        {trust}
+        {retire}
         cat $MACHINES/*/*.pid | cmp pids
         fails bazaar members list --config stale/cluster.toml
         leader=$(bazaar members list | awk '$3 == "leader" {{ print $1 }}')

@@ -168,9 +168,9 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     // A wrong price with correct checksums, as after a bug or a fault in memory.
     let db = StateDb::open(&current_generation(&cluster.data(name).join("state"))?, Faults::new(None))?;
     let mut state = db.load()?;
-    let names: Vec<_> = state.stocks.range(..).map(|record| record.stock.name).collect();
+    let names: Vec<_> = state.stocks.range(..).map(|stock| stock.name).collect();
     for name in &names {
-        state.stocks.get_mut(name).unwrap().stock.price = Cents::new(1)?;
+        state.stocks.get_mut(name).unwrap().price = Cents::new(1)?;
     }
     db.commit(&Changes { stocks: names.iter().copied().collect(), ..Changes::default() }, &state, &db.position()?)?;
     drop(db);

@@ -135,6 +135,8 @@ async fn a_leader_whose_only_follower_needs_its_damaged_snapshot_takes_the_state
     cluster.client().post(format!("{}/admin/snapshot", cluster.admin_url(3))).send().await?.error_for_status()?;
     purged(&cluster, 3).await?;
     damage_old_orders(&mut cluster, &[3], 3).await?;
+    // After the restart, a compaction can have given the state files of its own. Another bit, in case it has not.
+    flip(&largest(&checkpoint(&cluster.data(Name::Replica(3)))?, "0", ".sst")?, |bytes| bytes / 3)?;
     cluster.stop(Name::Replica(2)).await?;
     fs::remove_dir_all(cluster.data(Name::Replica(2)).join("raft"))?;
     for id in [1, 2] {

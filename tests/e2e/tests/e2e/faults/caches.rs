@@ -232,7 +232,7 @@ async fn a_wrong_copy_in_the_catalog_is_corrected_before_the_next_trade_is_ackno
 fn falsify_copy(copy: &Path) -> Result<()> {
     let (store, kept) = RocksStore::open(copy)?;
     let (cluster, mut kept) = kept.context("the catalog has no copy")?;
-    kept.stocks.values_mut().for_each(|stock| stock.quantity -= 5);
+    kept.stocks.values_mut().for_each(|stock| stock.on_hand -= 5);
     kept.stocks.get_mut(&"S2".parse()?).context("S2 is not in the catalog")?.version += 7;
     store.write(&cluster, &Change { through: kept.applied, update: StockUpdate::All(kept.stocks) })?;
     Ok(())

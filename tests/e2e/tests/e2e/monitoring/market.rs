@@ -113,6 +113,50 @@ async fn an_account_finds_holds_confirms_and_returns_a_ticket() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_manager_counts_and_closes_a_stock_and_a_hold_is_changed() -> Result<()> {
+    let folder = TempDir::new()?;
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let lines = [json!({ "name": "S1", "type": "buy", "quantity": 8 })];
+    post(&cluster, "keeper", "/baskets", json!({ "lines": lines, "hold_seconds": 600 })).await?;
+    let Some(fixture) = Fixture::open(cluster).await? else { return Ok(()) };
+    let page = &fixture.browser;
+    page.send_keys("#token", "keeper\u{e007}").await?;
+    page.wait_for_text("#stocks [data-key=S1]", "8 held").await?;
+    page.click("[data-key=S1] [data-action=manage]").await?;
+    page.click("#manage-open").await?;
+    page.send_keys("#manage-count", "3\u{e007}").await?;
+    page.wait_for_text("#result.bad", "5 more are held than exist").await?;
+    wait_for_buttons(page, "#stocks [data-key=S1]", "manage").await?;
+    page.wait_for_text("#stocks [data-key=S1]", "closed").await?;
+
+    page.click("[data-action=change]").await?;
+    page.replace_text("#change-lines input", "3").await?;
+    page.send_keys("#change-minutes", "120\u{e007}").await?;
+    page.wait_for_text("#holds", "1:59:").await?;
+    page.click("[data-action=confirm]").await?;
+    page.wait_for_text("#orders", "bought 3 S1").await?;
+    page.send_keys("[data-action=return]", "\u{e007}").await?;
+    page.click("#return-broken").await?;
+    page.click("#return [value=return]").await?;
+    page.wait_for_text("#orders", "not restocked").await?;
+    page.send_keys("#stocks [data-key=S1] a", "\u{e007}").await?;
+    page.wait_for_text("#events", "S1: hold changed").await?;
+    ensure!(
+        fixture
+            .cluster
+            .client()
+            .get(format!("{}/stocks/S1", fixture.cluster.url()))
+            .bearer_auth("guest")
+            .send()
+            .await?
+            .json::<Value>()
+            .await?["data"]["on_hand"]
+            == 0
+    );
+    fixture.check_console().await
+}
+
+#[tokio::test]
 async fn bound_tokens_and_anonymous_readers_see_nothing_of_other_accounts() -> Result<()> {
     let folder = TempDir::new()?;
     let cluster = Cluster::start_with_tls(1, &(tokens_file(&folder)? + "anonymous_reads = true\n")).await?;
@@ -154,7 +198,7 @@ async fn bound_tokens_and_anonymous_readers_see_nothing_of_other_accounts() -> R
     page.send_keys("#token", "alice\u{e007}").await?;
     page.wait_for_text("#positions", "S1 5 5").await?;
     // Another token made one of the account's two holds, and one of its two orders.
-    wait_for_buttons(page, "#holds", "confirm cancel").await?;
+    wait_for_buttons(page, "#holds", "confirm change cancel").await?;
     wait_for_buttons(page, "#orders", "return").await?;
     page.click(CLUSTER_VIEW).await?;
     page.click("a.cell.returns").await?;

@@ -56,7 +56,11 @@ const FRONTEND_PUBLIC: &[Rule] = &[
     (&["GET /baskets", "GET /baskets/{id}", "GET /token"], ANYONE, Some(Read)),
     (&["GET /accounts/{id}", "GET /baskets?account=1"], ANYONE, Some(AnyAccount)),
     (&["GET /orders?account=1", "GET /orders/stream?account=1"], ANYONE, Some(AnyAccount)),
+    (&["GET /events", "GET /events/stream"], ANYONE, Some(Read)),
+    (&["GET /events?account=1", "GET /events/stream?account=1"], ANYONE, Some(AnyAccount)),
+    (&["POST /admin/stocks"], ANYONE, Some(Manage)),
     (&["POST /baskets"], ANYONE, Some(Trade)),
+    (&["POST /baskets/{id}/change", "POST /baskets/{id}/returns"], ANYONE, Some(TradeOrAdmin)),
     (
         &["POST /baskets/{id}/confirm", "POST /baskets/{id}/cancel", "POST /orders/{number}/returns"],
         ANYONE,
@@ -106,12 +110,13 @@ const JOINING_ADMIN: &[Rule] = &[
 const JOINING: u64 = 4;
 const PLAYGROUND_TOKEN: &str = "0123456789abcdef0123456789abcdef";
 /// What a caller can send as its token, and the scopes that it gets.
-const TOKENS: [(Option<&str>, &[Scope]); 7] = [
+const TOKENS: [(Option<&str>, &[Scope]); 8] = [
     (None, &[]),
     (Some("unknown"), &[]),
     (Some("expired"), &[]),
     (Some("guest"), &[Read, AnyAccount]),
     (Some("till"), &[Read, AnyAccount, Trade, TradeOrAdmin]),
+    (Some("keeper"), &[Read, AnyAccount, Trade, TradeOrAdmin, Manage]),
     (Some("alice"), &[Read, Trade, TradeOrAdmin]),
     (Some("boss"), &[Read, AnyAccount, Admin, TradeOrAdmin]),
 ];
@@ -138,6 +143,8 @@ enum Scope {
     Trade,
     Admin,
     TradeOrAdmin,
+    /// Nobody has it while tokens are off.
+    Manage,
 }
 
 /// How a request is sent.
@@ -202,6 +209,7 @@ impl Settings {
         }
         match scope.filter(|_| self.tokens) {
             _ if way == Way::OtherSite => Verdict::Forbidden,
+            None if scope == Some(Manage) => Verdict::Forbidden,
             None => Verdict::Served,
             Some(Read) if self.anonymous_reads && token.is_none() => Verdict::Served,
             Some(scope) if scopes.contains(&scope) => Verdict::Served,

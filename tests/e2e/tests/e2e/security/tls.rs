@@ -115,6 +115,7 @@ pub(crate) fn tokens_file(folder: &TempDir) -> Result<String> {
         format!("[[token]]\nname = \"{name}\"\nhash = \"{}\"\nscopes = [\"{scope}\"]\n", hash(name))
     };
     let owner = entry(("owner", r#"admin", "trade"#));
+    let keeper = entry(("keeper", r#"manage", "trade"#));
     let expired = entry(("expired", "trade")) + "expires = 2020-01-01\n";
     let bound = entry(("alice", "trade")) + "account = \"alice\"\n";
     let file = folder.path().join("tokens.toml");
@@ -122,6 +123,7 @@ pub(crate) fn tokens_file(folder: &TempDir) -> Result<String> {
         &file,
         [("till", "trade"), ("shop", "trade"), ("guest", "read"), ("boss", "admin")].map(entry).concat()
             + &owner
+            + &keeper
             + &bound
             + &expired,
     )?;
@@ -186,14 +188,15 @@ async fn plain_http_is_rejected_on_every_listener() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_frontend_cannot_change_listings_and_the_catalog_cannot_trade() -> Result<()> {
+async fn the_catalog_cannot_trade_and_no_process_can_pose_as_another() -> Result<()> {
     let cluster = Cluster::start_with_tls(1, "").await?;
     let name = "S1".parse()?;
     let trade = Operation::from(Trade::new("trade".parse()?, name, Side::Buy, Quantity::new(1)?));
-    let removal = Operation::from(Listing { key: "remove".parse()?, name, change: ListingChange::Remove });
+    let removal =
+        Operation::from(Listing { key: "remove".parse()?, name, change: ListingChange::Remove, reference: None });
     let leader = cluster.leader().await?;
     let address = address(&cluster.url_of(Name::Replica(leader)));
-    for (sender, own, foreign) in [(Identity::Frontend, &trade, &removal), (Identity::Catalog, &removal, &trade)] {
+    for (sender, own, foreign) in [(Identity::Frontend, &trade, None), (Identity::Catalog, &removal, Some(&trade))] {
         let name = if sender == Identity::Frontend { "frontend" } else { "catalog" };
         let files = (cluster.certificate(&format!("{name}.pem")), cluster.certificate(&format!("{name}.key")));
         let connector = Connector::load(cluster.certificate("authority.pem"), Some(files))?;
@@ -202,7 +205,9 @@ async fn a_frontend_cannot_change_listings_and_the_catalog_cannot_trade() -> Res
             dialer.dial(ClientHello { wants_status: false }, None).await
         };
         let link = dial(sender).await?;
-        for operations in [vec![foreign.clone()], vec![own.clone(), foreign.clone()]] {
+        for operations in
+            foreign.into_iter().flat_map(|foreign| [vec![foreign.clone()], vec![own.clone(), foreign.clone()]])
+        {
             let result = link.call(|caller| ToReplica::Submit(operations, caller), None).await?;
             let error = bazaar_domain::ApiError::from(result.err().context("the operation was accepted")?);
             ensure!(error.kind == ErrorKind::Forbidden, "{sender}: {error}");

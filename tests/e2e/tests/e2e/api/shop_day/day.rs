@@ -35,6 +35,8 @@ pub(super) struct Invoice {
     pub(super) account: Option<String>,
     /// Stocks and positive quantities. A stock can appear twice.
     pub(super) lines: Vec<(String, i64)>,
+    /// The price that was paid for each line.
+    pub(super) prices: Vec<f64>,
 }
 
 impl Invoice {
@@ -42,11 +44,19 @@ impl Invoice {
         self.lines.iter().filter(|(name, _)| name == stock).map(|(_, quantity)| quantity).sum()
     }
 
+    pub(super) fn total_cents(&self) -> i64 {
+        self.lines
+            .iter()
+            .zip(&self.prices)
+            .map(|((_, quantity), price)| quantity * (price * 100.0).round() as i64)
+            .sum()
+    }
+
     /// A return does not say which purchase it belongs to, so this invents one. It is twice as large, so that the limit
     /// on returns cannot hide a return that is applied twice.
     pub(super) fn earlier_sale(&self) -> Self {
         let lines = self.lines.iter().map(|(name, quantity)| (name.clone(), 2 * quantity)).collect();
-        Self { id: format!("before-{}", self.id), kind: Kind::Sale, account: self.account.clone(), lines }
+        Self { id: format!("before-{}", self.id), kind: Kind::Sale, lines, ..self.clone() }
     }
 }
 
@@ -54,6 +64,7 @@ impl Invoice {
 pub(super) struct Stock {
     pub(super) price: f64,
     pub(super) returned: i64,
+    pub(super) has_write_off: bool,
     demand: i64,
     /// The most that one invoice takes.
     invoice_max: i64,
@@ -97,16 +108,18 @@ impl Day {
         };
         let index = self.invoices.iter().rposition(|invoice| invoice.id == id).unwrap_or_else(|| {
             let account = (!account.is_empty()).then(|| account.to_owned());
-            self.invoices.push(Invoice { id: id.into(), kind, account, lines: Vec::new() });
+            self.invoices.push(Invoice { id: id.into(), kind, account, lines: Vec::new(), prices: Vec::new() });
             self.invoices.len() - 1
         });
         let invoice = &mut self.invoices[index];
         ensure!(invoice.kind == kind, "the invoice has both positive and negative quantities");
         ensure!(kind != Kind::WriteOff || invoice.lines.is_empty(), "a write-off must have one line");
         invoice.lines.push((name.clone(), quantity.abs()));
+        invoice.prices.push(price.parse()?);
 
         let stock = self.stocks.entry(name.clone()).or_default();
         stock.price = stock.price.max(price.parse()?).max(0.01);
+        stock.has_write_off |= kind == Kind::WriteOff;
         if kind == Kind::Return {
             stock.returned += quantity.abs();
         } else {
@@ -133,7 +146,7 @@ pub(super) fn generate() -> Result<String> {
             let rank_max = random.random_range(1..1_500);
             let stock = random.random_range(0..rank_max);
             let quantity = sign * random.random_range(1..25);
-            writeln!(csv, "{prefix}{number},P{stock},{quantity},{}.95,{account}", stock % 10)?;
+            writeln!(csv, "{prefix}{number},P{stock},{quantity},{}.95,{account}", stock % 10 + number % 3)?;
         }
     }
     Ok(csv)

@@ -7,8 +7,10 @@ mod day;
 use std::{collections::BTreeMap, env, fs};
 
 use anyhow::{Context, Result, bail, ensure};
+use bazaar_domain::feed::UnitChange;
 use bazaar_tests::{Cluster, Name, openapi, wait_until};
 use futures::{StreamExt, stream};
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use self::day::{Day, Invoice, Kind};
@@ -29,9 +31,8 @@ enum Outcome {
 struct Shop {
     client: reqwest::Client,
     frontend: String,
-    catalog: String,
-    /// For each return, the orders of its earlier sale.
-    returnable: BTreeMap<String, Vec<usize>>,
+    /// For each return, the basket of its earlier sale.
+    returnable: BTreeMap<String, Value>,
 }
 
 impl Shop {
@@ -52,55 +53,87 @@ impl Shop {
 
     async fn send(&self, invoice: &Invoice) -> Result<Outcome> {
         let outcome = match invoice.kind {
-            Kind::Sale | Kind::Delivery => self.basket(invoice).await,
+            Kind::Sale => self.sale_during_count(invoice).await,
+            Kind::Delivery => self.basket(invoice).await,
             Kind::Return => self.take_back(invoice).await,
             Kind::WriteOff => self.write_off(invoice).await,
         };
         outcome.with_context(|| format!("invoice {}", invoice.id))
     }
 
-    /// About half of the sales are held first and then confirmed.
-    async fn basket(&self, Invoice { id, kind, account, lines }: &Invoice) -> Result<Outcome> {
-        let (side, _) = kind.effect();
+    /// Somebody counts one of the stocks before the sale, and finds nothing missing. That count arrives after the sale.
+    async fn sale_during_count(&self, invoice: &Invoice) -> Result<Outcome> {
+        let name = &invoice.lines[0].0;
+        let read = self.client.get(format!("{}/stocks", self.frontend)).query(&[("prefix", &name[..]), ("limit", "1")]);
+        let stock = wait_until("a lookup succeeds", || async {
+            let mut page: Value = read.try_clone()?.send().await.ok()?.error_for_status().ok()?.json().await.ok()?;
+            Some(page["data"][0].take())
+        });
+        let stock = stock.await?;
+        let outcome = self.basket(invoice).await?;
+        let since = json!({"version": stock["version"], "on_hand": stock["on_hand"]});
+        let count = json!({"action": "set", "name": name, "on_hand": stock["on_hand"], "since": since});
+        let response =
+            self.post(format!("{}/admin/stocks", self.frontend), &format!("{}-count", invoice.id), Some(count)).await?;
+        ensure!(response["data"].is_object() || response["error"]["kind"] == "stock_changed", "{response}");
+        Ok(outcome)
+    }
+
+    /// About half of the sales are held first at the listed prices, then changed to the real ones, and confirmed.
+    async fn basket(&self, invoice: &Invoice) -> Result<Outcome> {
+        let Invoice { id, kind, account, lines, prices } = invoice;
+        let (side, sign) = kind.effect();
         let is_held = *kind == Kind::Sale && lines.len() % 2 == 0;
-        let lines = lines.iter().map(|(name, quantity)| json!({"name": name, "type": side, "quantity": quantity}));
-        let mut body = json!({"lines": Value::from_iter(lines), "reference": id});
+        let listed = Value::from_iter(
+            lines.iter().map(|(name, quantity)| json!({"name": name, "type": side, "quantity": quantity})),
+        );
+        let mut priced = listed.clone();
+        prices.iter().enumerate().for_each(|(index, price)| priced[index]["price"] = json!(price));
+        let mut body = json!({"lines": priced, "reference": id});
+        if is_held {
+            body = json!({"lines": listed, "reference": id, "hold_seconds": 600});
+        }
         if let Some(account) = account {
             body["account"] = json!(account);
         }
-        if is_held {
-            body["hold_seconds"] = json!(3_600);
-        }
         let mut response = self.post(format!("{}/baskets", self.frontend), id, Some(body)).await?;
+        if response["data"]["state"] == "held" {
+            let url = format!("{}/baskets/{}", self.frontend, response["data"]["id"]);
+            let change = json!({"lines": priced, "hold_seconds": 3_600});
+            response = self.post(format!("{url}/change"), &format!("{id}-changed"), Some(change)).await?;
+            ensure!(response["data"]["state"] == "held", "{response}");
+            response = self.post(format!("{url}/confirm"), &format!("{id}-paid"), None).await?;
+            // A write-off has taken held units.
+            if response["data"].is_null() {
+                self.post(format!("{url}/cancel"), &format!("{id}-refunded"), None).await?;
+            }
+        }
         if let Some(lines) = response["error"]["lines"].as_array() {
             ensure!(lines.iter().all(|line| line["kind"] == "insufficient_quantity"), "{response}");
             let indexes = lines.iter().map(|line| line["index"].clone());
             return Ok(Outcome::Rejected(serde_json::from_value(indexes.collect())?));
         }
-        if is_held {
-            ensure!(response["data"]["state"] == "held", "{response}");
-            let url = format!("{}/baskets/{}/confirm", self.frontend, response["data"]["id"]);
-            response = self.post(url, &format!("{id}-paid"), None).await?;
-        }
-        ensure!(response["data"]["state"] == "confirmed", "{response}");
+        let total = (-sign * invoice.total_cents()) as f64 / 100.0;
+        ensure!(response["data"]["state"] == "confirmed" && response["data"]["total"] == total, "{response}");
         Ok(Outcome::Filled(serde_json::from_value(response["data"]["orders"].take())?))
     }
 
     async fn take_back(&self, invoice: &Invoice) -> Result<Outcome> {
-        let mut orders = Vec::new();
-        for ((_, quantity), bought) in invoice.lines.iter().zip(&self.returnable[&invoice.id]) {
-            let url = format!("{}/orders/{bought}/returns", self.frontend);
-            let mut response = self.post(url, &format!("return-{bought}"), Some(json!({"quantity": quantity}))).await?;
-            ensure!(response["data"]["returns"] == *bought, "{response}");
-            orders.push(serde_json::from_value(response["data"]["number"].take())?);
-        }
-        Ok(Outcome::Filled(orders))
+        let lines = invoice
+            .lines
+            .iter()
+            .enumerate()
+            .map(|(index, (_, quantity))| json!({"index": index, "quantity": quantity}));
+        let url = format!("{}/baskets/{}/returns", self.frontend, self.returnable[&invoice.id]);
+        let mut response = self.post(url, &invoice.id, Some(json!({"lines": Value::from_iter(lines)}))).await?;
+        ensure!(response["data"]["total"] == -invoice.total_cents() as f64 / 100.0, "{response}");
+        Ok(Outcome::Filled(serde_json::from_value(response["data"]["orders"].take())?))
     }
 
     async fn write_off(&self, invoice: &Invoice) -> Result<Outcome> {
         let (name, quantity) = &invoice.lines[0];
         let body = json!({"action": "lower", "name": name, "quantity": quantity});
-        let response = self.post(format!("{}/admin/stocks", self.catalog), &invoice.id, Some(body)).await?;
+        let response = self.post(format!("{}/admin/stocks", self.frontend), &invoice.id, Some(body)).await?;
         if response["error"]["kind"] == "insufficient_quantity" {
             return Ok(Outcome::Rejected(vec![0]));
         }
@@ -149,18 +182,18 @@ async fn replay(
 }
 
 /// Each filled invoice has one order for each line, and there are no other orders.
-async fn check_orders(shop: &Shop, day: &Day, sent: &[(Invoice, Outcome)]) -> Result<()> {
+async fn check_orders(shop: &Shop, sent: &[(Invoice, Outcome)]) -> Result<()> {
     let mut orders: BTreeMap<usize, Value> = (1..).zip(shop.read_all("/orders", "/data").await?).collect();
-    for (Invoice { id, kind, account, lines }, outcome) in sent {
+    for (Invoice { id, kind, account, lines, prices }, outcome) in sent {
         let (Kind::Sale | Kind::Return | Kind::Delivery, Outcome::Filled(numbers)) = (kind, outcome) else { continue };
         ensure!(numbers.len() == lines.len(), "invoice {id} is half filled: {numbers:?}");
         let is_consecutive = numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]);
-        ensure!(is_consecutive || *kind == Kind::Return, "invoice {id} has gaps: {numbers:?}");
+        ensure!(is_consecutive, "invoice {id} has gaps: {numbers:?}");
         let (side, _) = kind.effect();
-        for ((name, quantity), number) in lines.iter().zip(numbers) {
+        for (((name, quantity), price), number) in lines.iter().zip(prices).zip(numbers) {
             let order = orders.remove(number).with_context(|| format!("order {number} of invoice {id} is lost"))?;
             let found = json!(["number", "name", "type", "quantity", "price", "account"].map(|field| &order[field]));
-            let expected = json!([number, name, side, quantity, day.stocks[name].price, account]);
+            let expected = json!([number, name, side, quantity, price, account]);
             ensure!(found == expected, "invoice {id} has the order {found} instead of {expected}");
         }
     }
@@ -187,6 +220,18 @@ async fn check_quantities(shop: &Shop, day: &Day, sent: &[(Invoice, Outcome)]) -
         }
     }
     compare(&shop.read_all("/stocks", "/data").await?, &left).context("the stocks differ")?;
+    let mut rebuilt = BTreeMap::<String, [i64; 2]>::new();
+    for event in shop.read_all("/events", "/data").await? {
+        for UnitChange { name, on_hand, held } in Vec::deserialize(&event["changes"])? {
+            let units = rebuilt.entry(name.to_string()).or_default();
+            *units = [units[0] + on_hand, units[1] + held];
+            ensure!(units[0] >= 0, "{event} sells units that do not exist");
+        }
+    }
+    ensure!(
+        rebuilt.iter().map(|(name, units)| (&name[..], *units)).eq(left.iter().map(|(name, left)| (*name, [*left, 0]))),
+        "the feed gives other stocks"
+    );
     for (account, positions) in &accounts {
         let found = shop.read_all(&format!("/accounts/{account}"), "/data/positions").await?;
         compare(&found, positions).with_context(|| format!("the positions of {account} differ"))?;
@@ -194,10 +239,21 @@ async fn check_quantities(shop: &Shop, day: &Day, sent: &[(Invoice, Outcome)]) -
     for (invoice, outcome) in sent {
         let Outcome::Rejected(indexes) = outcome else { continue };
         ensure!(!indexes.is_empty(), "the rejection of invoice {} names no line", invoice.id);
+        // A hold that fails after a write-off has kept units from others for a moment.
+        let was_held_in_vain = |name: &str| {
+            let mut rejected = sent.iter().filter(|(_, outcome)| matches!(outcome, Outcome::Rejected(_)));
+            rejected.any(|(other, _)| {
+                other.quantity_of(name) > 0 && other.lines.iter().any(|(name, _)| day.stocks[name].has_write_off)
+            })
+        };
         for (name, _) in indexes.iter().map(|index| &invoice.lines[*index]) {
             // Deliveries are used up and only returns add other units, so the stock had at least this many all day.
             let lowest = left[&name[..]] - day.stocks[name].returned;
-            ensure!(lowest < invoice.quantity_of(name), "invoice {} was rejected, but {name} had enough", invoice.id);
+            ensure!(
+                lowest < invoice.quantity_of(name) || was_held_in_vain(name),
+                "invoice {} was rejected, but {name} had enough",
+                invoice.id
+            );
         }
     }
     let positions: usize = accounts.values().map(BTreeMap::len).sum();
@@ -226,14 +282,14 @@ async fn no_invoice_is_half_filled_while_leaders_are_killed() -> Result<()> {
     cluster.enable_tls_and_tokens()?;
     cluster.launch_all().await?;
     let frontend = cluster.url();
-    let catalog = cluster.url_of(Name::Catalog);
-    let mut shop = Shop { client: cluster.client().clone(), frontend, catalog, returnable: BTreeMap::new() };
+    let mut shop = Shop { client: cluster.client().clone(), frontend, returnable: BTreeMap::new() };
 
     let mut sent = Vec::new();
     for invoice in day.invoices.iter().filter(|invoice| invoice.kind == Kind::Return) {
         let sale = invoice.earlier_sale();
         let Outcome::Filled(orders) = shop.send(&sale).await? else { bail!("{} was rejected", sale.id) };
-        shop.returnable.insert(invoice.id.clone(), orders.clone());
+        let (_, order) = cluster.get(&format!("{}/orders/{}", shop.frontend, orders[0])).await?;
+        shop.returnable.insert(invoice.id.clone(), order["data"]["basket"].clone());
         sent.push((sale, Outcome::Filled(orders)));
     }
     let earlier_sales = sent.len();
@@ -260,7 +316,7 @@ async fn no_invoice_is_half_filled_while_leaders_are_killed() -> Result<()> {
     for (sale, outcome) in &sent {
         if let (Kind::Sale, Outcome::Rejected(_)) = (sale.kind, outcome) {
             let id = format!("for-{}", sale.id);
-            deliveries.push(Invoice { id, kind: Kind::Delivery, account: None, lines: sale.lines.clone() });
+            deliveries.push(Invoice { id, kind: Kind::Delivery, account: None, ..sale.clone() });
             repeated.push(Invoice { id: format!("again-{}", sale.id), ..sale.clone() });
         }
     }
@@ -270,7 +326,7 @@ async fn no_invoice_is_half_filled_while_leaders_are_killed() -> Result<()> {
             sent.push((invoice, outcome));
         }
     }
-    check_orders(&shop, &day, &sent).await?;
+    check_orders(&shop, &sent).await?;
     check_quantities(&shop, &day, &sent).await?;
     println!("{}", cluster.check(None).await?);
     Ok(())

@@ -1,0 +1,85 @@
+//! Turns a failed request into a sentence that says what to do next.
+
+use bazaar_domain::{ApiError, ErrorKind};
+
+use crate::{
+    api::frontend::Frontend,
+    output::{
+        counted,
+        exit::{CliError, Failure},
+    },
+};
+
+/// The error of a command whose request to the frontend failed: it says what to do next, and has the exit code.
+pub fn explained(frontend: &Frontend, failure: &Failure) -> anyhow::Error {
+    CliError::caused_by(failure, sentence(frontend.url(), failure)).into()
+}
+
+/// Says what failed and what to do next. `url` is the process that did not answer as expected.
+pub(crate) fn sentence(url: &str, failure: &Failure) -> String {
+    match failure {
+        Failure::Refused => {
+            format!("cannot connect to {url}; start a cluster with 'bazaar cluster start', or check --url")
+        }
+        Failure::Timeout => format!("no response from {url} in time; see 'bazaar status'"),
+        Failure::Untrusted(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            format!("{url} does not use TLS; use {}", url.replacen("https://", "http://", 1))
+        }
+        Failure::Untrusted(why) => untrusted(url, why),
+        Failure::Broken(why) => format!("the request to {url} failed: {why}; try again"),
+        // The message of this error is for HTTP clients.
+        Failure::Api(error) if error.stale_available => "the catalog has no current values; see 'bazaar status'".into(),
+        Failure::Api(error) if !error.lines.is_empty() => {
+            format!("basket rejected: {} failed, so nothing was changed", counted(error.lines.len() as u64, "line"))
+        }
+        Failure::Api(error) => match next_step(error) {
+            Some(step) => format!("{error}; {step}"),
+            None => failure.to_string(),
+        },
+        Failure::Foreign { .. } => format!("{url} is not a bazaar frontend ({failure}); check --url"),
+    }
+}
+
+pub(crate) fn untrusted(url: &str, why: &rustls::Error) -> String {
+    format!("cannot connect to {url}: {}", Failure::Untrusted(why.clone()))
+}
+
+/// The command that helps with an error. The message of the error says what clients in general can do.
+fn next_step(error: &ApiError) -> Option<&'static str> {
+    match error.kind {
+        ErrorKind::StockNotFound => Some("list all stocks with 'bazaar stocks'"),
+        ErrorKind::KeyNotFound => Some("no trade was decided under this key yet"),
+        ErrorKind::OrderNotFound => Some("list the newest orders with 'bazaar orders'"),
+        ErrorKind::BasketNotFound => Some("list the open holds with 'bazaar basket holds'"),
+        ErrorKind::StockClosed => Some("its manager can open it with 'bazaar stocks open'"),
+        ErrorKind::AccountRequired => Some("use --account"),
+        kind if matches!(kind.status(), 503 | 507) => Some("see 'bazaar status'"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn shown(error: ApiError) -> String {
+        sentence("http://127.0.0.1:8080", &Failure::Api(error))
+    }
+
+    #[test]
+    fn the_next_step_follows_from_the_kind_and_not_from_the_message() {
+        for message in ["no leader", "try again", "see 'bazaar init'"] {
+            let error = ApiError::new(ErrorKind::NoLeader, message);
+            assert_eq!(shown(error.clone()), format!("{message}; see 'bazaar status'"));
+            let has_older_value = ApiError { stale_available: true, ..error };
+            assert!(!shown(has_older_value).contains(message));
+        }
+        assert_eq!(shown(ApiError::new(ErrorKind::Internal, "disk failed")), "disk failed");
+    }
+
+    #[test]
+    fn a_server_without_tls_is_recognized() {
+        let failure = Failure::Untrusted(rustls::InvalidMessage::InvalidContentType.into());
+        assert_eq!(sentence("https://h:1", &failure), "https://h:1 does not use TLS; use http://h:1");
+    }
+}

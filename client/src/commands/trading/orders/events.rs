@@ -1,0 +1,103 @@
+//! `bazaar orders --events`.
+
+use anyhow::Result;
+use bazaar_domain::{
+    api::{OrderView, events::EventView},
+    feed::{EventType, UnitChange},
+    limits::PAGE_ORDERS_MAX,
+    query::FindEvents,
+};
+use serde::Serialize;
+
+use super::{LIMIT_DEFAULT, OrdersArgs};
+use crate::{
+    api::frontend::{Frontend, explained},
+    context::Context,
+    output::{Report, or_dash, table, table_text},
+};
+
+/// A hold can be about thousands of stocks.
+const CHANGES_SHOWN_MAX: usize = 3;
+
+#[derive(Serialize)]
+struct EventsReport {
+    events: Vec<EventView>,
+    next_after: Option<u64>,
+    cluster_id: Option<String>,
+}
+
+pub(super) async fn list(
+    context: &Context,
+    frontend: &Frontend,
+    args: &OrdersArgs,
+    cluster_id: Option<String>,
+) -> Result<()> {
+    let limit = args.limit.unwrap_or(LIMIT_DEFAULT) as usize;
+    let next_after = Some(args.after.as_ref().map_or(0, |after| after.number));
+    let mut report = EventsReport { events: Vec::new(), next_after, cluster_id };
+    while let Some(after) = report.next_after.filter(|_| report.events.len() < limit) {
+        let limit = (limit - report.events.len()).min(PAGE_ORDERS_MAX);
+        let wanted = FindEvents { name: args.stock, account: args.account.clone(), after, since: args.since, limit };
+        let page = context.wait_for(frontend.events(&wanted)).await.map_err(|failure| explained(frontend, &failure))?;
+        report.events.extend(page.data);
+        report.next_after = page.next_after;
+    }
+    context.printer.print(&report);
+    Ok(())
+}
+
+impl Report for EventsReport {
+    fn to_text(&self, colour: bool) -> String {
+        if self.events.is_empty() {
+            return "no events".into();
+        }
+        let header = ["EVENT", "TIME", "TYPE", "CHANGES", "ORDER", "BASKET", "ACCOUNT", "TOKEN", "REFERENCE"];
+        let mut rows = table(&header, colour);
+        for event in &self.events {
+            rows.add_row([
+                event.number.to_string(),
+                event.time.to_string(),
+                event.kind.as_str().into(),
+                summary(event),
+                or_dash(event.order.as_ref().map(|order| order.number)),
+                or_dash(event.basket),
+                or_dash(event.account.as_ref()),
+                or_dash(event.token.as_ref()),
+                or_dash(event.reference.as_ref()),
+            ]);
+        }
+        table_text(&rows)
+            + &self.next_after.map_or_else(String::new, |after| format!("\ncontinue with --after {after}"))
+    }
+}
+
+/// For `--follow`.
+pub(super) fn line(event: &EventView) -> String {
+    let basket = event.basket.map_or_else(String::new, |id| format!("  basket {id}"));
+    format!("{:>9}  {}  {:<14}  {}{basket}", event.number, event.time, event.kind.as_str(), summary(event))
+}
+
+/// The changes of units, and what else an event has set.
+fn summary(event: &EventView) -> String {
+    let details = match (&event.stock, &event.order, event.kind) {
+        (Some(stock), ..) if stock.removed => " (removed)".into(),
+        (Some(stock), ..) => format!(" ({} at {})", if stock.open { "open" } else { "closed" }, stock.price),
+        (_, Some(OrderView { returns: Some(number), .. }), _) => format!(" (returns order {number})"),
+        (.., EventType::HoldMade | EventType::HoldChanged) => format!(" (until {})", or_dash(event.expires)),
+        _ => String::new(),
+    };
+    changes_text(&event.changes) + &details
+}
+
+/// Such as `lamp on hand -2, mug held +1`.
+fn changes_text(changes: &[UnitChange]) -> String {
+    let amount = |what, units: i64| if units == 0 { String::new() } else { format!(" {what} {units:+}") };
+    let text = |change: &UnitChange| {
+        format!("{}{}{}", change.name, amount("on hand", change.on_hand), amount("held", change.held))
+    };
+    let mut texts: Vec<String> = changes.iter().take(CHANGES_SHOWN_MAX).map(text).collect();
+    if changes.len() > CHANGES_SHOWN_MAX {
+        texts.push(format!("and {} more", changes.len() - CHANGES_SHOWN_MAX));
+    }
+    texts.join(", ")
+}

@@ -1,0 +1,149 @@
+//! The feed: every change of the stocks and holds, in order and without gaps (ADR 0025).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{
+    basket::PricedLine,
+    inventory::Stock,
+    order::Order,
+    values::{AccountId, Reference, Side, StockName, Timestamp},
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "nearly all events are orders")]
+pub enum Event {
+    Order(Order),
+    Other(Box<OtherEvent>),
+}
+
+/// What an event says has happened.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum EventType {
+    Order,
+    HoldMade,
+    HoldChanged,
+    /// Follows the orders of the hold.
+    HoldConfirmed,
+    HoldCancelled,
+    HoldExpired,
+    StockChanged,
+}
+
+impl EventType {
+    /// As in JSON.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Order => "order",
+            Self::HoldMade => "hold_made",
+            Self::HoldChanged => "hold_changed",
+            Self::HoldConfirmed => "hold_confirmed",
+            Self::HoldCancelled => "hold_cancelled",
+            Self::HoldExpired => "hold_expired",
+            Self::StockChanged => "stock_changed",
+        }
+    }
+}
+
+/// An event that is not an order. Only these have a record of their own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OtherEvent {
+    pub progress: Progress,
+    pub kind: EventType,
+    pub time: Timestamp,
+    /// The name of the token that has sent the request.
+    pub token: Option<String>,
+    pub reference: Option<Reference>,
+    pub account: Option<AccountId>,
+    pub basket: Option<u64>,
+    /// The deadline of the hold.
+    pub expires: Option<Timestamp>,
+    /// After a change by a manager.
+    pub stock: Option<Stock>,
+    /// One for each stock that the event is about, in name order.
+    pub changes: Vec<UnitChange>,
+}
+
+/// How many events there are up to some point, and how many of them are orders.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    pub events: u64,
+    pub orders: u64,
+}
+
+/// What an event adds to the units of one stock. The sums over all events are the stock's `on_hand` and `held`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UnitChange {
+    pub name: StockName,
+    pub on_hand: i64,
+    pub held: i64,
+}
+
+impl UnitChange {
+    /// The changes when a hold has the lines `after` in place of `before`.
+    pub fn of_hold(before: &[PricedLine], after: &[PricedLine]) -> Vec<Self> {
+        let mut held = BTreeMap::new();
+        for (lines, sign) in [(before, -1), (after, 1)] {
+            for line in lines {
+                *held.entry(line.name).or_insert(0) += sign * line.quantity.get().cast_signed();
+            }
+        }
+        held.into_iter().map(|(name, held)| Self { name, on_hand: 0, held }).collect()
+    }
+}
+
+impl Event {
+    /// Up to and including this event. So `events` is its number.
+    pub fn progress(&self) -> Progress {
+        match self {
+            Self::Order(order) => Progress { events: order.number + order.other_events, orders: order.number },
+            Self::Other(event) => event.progress,
+        }
+    }
+
+    pub fn number(&self) -> u64 {
+        self.progress().events
+    }
+
+    pub fn time(&self) -> Timestamp {
+        match self {
+            Self::Order(order) => order.time,
+            Self::Other(event) => event.time,
+        }
+    }
+
+    pub fn token(&self) -> Option<&str> {
+        match self {
+            Self::Order(order) => order.key.scope(),
+            Self::Other(event) => event.token.as_deref(),
+        }
+    }
+
+    pub fn account(&self) -> Option<&AccountId> {
+        match self {
+            Self::Order(order) => order.account.as_ref(),
+            Self::Other(event) => event.account.as_ref(),
+        }
+    }
+
+    pub fn changes(&self) -> Vec<UnitChange> {
+        match self {
+            Self::Order(order) => {
+                let sign = if order.side == Side::Buy { -1 } else { i64::from(order.restock) };
+                vec![UnitChange { name: order.name, on_hand: sign * order.quantity.get().cast_signed(), held: 0 }]
+            }
+            Self::Other(event) => event.changes.clone(),
+        }
+    }
+
+    /// Its size, as a number of orders.
+    pub fn weight(&self) -> usize {
+        match self {
+            Self::Order(_) => 1,
+            Self::Other(event) => event.changes.len(),
+        }
+    }
+}
