@@ -3,10 +3,7 @@
 //! The result depends only on the log. Nothing here reads a clock, draws a random number or uses the order of a hash
 //! map, so all replicas store the same bytes, however the entries were batched.
 
-use std::{
-    collections::{BTreeMap, HashMap, HashSet},
-    fmt,
-};
+use std::{collections::HashMap, fmt};
 
 use bazaar_domain::{
     AccountId, Command, IdempotencyKey, Listing, Operation, Order, Outcome, Quantity, Rejection, Side, Stock,
@@ -17,9 +14,10 @@ use bazaar_domain::{
     feed::{EventType, OtherEvent, Progress, UnitChange},
     inventory::{AccountPosition, Balances, decide_listing},
     order::{Decision, StoredOutcome},
-    values::NameMap,
+    values::{KeyHash, NameMap},
     version::ClusterVersion,
 };
+use foldhash::fast::RandomState;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{holds::Holds, rows};
@@ -44,8 +42,7 @@ pub(super) enum Failure {
 pub trait Store {
     /// The stored outcome of each key, in the same order. Called once per command, because a database finds many keys
     /// together faster than one by one.
-    fn outcomes<'k>(&self, keys: impl Iterator<Item = &'k IdempotencyKey>)
-    -> Result<Vec<Option<StoredOutcome>>, Fault>;
+    fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Fault>;
 
     fn order(&self, number: u64) -> Result<Option<Order>, Fault>;
 
@@ -93,8 +90,9 @@ impl fmt::Debug for AppliedState {
 pub struct Changes {
     /// New orders: number and encoded record.
     pub orders: Vec<(u64, Vec<u8>)>,
-    pub outcomes: BTreeMap<IdempotencyKey, StoredOutcome>,
-    pub stocks: HashSet<StockName>,
+    pub outcomes: HashMap<KeyHash, StoredOutcome, RandomState>,
+    /// The changed stocks of each entry, in name order.
+    pub stocks: Vec<StockName>,
     /// Records by their keys in [`rows`]. `None` deletes a row.
     pub rows: HashMap<Vec<u8>, Option<Vec<u8>>>,
     /// Digests to store, by order number.
@@ -120,13 +118,13 @@ pub struct Applier<'a, S> {
     /// The time of the current entry.
     pub(super) time: Timestamp,
     /// The stocks that the current entry has changed so far, with their versions before it.
-    changed: HashMap<StockName, Option<u64>>,
+    changed: HashMap<StockName, Option<u64>, RandomState>,
 }
 
 impl<'a, S: Store> Applier<'a, S> {
     pub fn new(state: &'a mut AppliedState, stored: &'a S) -> Self {
         let time = Timestamp::from_millis(0);
-        Self { state, stored, changes: Changes::default(), index: 0, time, changed: HashMap::new() }
+        Self { state, stored, changes: Changes::default(), index: 0, time, changed: HashMap::default() }
     }
 
     /// Applies the command of the entry at `index`.
@@ -145,16 +143,18 @@ impl<'a, S: Store> Applier<'a, S> {
         // Quotes and spaces around a key are not part of it.
         let keys: Vec<IdempotencyKey> =
             command.operations.iter().map(|operation| operation.key().normalized()).collect();
-        let stored = self.stored.outcomes(keys.iter())?;
+        let hashes: Vec<KeyHash> = keys.iter().map(IdempotencyKey::hashed).collect();
+        let stored = self.stored.outcomes(&hashes)?;
         assert_eq!(stored.len(), command.operations.len(), "one lookup result for each key");
         let mut decisions = Vec::with_capacity(stored.len());
-        for ((operation, key), stored) in command.operations.iter().zip(keys).zip(stored) {
+        for ((operation, key), stored) in command.operations.iter().zip(keys.iter().zip(hashes)).zip(stored) {
             decisions.push(self.decide_once(operation, key, stored)?);
         }
-        let changed = sorted(&self.changed)
+        let changed: Vec<StockChange> = sorted(&self.changed)
             .map(|(name, &previous_version)| StockChange { previous_version, stock: self.state.stocks[name] })
             .collect();
         self.changed.clear();
+        self.changes.stocks.extend(changed.iter().map(|change| change.stock.name));
         Ok(AppliedEntry { decisions, changed })
     }
 
@@ -165,28 +165,28 @@ impl<'a, S: Store> Applier<'a, S> {
     fn decide_once(
         &mut self,
         operation: &Operation,
-        key: IdempotencyKey,
+        (key, hash): (&IdempotencyKey, KeyHash),
         stored: Option<StoredOutcome>,
     ) -> Result<Decision, Fault> {
         // The store lacks the newest outcomes, such as those of earlier operations in this entry.
-        let known = self.changes.outcomes.get(&key).cloned().or(stored);
+        let known = self.changes.outcomes.get(&hash).cloned().or(stored);
         match known {
             Some(known) => Ok(known.repeated_by(operation)),
             // Rejections are stored too. Otherwise a delayed copy of the request could succeed after the client was
             // told that it has failed.
             None => {
-                let decision = match self.execute(&key, operation) {
+                let decision = match self.execute(key, operation) {
                     Ok(decision) => decision,
                     Err(Failure::Rejected(rejection)) => Decision::Fresh(Outcome::Rejected(rejection)),
                     Err(Failure::Lines(lines)) => {
-                        self.put_row(rows::rejected(&key), &lines);
+                        self.put_row(rows::rejected(key), &lines);
                         Decision::BasketRejected(lines)
                     }
                     Err(Failure::Store(fault)) => return Err(fault),
                 };
                 let Some(outcome) = decision.outcome() else { return Ok(decision) };
                 let fingerprint = operation.fingerprint();
-                self.changes.outcomes.insert(key, StoredOutcome { fingerprint, log_index: self.index, outcome });
+                self.changes.outcomes.insert(hash, StoredOutcome { fingerprint, log_index: self.index, outcome });
                 Ok(decision)
             }
         }
@@ -331,7 +331,6 @@ impl<'a, S: Store> Applier<'a, S> {
         };
         assert_eq!(stock.version, previous_version.unwrap_or(0) + 1, "each change raises the version by one");
         assert!(stock.is_listed() || stock.on_hand + stock.held == 0, "a removed stock has no units");
-        self.changes.stocks.insert(stock.name);
         // The catalog needs the version from before the entry, and the stock from after it.
         self.changed.entry(stock.name).or_insert(previous_version);
     }
@@ -352,7 +351,7 @@ impl<'a, S: Store> Applier<'a, S> {
 }
 
 /// The entries of a map in the order of their keys, which is the same on every replica, and the fastest for RocksDB.
-pub fn sorted<K: Ord, V>(map: &HashMap<K, V>) -> impl Iterator<Item = (&K, &V)> {
+pub fn sorted<K: Ord, V, S>(map: &HashMap<K, V, S>) -> impl Iterator<Item = (&K, &V)> {
     let mut entries: Vec<_> = map.iter().collect();
     entries.sort_unstable_by_key(|(key, _)| *key);
     entries.into_iter()

@@ -266,10 +266,10 @@ impl State {
     /// What can be said about each operation without a log entry: its stored outcome, or else [`Decision::NoSpace`].
     /// `None` for those that end an open hold. Also returns a log index that covers the outcomes. Blocks.
     pub fn decide_without_log(&self, operations: &[Operation]) -> Result<(Vec<Option<Decision>>, u64), Fault> {
-        let keys: Vec<_> = operations.iter().map(|operation| operation.key().normalized()).collect();
+        let keys: Vec<_> = operations.iter().map(|operation| operation.key().normalized().hashed()).collect();
         let db = self.flush_db()?;
         let mut decisions = Vec::with_capacity(operations.len());
-        for (operation, stored) in operations.iter().zip(db.outcomes(keys.iter())?) {
+        for (operation, stored) in operations.iter().zip(db.outcomes(&keys)?) {
             decisions.push(match (stored, operation) {
                 (Some(stored), _) => Some(stored.repeated_by(operation)),
                 (None, Operation::OnBasket(request)) if request.lines > 0 => {

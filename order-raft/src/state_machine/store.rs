@@ -12,7 +12,8 @@ use std::{
 
 use anyhow::{Context, Result};
 use bazaar_domain::{
-    IdempotencyKey, Order, Stock, codec, codec::DecodeError, digest::Digest, order::StoredOutcome, version::NEWEST,
+    IdempotencyKey, Order, Stock, codec, codec::DecodeError, digest::Digest, order::StoredOutcome, values::KeyHash,
+    version::NEWEST,
 };
 use bazaar_service::{process::open_files, telemetry::process::require_room};
 use rocksdb::{
@@ -35,7 +36,7 @@ use crate::{
 
 /// Big-endian order number -> [`Order`].
 pub const ORDERS: &str = "orders";
-/// Idempotency key -> [`StoredOutcome`].
+/// The hash of an idempotency key -> [`StoredOutcome`].
 pub const OUTCOMES: &str = "outcomes";
 /// Stock name -> [`Stock`].
 pub const STOCKS: &str = "stocks";
@@ -336,7 +337,7 @@ impl StateDb {
     }
 
     pub fn outcome(&self, key: &IdempotencyKey) -> Result<Option<StoredOutcome>, Fault> {
-        self.read(OUTCOMES, key.as_str().as_bytes())
+        self.read(OUTCOMES, &key.hashed())
     }
 
     pub fn order(&self, number: u64) -> Result<Option<Order>, Fault> {
@@ -458,13 +459,10 @@ impl StateDb {
 }
 
 impl Store for StateDb {
-    fn outcomes<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k IdempotencyKey>,
-    ) -> Result<Vec<Option<StoredOutcome>>, Fault> {
+    fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
         // RocksDB needs sorted keys, and would take longer to sort them.
-        let mut sorted: Vec<(&[u8], usize)> = keys.map(|key| key.as_str().as_bytes()).zip(0..).collect();
-        sorted.sort_unstable();
+        let mut sorted: Vec<(KeyHash, usize)> = keys.iter().copied().zip(0..).collect();
+        sorted.sort_unstable_by_key(|(key, _)| u128::from_be_bytes(*key));
         let found = self.db().batched_multi_get_cf(self.family(OUTCOMES), sorted.iter().map(|(key, _)| key), true);
         let mut outcomes = vec![None; sorted.len()];
         for ((_, position), bytes) in sorted.iter().zip(found) {
@@ -514,11 +512,15 @@ pub fn put_rows(
     for (number, record) in &changes.orders {
         put(ORDERS, &number.to_be_bytes(), record);
     }
-    for (key, outcome) in &changes.outcomes {
-        put(OUTCOMES, key.as_str().as_bytes(), &codec::encode(outcome));
+    let mut outcomes: Vec<_> =
+        changes.outcomes.iter().map(|(key, outcome)| (u128::from_be_bytes(*key), outcome)).collect();
+    outcomes.sort_unstable_by_key(|(key, _)| *key);
+    for (key, outcome) in outcomes {
+        put(OUTCOMES, &key.to_be_bytes(), &codec::encode(outcome));
     }
     let mut stocks: Vec<_> = changes.stocks.iter().collect();
-    stocks.sort_unstable();
+    stocks.sort();
+    stocks.dedup();
     for name in stocks {
         put(STOCKS, name.as_bytes(), &codec::encode(&state.stocks[name]));
     }

@@ -30,6 +30,9 @@ const SCOPE_END: char = '\u{1f}';
 /// Other clients see this prefix and the order's number instead of the key. A hash of the key would let them test guesses.
 const HIDDEN: &str = "hidden:";
 
+/// See [`IdempotencyKey::hashed`].
+pub type KeyHash = [u8; 16];
+
 /// Replica ids start at 1.
 pub type ReplicaId = u64;
 
@@ -110,6 +113,12 @@ impl IdempotencyKey {
             return Err(InvalidValue("idempotency key has parameters or is a list; send only the key, once".into()));
         }
         Self::new(text).or_else(|invalid| Self::new(&unquote(text).ok_or(invalid)?))
+    }
+
+    /// What the outcome of this key is stored under. With 128 bits of BLAKE3, nobody can find a second key for the
+    /// outcome of another client, and a trillion keys collide by chance with a probability of 10^-15.
+    pub fn hashed(&self) -> KeyHash {
+        *blake3::hash(self.0.as_bytes()).as_bytes().first_chunk().expect("a hash has 32 bytes")
     }
 
     /// Adds the scope to a client's key, for storage.

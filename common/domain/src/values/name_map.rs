@@ -11,7 +11,7 @@ use super::StockName;
 /// for each line of a basket, because names are large. Entries are never removed.
 #[derive(Debug, Clone)]
 pub struct NameMap<V> {
-    values: HashMap<StockName, V>,
+    values: HashMap<StockName, V, foldhash::fast::RandomState>,
     /// The keys of `values`.
     names: BTreeSet<StockName>,
 }

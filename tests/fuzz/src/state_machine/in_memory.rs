@@ -7,6 +7,7 @@ use bazaar_domain::{
     digest::Digest,
     inventory::Stock,
     order::{Decision, StoredOutcome},
+    values::KeyHash,
 };
 use bazaar_order_raft::raft::fault::Fault;
 use bazaar_order_raft::{
@@ -43,11 +44,8 @@ impl Rows {
 }
 
 impl Store for Rows {
-    fn outcomes<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k IdempotencyKey>,
-    ) -> Result<Vec<Option<StoredOutcome>>, Fault> {
-        Ok(keys.map(|key| self.read(OUTCOMES, key.as_str().as_bytes())).collect())
+    fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
+        Ok(keys.iter().map(|key| self.read(OUTCOMES, key)).collect())
     }
 
     fn order(&self, number: u64) -> Result<Option<Order>, Fault> {
@@ -137,7 +135,7 @@ impl Replica for InMemory {
     }
 
     fn outcome(&self, key: &IdempotencyKey) -> Option<StoredOutcome> {
-        self.rows.read(OUTCOMES, key.as_str().as_bytes())
+        self.rows.read(OUTCOMES, &key.hashed())
     }
 
     fn orders(&self) -> Vec<Order> {

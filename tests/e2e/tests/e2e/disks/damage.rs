@@ -172,7 +172,7 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
     for name in &names {
         state.stocks.get_mut(name).unwrap().price = Cents::new(1)?;
     }
-    db.commit(&Changes { stocks: names.iter().copied().collect(), ..Changes::default() }, &state, &db.position()?)?;
+    db.commit(&Changes { stocks: names, ..Changes::default() }, &state, &db.position()?)?;
     drop(db);
     let records = trade(&cluster, "20").await?;
     // A restart does not make it forget.
