@@ -33,7 +33,14 @@ pub enum Work {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Load {
     Market(Market),
-    Baskets { has_accounts: bool },
+    Baskets {
+        has_accounts: bool,
+    },
+    /// Buyers hold one ticket of the same stock, which has a limit per account, and confirm it. That counts as one
+    /// operation, and so does a hold that is rejected because none is left.
+    Sale {
+        is_sold_out: bool,
+    },
 }
 
 /// Lookups and trades of single stocks.
@@ -54,6 +61,7 @@ pub fn rows() -> Vec<Row> {
         goal,
     };
     let baskets = |has_accounts| Work::Rate { load: Load::Baskets { has_accounts }, goal: Some(3.0) };
+    let sale = |is_sold_out| Work::Rate { load: Load::Sale { is_sold_out }, goal: Some(5.0) };
     let rows = [
         ("hot-trades-1", 1, market(10, 100, false, Some(1.0))),
         ("hot-mixed-1", 1, market(10, 33, false, Some(0.9))),
@@ -63,6 +71,8 @@ pub fn rows() -> Vec<Row> {
         ("wide-mixed-64", 64, market(MARKET_STOCKS, 33, false, Some(2.0))),
         ("wide-lookups-64", 64, market(MARKET_STOCKS, 5, false, Some(2.5))),
         ("zipf-mixed-64", 64, market(MARKET_STOCKS, 33, true, None)),
+        ("sale-open", 256, sale(false)),
+        ("sale-sold-out", 256, sale(true)),
         ("shop-baskets", 64, baskets(false)),
         ("shop-positions", 64, baskets(true)),
         ("shop-expiry-small", 64, Work::Expiry { lines: 1, prepare_s: 40 }),

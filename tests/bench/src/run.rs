@@ -98,6 +98,7 @@ async fn measure(row: &Row, with_postgres: bool, document: &mut Document) -> Res
 async fn compare(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, load: Load, timing: Timing) -> Result<Point> {
     let run = async |duration_s| match load {
         Load::Market(market) => market::load(bazaar, row.clients, market, duration_s).await,
+        Load::Sale { is_sold_out } => shop::sale(bazaar, row.clients, is_sold_out, duration_s).await,
         Load::Baskets { has_accounts } => shop::baskets(bazaar, row.clients, has_accounts, duration_s).await,
     };
     if let Some(postgres) = postgres {

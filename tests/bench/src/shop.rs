@@ -7,7 +7,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use bazaar_domain::api::Data;
 use rand::random_range;
+use serde::Deserialize;
 use tokio::time::{sleep, sleep_until};
 use uuid::Uuid;
 
@@ -41,6 +43,25 @@ pub async fn baskets(bazaar: &Bazaar, clients: u64, has_accounts: bool, duration
         finish_basket(body, BASKET_LINES)
     };
     post_all(bazaar, clients, Limit::Seconds(duration_s), "/baskets", write_body).await
+}
+
+pub async fn sale(bazaar: &Bazaar, clients: u64, is_sold_out: bool, duration_s: u64) -> Result<LoadResult> {
+    #[derive(Deserialize)]
+    struct Hold {
+        id: u64,
+    }
+    let (name, status) = if is_sold_out { ("SoldOut", 409) } else { ("Ticket", 200) };
+    let step = async |client: &mut Client| {
+        let line = format!(r#"{{"name":"{name}","type":"buy","quantity":1}}"#);
+        let body = format!(r#"{{"account":"{}","hold_seconds":600,"lines":[{line}]}}"#, Uuid::new_v4());
+        let response = client.post_expecting(status, "/baskets", &body).await?;
+        if !is_sold_out {
+            let Data { data: Hold { id } } = serde_json::from_slice(response)?;
+            client.post(&format!("/baskets/{id}/confirm"), "{}").await?;
+        }
+        Ok(())
+    };
+    drive(bazaar, clients, Limit::Seconds(duration_s), step).await
 }
 
 /// Posts the bodies that `write_body` appends to an empty string.

@@ -54,7 +54,7 @@ impl Client {
     /// Returns the body of the response.
     pub async fn get(&mut self, path: &str) -> Result<&[u8]> {
         write!(self.request, "GET {path} HTTP/1.1\r\n{}\r\n", self.headers)?;
-        self.send(path).await
+        self.send(200, path).await
     }
 
     /// Returns the list in the field `data`.
@@ -65,20 +65,24 @@ impl Client {
 
     /// Sends a JSON body with a random key.
     pub async fn post(&mut self, path: &str, body: &str) -> Result<&[u8]> {
+        self.post_expecting(200, path, body).await
+    }
+
+    pub async fn post_expecting(&mut self, status: u16, path: &str, body: &str) -> Result<&[u8]> {
         write!(self.request, "POST {path} HTTP/1.1\r\n{}", self.headers)?;
         // The keys of a batch are in its body.
         if path != "/orders/batch" {
             write!(self.request, "Idempotency-Key: {}\r\n", Uuid::new_v4())?;
         }
         write!(self.request, "Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
-        self.send(path).await
+        self.send(status, path).await
     }
 
-    async fn send(&mut self, path: &str) -> Result<&[u8]> {
+    async fn send(&mut self, status: u16, path: &str) -> Result<&[u8]> {
         let response = timeout(RESPONSE_TIMEOUT, self.connection.exchange(&self.request[..])).await;
         self.request.clear();
         let response = response.with_context(|| format!("no response from {path}"))??;
-        ensure!(response.status == 200, "{path} failed: {}", String::from_utf8_lossy(response.body).trim());
+        ensure!(response.status == status, "{path} failed: {}", String::from_utf8_lossy(response.body).trim());
         Ok(response.body)
     }
 }

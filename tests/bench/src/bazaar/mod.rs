@@ -32,13 +32,18 @@ pub struct ClusterStatus {
 }
 
 impl Bazaar {
-    /// Starts a new cluster with this many stocks and the default settings, and waits until it accepts trades.
+    /// Starts a new cluster with this many stocks, those of the sale and the default settings, and waits until it accepts trades.
     pub async fn start(stocks: usize) -> Result<Self> {
         // The benchmark's own checks read without a token. A token that is sent is always verified.
         let mut cluster = Cluster::prepare("[auth]\ntokens = \"tokens.toml\"\nanonymous_reads = true\n")?;
         let entry = format!("[[token]]\nname = \"bench\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", tokens::hash(TOKEN));
         std::fs::write(cluster.folder().join("tokens.toml"), entry)?;
         cluster.write_stocks((0..stocks).map(|number| (format!("S{number}"), 15.99, LISTED_QUANTITY)))?;
+        let sale = [("Ticket", LISTED_QUANTITY), ("SoldOut", 0)].map(|(name, quantity)| {
+            format!("[[stock]]\nname = '{name}'\nprice = 49\nquantity = {quantity}\nmax_per_account = 4\n")
+        });
+        let file = cluster.folder().join("stocks.toml");
+        std::fs::write(&file, std::fs::read_to_string(&file)? + &sale.concat())?;
         cluster.enable_tls()?;
         let wrapper = child::wrapper(None);
         let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();

@@ -7,6 +7,7 @@ pub fn schema(load: Load) -> &'static str {
     match load {
         Load::Market(_) => include_str!("../../sql/market.sql"),
         Load::Baskets { .. } => include_str!("../../sql/shop.sql"),
+        Load::Sale { .. } => include_str!("../../sql/sale.sql"),
     }
 }
 
@@ -15,6 +16,7 @@ pub fn consistency(load: Load) -> &'static str {
     match load {
         Load::Market(_) => include_str!("../../sql/market-consistency.sql"),
         Load::Baskets { .. } => include_str!("../../sql/shop-consistency.sql"),
+        Load::Sale { .. } => include_str!("../../sql/sale-consistency.sql"),
     }
 }
 
@@ -34,6 +36,8 @@ pub fn scripts(load: Load) -> Vec<(String, u32)> {
                 (script(include_str!("../../sql/market-lookup.sql")), 100 - trades_percent),
             ]
         }
+        Load::Sale { is_sold_out: false } => vec![(include_str!("../../sql/sale-open.sql").into(), 1)],
+        Load::Sale { is_sold_out: true } => vec![(include_str!("../../sql/sale-sold-out.sql").into(), 1)],
         Load::Baskets { has_accounts: false } => vec![(include_str!("../../sql/shop-baskets.sql").into(), 1)],
         Load::Baskets { has_accounts: true } => vec![(include_str!("../../sql/shop-positions.sql").into(), 1)],
     }
