@@ -302,6 +302,8 @@ fn log_options() -> Options {
 
 fn meta_options() -> Options {
     let mut options = Options::default();
+    // RocksDB allocates as much for each write-ahead file in advance. Its default would take 70 MB of a nearly full disk.
+    options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_compression_type(DBCompressionType::None);
     options
 }

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use bazaar_order_raft::state_machine::{snapshot::current_generation, store::StateDb};
 use bazaar_tests::{Cluster, Name, cluster::REPLICAS, faults::disk::files, wait_until};
 
-use super::{SMALL_SNAPSHOTS, check_the_rest, checkpoint, damage_old_orders, largest, purged, repaired, trade};
+use super::{SMALL_SNAPSHOTS, check_the_rest, checkpoint, damage_old_orders, flip, largest, purged, repaired, trade};
 
 /// Returns a cluster that replica 3 leads, in which these replicas have noticed a damaged order. No log has that order.
 async fn with_damaged_orders(damaged: &[u64]) -> Result<Cluster> {
