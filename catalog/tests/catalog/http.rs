@@ -202,7 +202,7 @@ async fn listing_changes_go_through_the_order_log() {
     catalog.until_listed().await;
     let listed = catalog.post_json("/admin/stocks", r#"{"name":"New","action":"list","price":2.5,"quantity":7}"#).await;
     assert_eq!(header(&listed, "idempotency-key").len(), 36);
-    assert_eq!(body(listed).await, json!({"data": {"name": "New", "stock_version": 1}}));
+    assert_eq!(body(listed).await, json!({"data": {"name": "New", "stock_version": 1, "shortfall": 0}}));
     assert_eq!(quantity(&catalog, "/stocks/New?consistency=stale").await, 7);
 
     let repriced = r#"{"key":"my key","name":"New","action":"reprice","price":3}"#;

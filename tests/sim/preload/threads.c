@@ -269,6 +269,8 @@ long syscall(long number, ...) {
     for (int place = 0; place < 6; place++) words[place] = va_arg(arguments, long);
     va_end(arguments);
     if (is_simulated() && number == SYS_futex) return futex((void *)words[0], words[1], words[2], (void *)words[3]);
-    if (is_simulated() && number == SYS_getrandom) return getrandom((void *)words[0], words[1], words[2]);
+    /* Also before the constructor, when the allocator chooses the address of the heap. RocksDB and hash maps order
+     * things by address. */
+    if (number == SYS_getrandom) return getrandom((void *)words[0], words[1], words[2]);
     return REAL(syscall)(number, words[0], words[1], words[2], words[3], words[4], words[5]);
 }

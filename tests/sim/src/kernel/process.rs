@@ -10,7 +10,6 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use nix::sys::personality::{self, Persona};
 
 use super::{
     Nanos,
@@ -78,9 +77,6 @@ impl Process {
         let (channel, theirs) = UnixStream::pair()?;
         channel.set_read_timeout(Some(TURN_MAX))?;
         let output = File::options().append(true).create(true).open(folder.join(&program.output))?;
-        // RocksDB flushes column families in the order of their addresses. Children inherit this. Where a container
-        // forbids it, two runs of a seed can number their files differently.
-        let _ = personality::set(Persona::ADDR_NO_RANDOMIZE);
         let child = Command::new(&program.path)
             .args(&program.arguments)
             .env_clear()

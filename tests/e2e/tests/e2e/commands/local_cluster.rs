@@ -297,7 +297,7 @@ fn a_failed_start_names_the_reason_and_leaves_no_process() -> Result<()> {
     // A valid format marker, but no database: only the catalog itself can notice that.
     let catalog = cluster.data().join("catalog");
     fs::create_dir_all(&catalog)?;
-    fs::write(catalog.join("BAZAAR"), "catalog format 3\n")?;
+    fs::write(catalog.join("BAZAAR"), "catalog format 4\n")?;
     fs::write(catalog.join("copy"), "")?;
     let error = cluster.fails(&["start"])?;
     ensure!(error.contains("catalog did not start: ") && error.contains("copy"), "{error}");

@@ -47,6 +47,15 @@ fn largest(folder: &Path, begins: &str, ends: &str) -> Result<PathBuf> {
     found.with_context(|| format!("no {begins}*{ends} in {}", folder.display()))
 }
 
+/// The largest table file of the column family with the orders.
+fn orders_table(state: &Path) -> Result<PathBuf> {
+    // The properties at the end of a table include `rocksdb.column.family.name`, of which only the end is stored.
+    let is_of_orders = |bytes: &[u8]| bytes.windows(10).any(|window| window == b"nameorders");
+    let tables = files(state)?.into_iter().filter(|path| path.extension().is_some_and(|end| end == "sst"));
+    let found = tables.filter_map(|path| Some((fs::read(&path).ok()?, path))).filter(|(bytes, _)| is_of_orders(bytes));
+    Ok(found.max_by_key(|(bytes, _)| bytes.len()).context("no table has orders")?.1)
+}
+
 /// Flips a bit in a file, and thus in all its hard links.
 fn flip(file: &Path, at: fn(usize) -> usize) -> Result<()> {
     let mut bytes = fs::read(file)?;
@@ -87,7 +96,7 @@ async fn damage_old_orders(cluster: &mut Cluster, ids: &[u64], leader: u64) -> R
     cluster.transfer(leader).await?;
     for &id in ids {
         // Rows are at the start of an .sst file.
-        flip(&largest(&cluster.data(Name::Replica(id)).join("state"), "0", ".sst")?, |bytes| bytes / 4)?;
+        flip(&orders_table(&cluster.data(Name::Replica(id)).join("state"))?, |bytes| bytes / 4)?;
     }
     Ok(())
 }
