@@ -56,12 +56,10 @@ pub(super) struct Changes(WriteBatch);
 impl Database {
     /// Opens the database, or creates it.
     pub(super) fn open(path: &Path) -> anyhow::Result<Self> {
-        let families =
-            [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
         let mut options = database_options();
         options.set_wal_recovery_mode(recovery_mode(path));
         crate::raft::record_types::check(path)?;
-        let db = DB::open_cf_descriptors(&options, path, families).map_err(|error| {
+        let db = DB::open_cf_descriptors(&options, path, families()).map_err(|error| {
             Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display()))
         })?;
         Ok(Self { db, path: path.to_owned() })
@@ -78,14 +76,12 @@ impl Database {
         if !path.try_exists()? {
             return Err(damaged(path, "the folder is missing").into());
         }
-        let families =
-            [ColumnFamilyDescriptor::new(LOG, log_options()), ColumnFamilyDescriptor::new(META, meta_options())];
         let mut options = database_options();
         options.set_wal_recovery_mode(mode);
         options.create_if_missing(false);
         options.create_missing_column_families(false);
         crate::raft::record_types::check(path)?;
-        let db = DB::open_cf_descriptors_read_only(&options, path, families, false).map_err(|error| {
+        let db = DB::open_cf_descriptors_read_only(&options, path, families(), false).map_err(|error| {
             Fault::from(&error).during(format_args!("cannot open the Raft log in {}", path.display()))
         })?;
         Ok(Self { db, path: path.to_owned() })
@@ -289,6 +285,15 @@ fn database_options() -> Options {
     options
 }
 
+fn families() -> [ColumnFamilyDescriptor; 3] {
+    [
+        ColumnFamilyDescriptor::new(LOG, log_options()),
+        ColumnFamilyDescriptor::new(META, meta_options()),
+        // Unused, but it always exists, and its options count too.
+        ColumnFamilyDescriptor::new(rocksdb::DEFAULT_COLUMN_FAMILY_NAME, meta_options()),
+    ]
+}
+
 fn log_options() -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
@@ -302,7 +307,8 @@ fn log_options() -> Options {
 
 fn meta_options() -> Options {
     let mut options = Options::default();
-    // RocksDB allocates as much for each write-ahead file in advance. Its default would take 70 MB of a nearly full disk.
+    // RocksDB allocates each write-ahead file in advance, as large as the largest buffer of any family. Its default would
+    // take 70 MB of a nearly full disk.
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_compression_type(DBCompressionType::None);
     options
@@ -357,6 +363,20 @@ mod tests {
     fn an_entry_stored_under_the_wrong_index_is_an_error() {
         let error = decode_entry(path(), 8, &codec::encode(&blank(3, 7))).unwrap_err();
         assert!(error.to_string().contains("entry 7 is stored under index 8"), "{error}");
+    }
+
+    #[test]
+    fn a_log_with_one_entry_takes_little_disk_space() {
+        use std::os::unix::fs::MetadataExt;
+        let folder = tempfile::tempdir().unwrap();
+        let database = Database::open(folder.path()).unwrap();
+        let mut changes = Changes::default();
+        database.put_entry(&mut changes, &blank(1, 1));
+        database.write(changes).unwrap();
+        database.sync().unwrap();
+        let files = std::fs::read_dir(folder.path()).unwrap();
+        let allocated: u64 = files.map(|file| file.unwrap().metadata().unwrap().blocks() * 512).sum();
+        assert!(allocated < 2 * WRITE_BUFFER_BYTES as u64, "{allocated} bytes");
     }
 
     #[test]
