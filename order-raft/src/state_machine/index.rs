@@ -7,10 +7,11 @@
 use std::{collections::HashMap, ops::Range};
 
 use bazaar_domain::{
-    AccountId, StockName, codec,
+    AccountId, Order, StockName, codec,
     feed::{Event, Progress},
     query::{FindOrders, FoundOrders},
 };
+use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 use rocksdb::{Direction, IteratorMode};
 
@@ -37,7 +38,7 @@ pub(super) const SEARCHED_ORDERS_MAX: usize = 10_000;
 type Numbers<'a> = Box<dyn Iterator<Item = Result<u64, Fault>> + 'a>;
 
 /// What a row lists: order numbers, or event numbers.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Listed {
     Orders,
     OtherEvents,
@@ -55,37 +56,32 @@ impl Index {
     pub(super) fn step(&self, db: &StateDb) -> Result<bool, Fault> {
         let _guard = self.stepping.lock();
         let mut done = progress(db)?;
-        // Before the other events are read, so that those among these orders are in the database.
-        let mut orders = db.orders_after(done.orders, STEP_ORDERS_MAX)?.into_iter().peekable();
+        // An iterator sees the database as it was at its creation. This one comes first, so that the other events among
+        // its orders are in the database.
+        let mut orders = db.orders_from(done.orders).peekable();
         let mut others = feed::others(db, done.events + 1, Direction::Forward).peekable();
-        let mut events = Vec::new();
+        let mut lists: HashMap<Vec<u8>, Vec<u64>, RandomState> = HashMap::default();
         let mut weight = 0;
         while weight < STEP_ORDERS_MAX {
-            let is_next = |number| number == done.events + 1;
-            let event = match orders.next_if(|order| is_next(order.number + order.other_events)) {
-                Some(order) => Event::Order(order),
-                None => {
-                    match others.next_if(|other| other.as_ref().map_or(true, |other| is_next(other.progress.events))) {
-                        Some(other) => Event::Other(other?),
-                        None => break,
-                    }
-                }
+            let next = done.events + 1;
+            let is_next = |order: &Order| order.number + order.other_events == next;
+            let event = if let Some(order) = orders.next_if(|order| order.as_ref().map_or(true, is_next)) {
+                Event::Order(order?)
+            } else if let Some(other) =
+                others.next_if(|other| other.as_ref().map_or(true, |other| other.progress.events == next))
+            {
+                Event::Other(other?)
+            } else {
+                break;
             };
             weight += event.weight();
             done = event.progress();
-            events.push(event);
-        }
-        if events.is_empty() {
-            return Ok(false);
-        }
-        let mut lists: HashMap<(Listed, u8, &[u8]), Vec<u64>> = HashMap::new();
-        for event in &events {
-            let (what, number) = match event {
+            let (what, number) = match &event {
                 Event::Order(order) => (Listed::Orders, order.number),
                 Event::Other(other) => (Listed::OtherEvents, other.progress.events),
             };
-            let mut add = |by, name| lists.entry((what, by, name)).or_default().push(number);
-            match event {
+            let mut add = |by, name| lists.entry(prefix(what, by, name)).or_default().push(number);
+            match &event {
                 Event::Order(order) => add(BY_STOCK, order.name.as_bytes()),
                 Event::Other(other) => other.changes.iter().for_each(|change| add(BY_STOCK, change.name.as_bytes())),
             }
@@ -93,11 +89,14 @@ impl Index {
                 add(BY_ACCOUNT, account.as_str().as_bytes());
             }
         }
+        if weight == 0 {
+            return Ok(false);
+        }
         // The progress is part of the same write, so a crash or a snapshot has both or neither.
         let mut rows = vec![(PROGRESS_KEY.to_vec(), codec::encode(&done))];
-        for (&(what, by, name), numbers) in sorted(&lists) {
+        for (prefix, numbers) in sorted(&lists) {
             for numbers in numbers.chunks(ROW_ORDERS_MAX) {
-                rows.push((key(&prefix(what, by, name), numbers[numbers.len() - 1]), codec::encode(&numbers)));
+                rows.push((key(prefix, numbers[numbers.len() - 1]), codec::encode(&numbers)));
             }
         }
         db.write_rows(&rows)?;
