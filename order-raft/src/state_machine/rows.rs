@@ -26,7 +26,7 @@ pub fn numbered(kind: u8, number: u64) -> Vec<u8> {
 }
 
 pub fn rejected(key: &IdempotencyKey) -> Vec<u8> {
-    [&[REJECTED], key.as_str().as_bytes()].concat()
+    [&[REJECTED][..], &key.hashed()].concat()
 }
 
 /// What the keys of all positions of an account begin with.

@@ -64,11 +64,11 @@ pub fn rows() -> Vec<Row> {
     let sale = |is_sold_out| Work::Rate { load: Load::Sale { is_sold_out }, goal: Some(5.0) };
     let rows = [
         ("hot-trades-1", 1, market(10, 100, false, Some(1.0))),
-        ("hot-mixed-1", 1, market(10, 33, false, Some(0.9))),
-        ("hot-mixed-5", 5, market(10, 33, false, Some(1.0))),
+        ("hot-mixed-1", 1, market(10, 33, false, Some(1.0))),
+        ("hot-mixed-5", 5, market(10, 33, false, Some(1.2))),
         ("hot-trades-64", 64, market(10, 100, false, Some(7.0))),
         ("wide-trades-64", 64, market(MARKET_STOCKS, 100, false, Some(2.5))),
-        ("wide-mixed-64", 64, market(MARKET_STOCKS, 33, false, Some(2.0))),
+        ("wide-mixed-64", 64, market(MARKET_STOCKS, 33, false, Some(2.5))),
         ("wide-lookups-64", 64, market(MARKET_STOCKS, 5, false, Some(2.5))),
         ("zipf-mixed-64", 64, market(MARKET_STOCKS, 33, true, None)),
         ("sale-open", 256, sale(false)),

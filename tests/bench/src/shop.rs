@@ -55,7 +55,10 @@ pub async fn sale(bazaar: &Bazaar, clients: u64, is_sold_out: bool, duration_s: 
         let line = format!(r#"{{"name":"{name}","type":"buy","quantity":1}}"#);
         let body = format!(r#"{{"account":"{}","hold_seconds":600,"lines":[{line}]}}"#, Uuid::new_v4());
         let response = client.post_expecting(status, "/baskets", &body).await?;
-        if !is_sold_out {
+        if is_sold_out {
+            let text = String::from_utf8_lossy(response);
+            anyhow::ensure!(text.contains("insufficient_quantity"), "rejected for another reason: {text}");
+        } else {
             let Data { data: Hold { id } } = serde_json::from_slice(response)?;
             client.post(&format!("/baskets/{id}/confirm"), "{}").await?;
         }
