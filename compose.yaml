@@ -1,4 +1,4 @@
-# The whole cluster on one machine: docker compose up --build --detach. Settings are in .env; see docs/deploy.md.
+# The whole cluster on one machine: docker compose up --build --detach. Settings are in .env; see docs/guides/deploy.md.
 name: stock-bazaar
 
 x-process: &process
@@ -17,7 +17,7 @@ x-process: &process
     options: { max-size: 10m, max-file: "3" }
 
 x-environment: &environment
-  # Plain HTTP is safe here: the network 'inside' is private. For TLS, see docs/security.md.
+  # Plain HTTP is safe here: the network 'inside' is private. For TLS, see docs/guides/security.md.
   BAZAAR_INSECURE: "true"
   # For commands such as: docker compose exec frontend bazaar status
   BAZAAR_URL: http://frontend:8080
@@ -77,7 +77,7 @@ services:
       - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
       - ${BAZAAR_DATA:-./data/compose}/order-3:/var/lib/bazaar
 
-  # Creates the cluster at the first start, and changes nothing at later ones (docs/adr/0010).
+  # Creates the cluster at the first start, and changes nothing at later ones (ADR 0010).
   init:
     <<: *process
     restart: on-failure:3

@@ -1,4 +1,4 @@
-# The text of docs/evaluation.md. scripts/evaluation passes the results of 'bazaar sweep' and 'bazaar failover'.
+# The text of docs/internals/evaluation.md. scripts/evaluation passes the results of 'bazaar sweep' and 'bazaar failover'.
 
 def fixed: (. * 100 | round) as $n | "\($n / 100 | floor).\($n % 100 + 100 | tostring | .[1:])";
 def span: "\(min | fixed) to \(max | fixed)";

@@ -57,7 +57,7 @@ spec:
         - name: order
           image: stock-bazaar
           imagePullPolicy: IfNotPresent
-          # The same command at every start. A replica with an empty volume waits without a vote (docs/adr/0010).
+          # The same command at every start. A replica with an empty volume waits without a vote (ADR 0010).
           command: [bazaar-order-raft]
           envFrom: [configMapRef: { name: environment }]
           env:

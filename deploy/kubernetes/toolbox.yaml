@@ -1,5 +1,5 @@
 # The pod for operators: kubectl --namespace bazaar exec deployment/toolbox -- bazaar status
-# It also creates the cluster when all three replicas are new, and changes nothing otherwise (docs/adr/0010). A Job could do
+# It also creates the cluster when all three replicas are new, and changes nothing otherwise (ADR 0010). A Job could do
 # that too, but Kubernetes rejects a new image or configuration for a Job.
 apiVersion: apps/v1
 kind: Deployment

@@ -9,7 +9,7 @@ metric_table! {
         RESPONSES: counter_named "bazaar_frontend_answers_total" ["class"]
             "Answers of the public listener, by status class: 2xx, 3xx, 4xx, 5xx.";
         FAILURES: counter_named "bazaar_frontend_failures_total" ["kind"]
-            "Errors returned to clients, by kind (docs/http.md). Each failed trade of a batch counts. A kind appears with its first error.";
+            "Errors returned to clients, by kind (docs/reference/http.md). Each failed trade of a batch counts. A kind appears with its first error.";
         CACHE_HITS: counter_named "bazaar_frontend_cache_hits_total" "Lookups answered from the cache (X-Cache: hit).";
         CACHE_MISSES: counter_named "bazaar_frontend_cache_misses_total"
             "Lookups answered by the catalog because the stock was not cached (X-Cache: miss).";

@@ -1,4 +1,4 @@
-"""Valid HTTP requests with invalid content, for listeners that accept JSON."""
+"""Valid HTTP requests whose content Schemathesis cannot produce, for listeners that accept JSON."""
 
 import gzip
 import json
@@ -95,16 +95,6 @@ def with_more(random, body):
     return as_json(body) + random.choice([b" x", b"{}", b"\x00", as_json(body)])
 
 
-def with_unknown(random, body):
-    """The body has an unknown field."""
-    return as_json({**body, random.choice(["more", "", "Name", "__proto__"]): 1})
-
-
-def without_one(random, body):
-    """The body lacks its first field."""
-    return as_json(dict(list(body.items())[1:]))
-
-
 def doubled(random, body):
     """The body has a field twice."""
     name = random.choice(list(body))
@@ -131,21 +121,10 @@ def after_bad_text(random, body):
     return b"\xff" + as_json(body)
 
 
-def no_object(random, body):
-    """The body is not an object."""
-    return random.choice([b"null", b"[]", b"1", b'""', as_json(list(body.values())), as_json([body])])
-
-
 QUANTITIES = [
-    b"0", b"-1", b"1.5", b'"5"', b"1e3", b"null", b"9223372036854775808", b"18446744073709551616", b"1000000000001e9",
-    b"[]", b"{}", b"true", b"-0", b"1.0", b"NaN", b"Infinity", b"0x5", b"05", b"1" + b"0" * 400, b"--1", b"1 2",
+    b"1e3", b"1000000000001e9", b"-0", b"1.0", b"NaN", b"Infinity", b"0x5", b"05", b"1" + b"0" * 400, b"--1", b"1 2",
 ]
-NAMES = [
-    b'""', b'"' + b"x" * 10_000 + b'"', b'"../x"', b'"..%2fx"', b'"\\u0000"', b'"%00"', b'"a\\r\\nb"', b'"\\u202ex"',
-    b"null", b"7", b'"x\xe2\x80\xaey"', b'"a#b"', b'"\\ud800"', b"[]", b'"' + b"x" * 65 + b'"', b'"\xc3\xa9"',
-]
-UNKNOWN_NAMES = [b'"NoSuchStock"', b'"' + b"x" * 64 + b'"', b'"."', b'"a b/^$+=:@&"']
-TYPES = [b'"BUY"', b'""', b"null", b"1", b'"buy "']
+NAMES = [b'"../x"', b'"\\ud800"']
 KEYS = ["", "x" * 256, "\xe9", "a\tb", ["a", "b"], ["same", "same"]]
 MEDIA_TYPES = [
     "text/plain", "application/xml", "", "application/jsonx", "application/json, text/plain",
@@ -154,22 +133,17 @@ MEDIA_TYPES = [
 ]
 CHARACTER_SETS = [in_characters(name) for name in ("utf-16", "utf-16-be", "utf-32")]
 NESTED = [nested(b"["), nested(b'{"a":'), nested(b'{"name":[')]
-NAME_FIELDS, TYPE_FIELDS = ("name", "stock_name"), ("type", "trade_type", "action")
+NAME_FIELDS = ("name", "stock_name")
 
 BODIES = [
     Kind("an invalid quantity", NEVER, MUST, with_value(("quantity",), QUANTITIES)),
     Kind("an invalid name", NEVER, MUST, with_value(NAME_FIELDS, NAMES)),
-    Kind("an unknown name", NEVER, MUST, with_value(NAME_FIELDS, UNKNOWN_NAMES)),
-    Kind("an invalid type", NEVER, MUST, with_value(TYPE_FIELDS, TYPES)),
     Kind("a truncated body", NEVER, MUST, changed(truncated)),
     Kind("data after the body", NEVER, MUST, changed(with_more)),
-    Kind("an unknown field", NEVER, MUST, changed(with_unknown)),
-    Kind("a missing field", NEVER, MUST, changed(without_one)),
     Kind("a field twice", NEVER, MUST, changed(doubled)),
     Kind("a byte order mark", NEVER, MUST, changed(with_byte_order_mark)),
     Kind("another character encoding", NEVER, MUST, changed(*CHARACTER_SETS)),
     Kind("invalid UTF-8", NEVER, MUST, changed(with_bad_text, after_bad_text)),
-    Kind("a body that is not an object", NEVER, MUST, changed(no_object)),
     # The listener may reject these before it has read the whole body, and close the connection.
     Kind("a deeply nested body", NEVER, MAYBE, changed(*NESTED), refusals_max=2),
     Kind("a body over the size limit", NEVER, MAYBE, over_limit, refusals_max=2),

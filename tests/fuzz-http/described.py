@@ -20,13 +20,16 @@ IGNORED = [
     ("RejectedPositiveData", "POST /admin/stocks", b"the idempotency keys in the header and in the body differ"),
     # Rules that would make the schemas hard to use for generated clients.
     ("RejectedPositiveData", None, b"stock name must not contain"),
-    ("RejectedPositiveData", "POST /admin/stocks", b"must contain a letter or a digit|the action 'set' needs"),
+    ("RejectedPositiveData", "POST /admin/stocks", b"must contain a letter or a digit|the action 'set' needs|not both|since needs"),
+    ("RejectedPositiveData", "POST /baskets/{id}/returns", b"appears twice"),
+    # This cluster has no tokens, so its frontend refuses before it reads the request. The catalog has the same handler.
+    ("AcceptedNegativeData", "POST /admin/stocks", b"needs a token with the scope 'manage'"),
     # A trade needs its key in the header, a batch in the body. A schema cannot say this.
     ("RejectedPositiveData", "POST /orders", b"send an Idempotency-Key header with the trade"),
     # In its coverage phase, Schemathesis cannot put quotes into a header. It sends an invalid value and calls it valid.
     ("RejectedPositiveData", "POST /orders", rb"with its quotes, got [^\\]*$"),
     # The schema of a line does not depend on hold_seconds.
-    ("RejectedPositiveData", "POST /baskets", b"only buys can be held"),
+    ("RejectedPositiveData", None, b"only buys can be held"),
     # Which replicas are voters, and which one leads, is not part of the description.
     ("RejectedPositiveData", "POST /admin/transfer", b"is not a voter"),
     ("RejectedPositiveData", "POST /admin/transfer", b"already leads"),

@@ -26,7 +26,7 @@ use crate::leader;
 /// The change goes through the order log, like a trade. Its key can be in the header or in the body, and must differ
 /// from the keys of all trades.
 #[utoipa::path(
-    post, path = "/admin/stocks", tag = "stocks",
+    post, path = "/admin/stocks", operation_id = "change_stock", tag = "stocks",
     params(KeyHeader, ClusterHeader),
     request_body(
         content = inline(ListingRequest),

@@ -76,7 +76,7 @@ async fn connect(State(app): State<AppState>, request: Request) -> Result<Respon
 ///
 /// Those that are connected, and those that were lost in the last minute without a clean exit.
 #[utoipa::path(
-    get, path = "/frontends", tag = "probes",
+    get, path = "/frontends", operation_id = "list_frontends", tag = "probes",
     responses((
         status = 200, description = "The frontends, sorted by address.", body = Data<Vec<FrontendStatus>>,
         example = json!({"data": [{"public": "10.0.0.1:8080", "link": {"round_trip_micros": 240, "problem": null}}]}),

@@ -45,7 +45,7 @@ struct LegacyStock {
 
 /// Look up a stock
 #[utoipa::path(
-    get, path = "/stocks/{*name}", operation_id = "stock", tag = "stocks",
+    get, path = "/stocks/{*name}", operation_id = "get_stock", tag = "stocks",
     params(LookupQuery, ("name" = inline(StockName), Path, description = "The name of the stock.")),
     responses((
         status = 200, description = "The stock.", body = Data<StockView>,
@@ -110,7 +110,7 @@ fn stock_not_found() -> ApiFailure {
 ///
 /// Sorted by name, as of one log index. With `after`, `limit` or `prefix` this returns a page, otherwise all stocks.
 #[utoipa::path(
-    get, path = "/stocks", operation_id = "stocks", tag = "stocks",
+    get, path = "/stocks", operation_id = "list_stocks", tag = "stocks",
     params(LookupQuery, StockPageQuery),
     responses((
         status = 200, description = "The stocks.", body = StockList,
@@ -138,7 +138,7 @@ pub(super) async fn list(
 
 /// Readiness probe
 #[utoipa::path(
-    get, path = "/readyz", operation_id = "readyz", tag = "probes",
+    get, path = "/readyz", operation_id = "get_readiness", tag = "probes",
     responses((
         status = 200, description = "Lookups get current values, and the initial stocks are listed.",
         body = inline(Ready), content_type = TEXT, example = "ready\n",

@@ -4,7 +4,7 @@
 //! For each change, the caller checks it ([`Ledger::check_batch`], [`Ledger::accepts_inventory`]), stores it, calls
 //! [`Ledger::begin`], and sends the invalidations. It passes the acknowledgements to [`Ledger::acknowledge`], and calls
 //! [`Ledger::advance`] until the change is exposed. It must send what the ledger returns for a frontend in the order
-//! of the calls (R7). `docs/leases.md` explains the numbered rules.
+//! of the calls (R7). `docs/internals/leases.md` explains the numbered rules.
 
 mod caches;
 mod grants;

@@ -1,4 +1,4 @@
-//! Limits how much the holder of a lease can delay trades (R10 in `docs/leases.md`). Without I/O.
+//! Limits how much the holder of a lease can delay trades (R10 in `docs/internals/leases.md`). Without I/O.
 //!
 //! The leader keeps a budget for the catalog, and the catalog one for each frontend. A budget only refuses leases, so a
 //! wrong decision costs speed and never correctness.

@@ -191,8 +191,7 @@ impl ErrorKind {
 /// Whether a failed trade may have happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-// Generated clients use this name.
-#[schema(as = TradeFate)]
+#[schema(as = Outcome)]
 pub enum CommitStatus {
     /// No attempt with this key and this trade has taken effect, or will.
     NotApplied,

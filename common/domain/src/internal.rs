@@ -1,4 +1,4 @@
-//! The messages that processes exchange over links. `bazaar_service::link` explains the transport, and `docs/leases.md`
+//! The messages that processes exchange over links. `bazaar_service::link` explains the transport, and `docs/internals/leases.md`
 //! the numbered lease rules (R1, R2 and so on). Replicas have further messages among themselves.
 
 use std::{marker::PhantomData, net::SocketAddr, time::Duration};

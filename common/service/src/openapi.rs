@@ -27,6 +27,11 @@ use crate::server::{
 /// The media type of a handler that returns a string.
 pub const TEXT: &str = "text/plain; charset=utf-8";
 
+/// `/docs` shows the operations in this order.
+const TAGS: [&str; 9] = ["stocks", "orders", "baskets", "events", "accounts", "cache", "raft", "operations", "probes"];
+/// These need no token on any listener.
+const OPEN_PATHS: [&str; 3] = ["/livez", "/readyz", "/openapi.json"];
+
 /// The errors of an operation that goes through the log.
 pub const SUBMIT_ERRORS: [ErrorKind; 6] = [
     ErrorKind::NoLeader,
@@ -87,7 +92,7 @@ struct Document(Bytes);
 ///
 /// The format is OpenAPI 3.1.
 #[utoipa::path(
-    get, path = "/openapi.json", tag = "description",
+    get, path = "/openapi.json", operation_id = "get_description", tag = "probes",
     responses((status = 200, description = "The API description.", body = Object)),
 )]
 async fn openapi(State(Document(document)): State<Document>) -> impl IntoResponse {
@@ -106,17 +111,29 @@ pub fn finish(routes: OpenApiRouter, title: &str, description: &str) -> Routes {
     document["info"]["description"] = json!(description);
     document["components"]["headers"] = headers();
     document["components"]["responses"]["Error"] = error_response();
+    document["components"]["securitySchemes"]["token"] = json!({
+        "type": "http", "scheme": "bearer", "description": "From `bazaar tokens new`. Only if the cluster uses tokens.",
+    });
+    document["security"] = json!([{"token": []}, {}]);
+    omit_nulls(&mut document["components"]["schemas"]);
 
+    let mut tags = Vec::new();
     let mut parameters = QueryParameters::default();
     for (path, item) in fields(&mut document["paths"].take()) {
         for (method, operation) in fields(item) {
             let in_query = operation["parameters"].as_array().into_iter().flatten().filter(|one| one["in"] == "query");
             parameters.insert(path, method, in_query.filter_map(|one| one["name"].as_str()));
             complete(operation);
+            tags.push(operation["tags"][0].clone());
+            if OPEN_PATHS.contains(&path.as_str()) {
+                operation["security"] = json!([]);
+            }
         }
         // In OpenAPI, the rest of a path is a normal parameter.
         document["paths"][path.replace("{*", "{")] = item.take();
     }
+    let used = TAGS.into_iter().filter(|tag| tags.contains(&json!(tag)));
+    document["tags"] = used.map(|tag| json!({ "name": tag })).collect();
     let document = Bytes::from(name_envelopes(document));
     Routes { router: router.merge(own_route.with_state(Document(document))), parameters }
 }
@@ -127,6 +144,32 @@ fn fields(object: &mut Value) -> impl Iterator<Item = (&String, &mut Value)> {
 
 fn reference(section: &str, name: &str) -> Value {
     json!({ "$ref": format!("#/components/{section}/{name}") })
+}
+
+/// utoipa allows `null` in every `Option`. But a response either always has a field, or leaves it out when it has no
+/// value. Only the cursors of pages do both. Request bodies, whose names end in `Body`, do accept `null`.
+fn omit_nulls(schemas: &mut Value) {
+    for (_, schema) in fields(schemas).filter(|(name, _)| !name.ends_with("Body")) {
+        let required = schema["required"].as_array().cloned().unwrap_or_default();
+        let Some(properties) = schema.get_mut("properties") else { continue };
+        for (name, field) in fields(properties) {
+            if required.contains(&json!(name)) || name.starts_with("next_") {
+                continue;
+            }
+            if field["type"][1] == "null" {
+                field["type"] = field["type"][0].take();
+            }
+            remove_null_variant(field);
+        }
+    }
+}
+
+fn remove_null_variant(schema: &mut Value) {
+    if let Some([first, second]) = schema["oneOf"].as_array().map(Vec::as_slice)
+        && (first["type"] == "null" || second["type"] == "null")
+    {
+        *schema = if first["type"] == "null" { second.clone() } else { first.clone() };
+    }
 }
 
 /// Adds the headers and the errors to an operation.
@@ -141,11 +184,8 @@ fn complete(operation: &mut Value) {
         kinds.extend([RequestTimeout, PayloadTooLarge, UnsupportedMediaType]);
     }
     // utoipa describes an optional body as one that can be `null`. Generated clients then fail to leave it out.
-    if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema")
-        && let Some([first, second]) = schema["oneOf"].as_array().map(Vec::as_slice)
-        && (first["type"] == "null" || second["type"] == "null")
-    {
-        *schema = if first["type"] == "null" { second.clone() } else { first.clone() };
+    if let Some(schema) = operation.pointer_mut("/requestBody/content/application~1json/schema") {
+        remove_null_variant(schema);
     }
     // utoipa ignores `deny_unknown_fields` on enums, but all request bodies reject unknown fields.
     if let Some(Value::Array(variants)) = operation.pointer_mut("/requestBody/content/application~1json/schema/oneOf") {
@@ -171,7 +211,7 @@ fn complete(operation: &mut Value) {
     }
 }
 
-/// Serializes the document with the names that generated clients use: `StockAnswer` for `Data<Stock>`, and `StockList`
+/// Serializes the document with the names that generated clients use: `StockResponse` for `Data<Stock>`, and `StockList`
 /// for `Data<Vec<Stock>>`. utoipa calls them `Data_Stock` and `Data_Vec_Stock`, and copies `Stock` into both, from which
 /// a generator would make three unrelated types.
 fn name_envelopes(mut document: Value) -> String {
@@ -180,7 +220,7 @@ fn name_envelopes(mut document: Value) -> String {
     for name in Vec::from_iter(fields(schemas).map(|(name, _)| name.clone())) {
         let (inner, suffix, data) = match (name.strip_prefix("Data_Vec_"), name.strip_prefix("Data_")) {
             (Some(inner), _) => (inner, "List", json!({"type": "array", "items": reference("schemas", inner)})),
-            (None, Some(inner)) => (inner, "Answer", reference("schemas", inner)),
+            (None, Some(inner)) => (inner, "Response", reference("schemas", inner)),
             (None, None) => continue,
         };
         if schemas.get(inner).is_some() {
@@ -193,16 +233,16 @@ fn name_envelopes(mut document: Value) -> String {
 }
 
 /// The response that all errors refer to. Each error has some of its headers.
+///
+/// It leaves out the form `Problem`, which only comes on request. Generated types would be a union of both forms, and
+/// `error.kind` would not compile.
 fn error_response() -> Value {
     let error = ApiError::from(Rejection::InsufficientQuantity { available: 2 });
     let headers = "Retry-After Allow WWW-Authenticate Idempotency-Key Idempotency-Replayed X-Consistency X-Log-Index";
     json!({
         "description": "An error.",
         "headers": header_references(headers.split(' ')),
-        "content": {
-            "application/json": {"schema": reference("schemas", "Error"), "example": {"error": error}},
-            "application/problem+json": {"schema": reference("schemas", "Problem"), "example": Problem::of(&error)},
-        },
+        "content": {"application/json": {"schema": reference("schemas", "ErrorResponse"), "example": {"error": error}}},
     })
 }
 

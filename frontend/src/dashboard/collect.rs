@@ -135,6 +135,7 @@ impl Collector {
             route: self.gateway.route(),
             traffic: self.meter.read(at_unix_ms, Counters::parse(&metrics_handle().render())),
             replicas,
+            catalog_answers: catalog.is_none() || at_catalog.is_ok(),
             catalog_problem: catalog,
             frontend_problem: frontend,
             digest_number,

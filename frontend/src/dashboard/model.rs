@@ -27,6 +27,8 @@ pub(crate) struct View {
     pub(crate) replicas: Vec<ReplicaState>,
     /// Why the catalog is not ready, or `None` if it is.
     pub(crate) catalog_problem: Option<String>,
+    /// Whether the catalog responds, ready or not.
+    pub(crate) catalog_answers: bool,
     /// Why this frontend is not ready, or `None` if it is.
     pub(crate) frontend_problem: Option<String>,
     /// The replica to which this frontend sends trades.

@@ -43,7 +43,7 @@ pub(super) struct PositionsQuery {
 ///
 /// An account that has never traded has none. For the next page, set `after` to `next_after`.
 #[utoipa::path(
-    get, path = "/accounts/{id}", tag = "accounts",
+    get, path = "/accounts/{id}", operation_id = "get_account", tag = "accounts",
     params(("id" = inline(AccountId), Path, description = "The account, percent-encoded."), PositionsQuery),
     responses((status = 200, description = "The account.", body = AccountPage)),
     extensions(("x-errors" = json!([LEADER_ERRORS]))),
@@ -80,7 +80,7 @@ struct Token {
 
 /// Show what your token permits
 #[utoipa::path(
-    get, path = "/token", tag = "accounts",
+    get, path = "/token", operation_id = "get_token", tag = "accounts",
     responses((status = 200, description = "The token of this request.", body = Data<Token>)),
 )]
 pub(super) async fn token(sender: Sender) -> Response {

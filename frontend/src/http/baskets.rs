@@ -257,7 +257,7 @@ async fn respond(app: &App, head: &TradeHead, decision: Decision, mut memory: Sh
 
 /// Read a basket
 #[utoipa::path(
-    get, path = "/baskets/{id}", operation_id = "basket", tag = "baskets",
+    get, path = "/baskets/{id}", operation_id = "get_basket", tag = "baskets",
     params(("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
     responses((status = 200, description = "The basket.", body = Data<BasketView>, headers(("X-Cluster-Id")))),
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::BasketNotFound]))),
@@ -292,7 +292,7 @@ pub(super) struct HoldsQuery {
 ///
 /// Returns the held baskets, sorted by id. A page can be short; set `after` to `next_after` until that is null.
 #[utoipa::path(
-    get, path = "/baskets", tag = "baskets",
+    get, path = "/baskets", operation_id = "list_baskets", tag = "baskets",
     params(HoldsQuery),
     responses((status = 200, description = "The held baskets.", body = BasketPage)),
     extensions(("x-errors" = json!([LEADER_ERRORS]))),

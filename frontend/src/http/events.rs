@@ -42,7 +42,7 @@ pub(super) struct EventQuery {
 /// Returns every change of the stocks and holds, sorted by number. A page can be short or empty; set `after` to
 /// `next_after` until that is null.
 #[utoipa::path(
-    get, path = "/events", operation_id = "events", tag = "events",
+    get, path = "/events", operation_id = "list_events", tag = "events",
     params(ClusterHeader, EventQuery),
     responses((status = 200, description = "The events.", body = EventPage, headers(("X-Cluster-Id")))),
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::WrongCluster]))),

@@ -32,7 +32,7 @@ struct Dropped {
 
 /// Remove a stock
 #[utoipa::path(
-    post, path = "/invalidation/{*name}", operation_id = "drop_stock", tag = "cache",
+    post, path = "/invalidation/{*name}", operation_id = "invalidate_stock", tag = "cache",
     params(("name" = inline(StockName), Path, description = "The name of the stock.")),
     responses((status = 200, description = "Whether the stock was in the cache.", body = Data<Dropped>)),
 )]

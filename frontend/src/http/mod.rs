@@ -171,7 +171,7 @@ pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router, origins: Ori
         .with_state(Arc::clone(&app));
     let pages = docs::routes().merge(dashboard);
     let about = "Look up stocks, trade them, and read orders. Unknown paths return 404 with the kind `not_found`. If \
-                 `Accept` contains `application/problem+json`, errors have the format of RFC 9457.";
+                 `Accept` contains `application/problem+json`, errors have the format of RFC 9457: see the schema `Problem`.";
     let routes = openapi::finish(routes.merge(liveness()).merge(pages.into()), "Stock bazaar", about);
     HttpService::public(routes, policy::Policy::new(origins, app.auth.clone()))
 }

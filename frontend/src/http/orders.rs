@@ -36,7 +36,7 @@ use super::{App, LEADER_ERRORS, Timer, json, large_json, legacy, path_text};
 
 /// Read an order
 #[utoipa::path(
-    get, path = "/orders/{number}", operation_id = "order", tag = "orders",
+    get, path = "/orders/{number}", operation_id = "get_order", tag = "orders",
     params(ClusterHeader, ("number" = u64, Path, minimum = 1, description = "The order number.")),
     responses((
         status = 200, description = "The order.", body = Data<OrderView>, headers(("X-Cluster-Id")),
@@ -184,7 +184,7 @@ pub(super) struct PageQuery {
 /// Returns orders sorted by number. For the next page, set `after` to `next_after`, or with `order=desc`, `before` to
 /// `next_before`. Continue until that is null, because a page can be short or empty although more orders follow.
 #[utoipa::path(
-    get, path = "/orders", operation_id = "orders", tag = "orders",
+    get, path = "/orders", operation_id = "list_orders", tag = "orders",
     params(ClusterHeader, PageQuery),
     responses((
         status = 200, description = "The orders.", body = OrderPage, headers(("X-Log-Index"), ("X-Cluster-Id")),
@@ -265,8 +265,8 @@ async fn scan(reader: &Reader<'_>, wanted: &FindOrders, count: usize) -> Result<
 #[expect(dead_code, reason = "only a schema")]
 enum KeyResponse {
     Order(Data<OrderView>),
-    Rejected(Data<Rejection>),
-    Listed(Data<Listing>),
+    Rejected(Data<KeyRejection>),
+    Listed(Data<KeyStockChange>),
     Basket(Data<KeyBasket>),
     Returned(Data<BasketReturn>),
 }
@@ -277,21 +277,20 @@ struct KeyBasket {
 }
 
 #[derive(Serialize, ToSchema)]
-struct Rejection {
-    #[schema(inline)]
+struct KeyRejection {
     rejection: RejectionView,
 }
 
 #[derive(Serialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-struct Listing {
+struct KeyStockChange {
     #[schema(minimum = 1)]
     stock_version: u64,
 }
 
 /// Read the result of a request by its key
 #[utoipa::path(
-    get, path = "/orders/by-key/{*key}", operation_id = "order_by_key", tag = "orders",
+    get, path = "/orders/by-key/{*key}", operation_id = "get_order_by_key", tag = "orders",
     params(("key" = inline(IdempotencyKey), Path, description = "The idempotency key, percent-encoded.")),
     responses((
         status = 200, description = "The order, the basket as it is now, the rejection, or the result of a listing change.",

@@ -35,7 +35,7 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Show the leader
 #[utoipa::path(
-    get, path = "/leader", tag = "probes",
+    get, path = "/leader", operation_id = "get_leader", tag = "probes",
     responses((
         status = 200, description = "The leader.", body = Data<LeaderView>,
         example = json!({"data": {
@@ -93,7 +93,7 @@ impl ReplicaLinks {
 // Ready if there is a leader for trades, which also serves lookups while the catalog cannot. Only a new frontend waits
 // for the catalog, so that its cache works from the first request on.
 #[utoipa::path(
-    get, path = "/readyz", tag = "probes",
+    get, path = "/readyz", operation_id = "get_readiness", tag = "probes",
     params(ReadyQuery),
     responses((
         status = 200, description = "Trades and lookups work.", body = inline(Ready), content_type = TEXT,

@@ -59,7 +59,7 @@ impl ConsistencyQuery {
 ///
 /// The response includes every trade that was acknowledged before the request.
 #[utoipa::path(
-    get, path = "/stocks/{*name}", operation_id = "stock", tag = "stocks",
+    get, path = "/stocks/{*name}", operation_id = "get_stock", tag = "stocks",
     params(
         LookupQuery, ("name" = inline(StockName), Path, description = "The name of the stock."),
         ("If-None-Match" = Option<String>, Header, nullable = false, description = "The `ETag`s that the client has."),
@@ -158,7 +158,7 @@ pub(super) struct ListQuery {
 ///
 /// Sorted by name, as of one log index. With `after`, `limit` or `prefix` this returns a page, otherwise all stocks.
 #[utoipa::path(
-    get, path = "/stocks", operation_id = "stocks", tag = "stocks",
+    get, path = "/stocks", operation_id = "list_stocks", tag = "stocks",
     params(LookupQuery, StockPageQuery),
     responses((
         status = 200, description = "The stocks.", body = StockList,

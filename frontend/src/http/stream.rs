@@ -40,7 +40,7 @@ pub(super) struct StreamQuery {
 /// event `reset` means that the cluster was restored from a backup or replaced. Discard the earlier orders; all orders
 /// of the cluster follow.
 #[utoipa::path(
-    get, path = "/orders/stream", operation_id = "order_stream", tag = "orders",
+    get, path = "/orders/stream", operation_id = "stream_orders", tag = "orders",
     params(
         ClusterHeader, StreamQuery,
         (
@@ -69,7 +69,7 @@ pub(super) async fn stream(
 /// Like `GET /orders/stream`, for all events. Each has its `type` as the type of the server-sent event, its number and the
 /// cluster as `id`, and the same `data` as in `GET /events`.
 #[utoipa::path(
-    get, path = "/events/stream", operation_id = "event_stream", tag = "events",
+    get, path = "/events/stream", operation_id = "stream_events", tag = "events",
     params(
         ClusterHeader,
         StreamQuery,

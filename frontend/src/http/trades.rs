@@ -225,7 +225,7 @@ pub(crate) fn trade_response(order: Result<OrderView, ApiError>) -> Response {
 /// A successful trade is durable. During a failover the service retries the trade until its deadline. If the header
 /// `Idempotency-Key` is missing, the frontend generates a key and returns it.
 #[utoipa::path(
-    post, path = "/orders", tag = "trades",
+    post, path = "/orders", operation_id = "create_order", tag = "orders",
     params(
         ClusterHeader, KeyHeader,
         (
@@ -269,7 +269,7 @@ pub(super) async fn trade(State(app): State<Arc<App>>, request: Request) -> Resp
 /// Executes the trades in order and returns their results in the same order. A batch is not a transaction: each trade
 /// can succeed or fail.
 #[utoipa::path(
-    post, path = "/orders/batch", operation_id = "trade_batch", tag = "trades",
+    post, path = "/orders/batch", operation_id = "create_orders", tag = "orders",
     params(ClusterHeader),
     request_body(
         content = TradeBatchBody,
@@ -319,7 +319,7 @@ async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure
 /// Sells units of a buy back at its price. All returns of an order together never exceed its quantity. It works also
 /// if the stock is closed or removed.
 #[utoipa::path(
-    post, path = "/orders/{number}/returns", tag = "trades",
+    post, path = "/orders/{number}/returns", operation_id = "return_order", tag = "orders",
     params(ClusterHeader, KeyHeader, ("number" = u64, Path, minimum = 1, description = "The number of the buy.")),
     request_body(content = Option<ReturnBody>, example = json!({"quantity": 1})),
     responses((

@@ -58,6 +58,20 @@ async fn operation_ids_are_unique_and_path_parameters_are_described() {
 }
 
 #[tokio::test]
+async fn the_description_has_regular_ids_a_token_and_stocks_first() {
+    let document = document(&bazaar().await).await;
+    let value = document.value();
+    assert_eq!(value["components"]["securitySchemes"]["token"]["scheme"], "bearer");
+    assert_eq!(value["tags"][0]["name"], "stocks");
+    assert_eq!(value["components"]["schemas"]["Order"]["properties"]["basket"]["type"], "integer");
+    for (method, path, operation) in document.operations() {
+        let (verb, _) = operation["operationId"].as_str().unwrap().split_once('_').unwrap();
+        assert_eq!(["get", "list", "stream"].contains(&verb), method == "get", "{path}");
+        assert!(value["tags"].as_array().unwrap().iter().any(|tag| tag["name"] == operation["tags"][0]), "{path}");
+    }
+}
+
+#[tokio::test]
 async fn the_docs_page_loads_nothing_from_other_hosts() {
     let bazaar = bazaar().await;
     let page = bazaar.get("/docs").await;

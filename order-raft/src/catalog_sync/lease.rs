@@ -4,7 +4,7 @@
 //! exposed, or every lease that allows the old value has expired.
 //!
 //! This is the rule for writes in Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File
-//! Cache Consistency" (1989), section 2. `docs/leases.md` lists our rules.
+//! Cache Consistency" (1989), section 2. `docs/internals/leases.md` lists our rules.
 
 use bazaar_domain::{MonotonicTime, config::LeaseConfig, internal::LeaseGrant};
 

@@ -27,6 +27,7 @@ use tokio::{sync::Mutex, task::spawn_blocking};
 use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::{router::OpenApiRouter, routes};
 
+use super::outline::Outline;
 use crate::raft::fault::Fault;
 use crate::{
     catalog_sync::gate::Gate,
@@ -109,17 +110,22 @@ fn store_failed(fault: Fault) -> ApiFailure {
 
 /// The Raft state of this replica
 #[utoipa::path(
-    get, path = "/admin/raft", tag = "raft",
+    get, path = "/admin/raft", operation_id = "get_raft", tag = "raft",
     responses((status = 200, description = "The state.", body = Data<RaftView>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
-async fn raft(State(admin): Shared) -> Result<JsonResponse<Data<RaftView>>, ApiFailure> {
+async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailure> {
     let metrics = admin.node.raft_metrics();
     let status = admin.node.status();
     let totals = admin.state.totals();
-    let members = admin.node.members().members;
+    let leads = status.role == bazaar_domain::api::Role::Leader;
+    let mut members = admin.node.members().members;
+    if !leads {
+        // A follower does not even know its own lag.
+        members.iter_mut().for_each(|member| (member.lag, member.lag_ms) = (None, None));
+    }
     let last = metrics.last_log_index;
-    let followers = members.iter().filter(|member| member.id != admin.node.id()).map(|member| FollowerView {
+    let followers = members.iter().filter(|member| leads && member.id != admin.node.id()).map(|member| FollowerView {
         id: member.id,
         incarnation: member.incarnation,
         matched: member.lag.zip(last).map(|(lag, last)| last.saturating_sub(lag)),
@@ -150,13 +156,13 @@ async fn raft(State(admin): Shared) -> Result<JsonResponse<Data<RaftView>>, ApiF
         followers: followers.collect(),
         membership: MembershipView { set_at: metrics.membership_config.log_id().map(position), members },
         quorum_ack_age_ms: status.quorum_ack_age_ms(Instant::now()),
-        released: admin.gate.released(),
-        catalog_exposed: admin.gate.catalog_exposed(),
+        released: leads.then(|| admin.gate.released()),
+        catalog_exposed: leads.then(|| admin.gate.catalog_exposed()),
         disk: disk(&admin, totals.orders)?,
         digest: DigestView { number: totals.orders, digest: totals.digest.to_string(), orders: totals.orders },
         events: admin.events.all(),
     };
-    Ok(JsonResponse(Data { data: view }))
+    Ok(Outline(Data { data: view }))
 }
 
 fn disk(admin: &Admin, orders: u64) -> Result<DiskView, ApiFailure> {
@@ -191,7 +197,7 @@ enum LogEntry {
 ///
 /// A response has at most about 1 MiB of entries, so it may have fewer than `limit`.
 #[utoipa::path(
-    get, path = "/admin/log", tag = "raft",
+    get, path = "/admin/log", operation_id = "list_entries", tag = "raft",
     params(LogQuery),
     responses((status = 200, description = "The entries.", body = Data<Vec<LogEntry>>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
@@ -222,7 +228,7 @@ struct DigestQuery {
 
 /// The digest over the orders from the first one to a given number
 #[utoipa::path(
-    get, path = "/admin/digest", tag = "raft",
+    get, path = "/admin/digest", operation_id = "get_digest", tag = "raft",
     params(DigestQuery),
     responses((status = 200, description = "The digest.", body = Data<DigestView>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader, ErrorKind::OrderNotFound]))),
@@ -246,7 +252,7 @@ async fn digest(
 ///
 /// Includes removed stocks, so that their orders can be audited.
 #[utoipa::path(
-    get, path = "/admin/inventory", tag = "raft",
+    get, path = "/admin/inventory", operation_id = "get_inventory", tag = "raft",
     responses((status = 200, description = "The inventory.", body = Data<Inventory>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
@@ -264,7 +270,7 @@ async fn inventory(State(admin): Shared) -> Result<Response, ApiFailure> {
 ///
 /// Compares them with all orders, at one log index. The replica continues to work meanwhile.
 #[utoipa::path(
-    get, path = "/admin/audit", tag = "raft",
+    get, path = "/admin/audit", operation_id = "get_audit", tag = "raft",
     responses((status = 200, description = "One finding for each invariant.", body = Data<Vec<Finding>>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
@@ -284,7 +290,7 @@ async fn audit(State(admin): Shared) -> Result<JsonResponse<Data<Vec<Finding>>>,
 ///
 /// A follower applies the log up to this index before it sends a backup.
 #[utoipa::path(
-    get, path = "/admin/read-index", tag = "raft",
+    get, path = "/admin/read-index", operation_id = "get_read_index", tag = "raft",
     responses((status = 200, description = "The log index.", body = Data<ReadIndex>)),
     extensions(("x-errors" = json!([LEADER_ERRORS]))),
 )]
@@ -299,7 +305,7 @@ struct SnapshotStart {
 
 /// Start a snapshot
 #[utoipa::path(
-    post, path = "/admin/snapshot", tag = "operations",
+    post, path = "/admin/snapshot", operation_id = "create_snapshot", tag = "operations",
     responses((status = 200, description = "The snapshot was started.", body = Data<SnapshotStart>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
@@ -310,7 +316,7 @@ async fn snapshot(State(admin): Shared) -> Result<JsonResponse<Data<SnapshotStar
 
 /// List the members
 #[utoipa::path(
-    get, path = "/admin/members", tag = "operations",
+    get, path = "/admin/members", operation_id = "list_members", tag = "operations",
     responses((status = 200, description = "The members.", body = Data<Members>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
@@ -320,7 +326,7 @@ async fn members(State(admin): Shared) -> JsonResponse<Data<Members>> {
 
 /// Add, promote or remove a member
 #[utoipa::path(
-    post, path = "/admin/members", tag = "operations",
+    post, path = "/admin/members", operation_id = "change_members", tag = "operations",
     request_body(
         content = MemberChange,
         examples(
@@ -359,7 +365,7 @@ async fn rejoin(
 
 /// The bootstrap state of this replica
 #[utoipa::path(
-    get, path = "/admin/bootstrap", operation_id = "bootstrap", tag = "operations",
+    get, path = "/admin/bootstrap", operation_id = "get_bootstrap", tag = "operations",
     responses((status = 200, description = "The bootstrap state.", body = Data<BootstrapView>)),
 )]
 async fn bootstrap_view(State(admin): Shared) -> JsonResponse<Data<BootstrapView>> {
@@ -381,7 +387,7 @@ enum BootstrapRequest {
 /// One step of the bootstrap of a cluster (`bazaar init`)
 // `bazaar init` repeats a step if the first answer was lost.
 #[utoipa::path(
-    post, path = "/admin/bootstrap", operation_id = "bootstrap_step", tag = "operations",
+    post, path = "/admin/bootstrap", operation_id = "continue_bootstrap", tag = "operations",
     request_body(
         content = inline(BootstrapRequest),
         example = json!({"step": "prepare", "cluster_id": "bazaar-1", "members": [{
@@ -407,7 +413,7 @@ async fn bootstrap_step(
 ///
 /// The response is sent when the other replica leads.
 #[utoipa::path(
-    post, path = "/admin/transfer", tag = "operations",
+    post, path = "/admin/transfer", operation_id = "transfer_leadership", tag = "operations",
     request_body(content = Transfer, example = json!({"to": 2})),
     responses((
         status = 200, description = "The new leader.", body = Data<Transfer>, example = json!({"data": {"to": 2}}),

@@ -74,7 +74,7 @@ struct BackupFile(String);
 /// and returns `overloaded` if it does not catch up in time. Use `bazaar backup`, which verifies the backup. The format
 /// is described in `common/service/src/backup/mod.rs`.
 #[utoipa::path(
-    get, path = "/admin/backup", tag = "operations",
+    get, path = "/admin/backup", operation_id = "get_backup", tag = "operations",
     responses((status = 200, description = "The backup.", body = inline(BackupFile), content_type = MEDIA_TYPE)),
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Overloaded]))),
 )]

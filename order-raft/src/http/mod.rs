@@ -4,6 +4,7 @@ pub mod admin;
 pub(crate) mod backup;
 mod gauges;
 mod links;
+mod outline;
 pub mod service;
 
 use bazaar_domain::ErrorKind;

@@ -83,7 +83,7 @@ async fn ping(State(node): Shared) -> impl IntoResponse {
 
 /// Role and progress of this replica
 #[utoipa::path(
-    get, path = "/health", tag = "probes",
+    get, path = "/health", operation_id = "get_health", tag = "probes",
     responses((
         status = 200, description = "The replica's health.", body = Data<Health>,
         example = json!({"data": {
@@ -100,7 +100,7 @@ async fn health(State(node): Shared) -> JsonResponse<Data<Health>> {
 
 /// Whether this replica leads and can commit, or keeps up with the leader
 #[utoipa::path(
-    get, path = "/readyz", operation_id = "readyz", tag = "probes",
+    get, path = "/readyz", operation_id = "get_readiness", tag = "probes",
     responses((
         status = 200, description = "It is ready.", body = inline(Ready), content_type = TEXT, example = "ready\n",
     )),
@@ -143,7 +143,7 @@ struct BatchAnswerList {
 ///
 /// The key of a single trade is in the header. In a batch, each trade has its own key.
 #[utoipa::path(
-    post, path = "/orders", tag = "trades",
+    post, path = "/orders", operation_id = "create_order", tag = "orders",
     params(KeyHeader),
     request_body(
         content = inline(TradesRequest),
@@ -258,7 +258,7 @@ pub(super) async fn submit(node: &Node, operations: Vec<Operation>) -> Result<Su
 
 /// Read an order
 #[utoipa::path(
-    get, path = "/orders/{number}", tag = "orders",
+    get, path = "/orders/{number}", operation_id = "get_order", tag = "orders",
     params(("number" = u64, Path, minimum = 1, description = "The order number.")),
     responses((
         status = 200, description = "The order.", body = Data<OrderView>, example = json!({"data": order_example()}),
@@ -297,7 +297,7 @@ struct PageQuery {
 ///
 /// Returns orders sorted by number. For the next page, set `after` to `next_after`.
 #[utoipa::path(
-    get, path = "/orders", operation_id = "orders", tag = "orders",
+    get, path = "/orders", operation_id = "list_orders", tag = "orders",
     params(PageQuery),
     responses((
         status = 200, description = "The orders.", body = OrderPage,

@@ -1,4 +1,4 @@
-//! Until when leases can rest on what this replica has acknowledged (rule R4 in `docs/leases.md`). Without I/O.
+//! Until when leases can rest on what this replica has acknowledged (rule R4 in `docs/internals/leases.md`). Without I/O.
 //!
 //! A leader grants a lease only as far as a quorum has promised (R1), and any two quorums overlap. So a new leader that
 //! asks a quorum learns when the leases of all earlier leaders end. It need not wait for a whole TTL after its election,

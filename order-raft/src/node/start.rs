@@ -207,7 +207,7 @@ fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
         // partition (Raft dissertation, section 9.6).
         enable_pre_vote: Some(true),
         // A restarted leader must win a new term. In its old term, an applied entry of that term would not prove that
-        // it has applied everything that it acknowledged before the crash (R1 in docs/leases.md).
+        // it has applied everything that it acknowledged before the crash (R1 in docs/internals/leases.md).
         enable_leader_restore: Some(false),
         ..Config::default()
     }

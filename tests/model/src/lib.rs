@@ -1,5 +1,5 @@
 //! An exhaustive search for stale lookups: it tries every order of events within the bounds of a scenario.
-//! `docs/leases.md` describes the rules, `docs/reliability.md` the results.
+//! `docs/internals/leases.md` describes the rules, `docs/internals/reliability.md` the results.
 //!
 //! The model uses the real [`Release`](bazaar_order_raft::catalog_sync::lease::Release) and
 //! [`Promises`](bazaar_order_raft::network::Promises) of the replicas,

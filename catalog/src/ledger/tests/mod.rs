@@ -1,4 +1,4 @@
-//! The rules of the ledger, with their numbers (R) from `docs/leases.md`.
+//! The rules of the ledger, with their numbers (R) from `docs/internals/leases.md`.
 
 mod incoming;
 

@@ -24,9 +24,7 @@ pub struct InventoryStock {
     pub open: bool,
     /// Whether the stock was removed. Its record stays for audits.
     pub removed: bool,
-    #[serde(default)]
     pub held: u64,
-    #[serde(default)]
     pub sellers: Sellers,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_quantity: Option<u64>,
@@ -87,6 +85,7 @@ pub struct Inventory {
 /// A change of a stock.
 #[derive(Debug, Serialize, ToSchema)]
 #[serde(tag = "action", rename_all = "lowercase")]
+#[schema(as = StockChangeBody)]
 pub enum ListingRequest {
     List {
         key: Option<IdempotencyKey>,
@@ -224,6 +223,7 @@ impl From<&Listing> for ListingRequest {
 
 /// An applied change of a stock.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = StockChange)]
 pub struct ListingReceipt {
     pub name: StockName,
     /// The stock's version after the change.

@@ -205,10 +205,10 @@ pub struct MemberView {
     /// The address of the admin listener, as `host:port`.
     pub admin: String,
     /// The number of log entries that the member is behind. Only the leader knows it.
-    #[schema(required)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
     /// How long the member has been behind, in milliseconds. Only the leader knows it.
-    #[schema(required)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag_ms: Option<u64>,
     /// Why the leader cannot reach the member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -268,8 +268,10 @@ pub struct BootstrapView {
     /// The incarnation of the replica, which identifies its data directory.
     pub incarnation: u64,
     /// The id of its cluster, or null if it has not joined one.
+    #[schema(required)]
     pub cluster_id: Option<String>,
     /// The plan that the replica has stored, until the cluster starts.
+    #[schema(required)]
     pub prepared: Option<BootstrapPlan>,
 }
 

@@ -32,7 +32,7 @@ pub struct Data<T> {
 
 /// The response to a failed request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[schema(as = Error)]
+#[schema(as = ErrorResponse)]
 pub struct ErrorBody {
     pub error: ApiError,
 }
@@ -215,8 +215,6 @@ pub struct TradeReceipt {
 /// The result of one trade in a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
-// Generated clients use this name.
-#[schema(as = BatchAnswer)]
 pub enum BatchResult {
     Accepted(TradeReceipt),
     /// A rejected trade, or one with an unknown outcome.
@@ -376,8 +374,10 @@ impl<'de> Deserialize<'de> for KeyOutcome {
 
 /// The reason why a trade was rejected. A retry with the same key gets the same rejection.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = Rejection)]
 pub struct RejectionView {
     /// The kind of the error.
+    #[schema(value_type = crate::ErrorKind)]
     pub kind: String,
     pub message: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -14,6 +14,7 @@ use crate::{
 
 /// Stocks in the order of their names.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[schema(as = StockPage)]
 pub struct StockList {
     pub data: Vec<StockView>,
     /// Only in a page: the `after` of the next page, or null if this is the last one.
@@ -32,8 +33,8 @@ impl StockList {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct StockPageQuery {
-    /// The page begins after this name.
-    #[param(value_type = Option<StockName>, inline)]
+    /// The page begins after this name, or at the first one if this is empty.
+    #[param(pattern = "^([A-Za-z0-9._^/$+=:@&-]+( +[A-Za-z0-9._^/$+=:@&-]+)*)?$", max_length = 64)]
     after: Option<String>,
     /// The most stocks in the page; 100 if only `after` or `prefix` is given.
     #[param(minimum = 1, maximum = 1000)]

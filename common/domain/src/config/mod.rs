@@ -129,7 +129,7 @@ impl Default for CatalogConfig {
     }
 }
 
-/// The timing of the leases (see `docs/leases.md`).
+/// The timing of the leases (see `docs/internals/leases.md`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LeaseConfig {

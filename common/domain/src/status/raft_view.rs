@@ -13,6 +13,9 @@ use crate::{
 /// The Raft state of one replica, as the replica itself knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct RaftView {
+    /// The newest events, oldest first.
+    // First, so that they do not push the rest out of a terminal.
+    pub events: Vec<Event>,
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
     pub cluster_id: String,
@@ -26,23 +29,24 @@ pub struct RaftView {
     #[schema(required)]
     pub snapshot: Option<LogPosition>,
     /// Why the replica cannot take snapshots.
-    #[schema(required)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_problem: Option<String>,
     pub membership: MembershipView,
-    /// The other members. Only the leader knows how far they are.
+    /// On the leader: how far the other members are.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub followers: Vec<FollowerView>,
     /// On the leader: milliseconds since the newest message that a quorum has acknowledged was sent.
-    #[schema(required)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quorum_ack_age_ms: Option<u64>,
-    /// Trades up to this log index may be answered.
-    pub released: u64,
-    /// The catalog shows the stocks as of this log index.
-    pub catalog_exposed: u64,
+    /// On the leader: trades up to this log index may be answered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub released: Option<u64>,
+    /// On the leader: the catalog shows the stocks as of this log index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catalog_exposed: Option<u64>,
     pub disk: DiskView,
     /// The digest over all orders.
     pub digest: DigestView,
-    /// The newest events, oldest first.
-    pub events: Vec<Event>,
 }
 
 /// The replica's vote in its term.
@@ -104,7 +108,7 @@ pub struct FollowerView {
     #[schema(required)]
     pub lag_ms: Option<u64>,
     /// Why the follower does not respond or catch up.
-    #[schema(required)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
 }
 

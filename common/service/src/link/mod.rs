@@ -48,7 +48,7 @@
 //! So no message needs a number that tells it from a late or repeated one.
 //!
 //! There is one exception: a lease. A closed link does not prove that the holder has stopped, so the granter still waits
-//! for the lease to end (`docs/leases.md`).
+//! for the lease to end (`docs/internals/leases.md`).
 
 mod dial;
 pub mod directory;

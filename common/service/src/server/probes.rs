@@ -31,7 +31,7 @@ pub fn liveness_and_metrics(update_gauges: impl Fn() + Send + Sync + 'static) ->
 ///
 /// The result does not depend on other processes.
 #[utoipa::path(
-    get, path = "/livez", tag = "probes",
+    get, path = "/livez", operation_id = "get_liveness", tag = "probes",
     responses((
         status = 200, description = "The process runs.", body = String, content_type = "text/plain; charset=utf-8",
         example = "ok\n",
@@ -43,7 +43,7 @@ async fn livez() -> &'static str {
 
 /// Get metrics in Prometheus format
 #[utoipa::path(
-    get, path = "/metrics", tag = "probes",
+    get, path = "/metrics", operation_id = "get_metrics", tag = "probes",
     responses((status = 200, description = "The metrics.", body = String, content_type = METRICS_MEDIA_TYPE)),
 )]
 async fn metrics(State(update_gauges): State<UpdateGauges>) -> Result<impl IntoResponse, ApiFailure> {

@@ -1,5 +1,5 @@
 //! Declares metrics in tables: each crate lists the name, type, labels and description of its metrics once. The output of
-//! `GET /metrics` and `docs/metrics.md` are generated from these tables.
+//! `GET /metrics` and `docs/reference/metrics.md` are generated from these tables.
 
 use std::sync::OnceLock;
 

@@ -38,14 +38,15 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
     let x_of = |id| xs.iter().find(|(replica, _)| Some(replica.id) == id && replica.is_reachable()).map(|(_, x)| *x);
     let leader = x_of(view.leader().map(|leader| leader.id));
     let is_catalog_ready = view.catalog_problem.is_none();
-    let state = |is_ready| if is_ready { ("up", "ready") } else { ("down", "not ready") };
+    let state = |is_ready| if is_ready { ("up", "ready") } else { ("waiting", "not ready") };
+    let catalog = if view.catalog_answers { state(is_catalog_ready) } else { ("down", "down") };
     html! {
         p { "The frontend sends trades to the leader, along the blue line. The leader copies them to the other replicas and to the catalog, which answers lookups." }
         div.diagram {
             div.servers {
                 (process("frontend", "frontend", state(view.frontend_problem.is_none()), &[]))
                 svg aria-hidden="true" { (arrow_heads()) (line("", (0, 50), (100, 50))) }
-                (process("catalog", "catalog", state(is_catalog_ready), verbs("catalog")))
+                (process("catalog", "catalog", catalog, verbs("catalog")))
             }
             svg.above aria-hidden="true" {
                 @if let Some(x) = x_of(view.route) { (line("trades", (FRONTEND_X, 0), (x - 3, 98))) }
@@ -93,7 +94,7 @@ fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Markup {
     let role = replica.role();
     let class = match role.as_str() {
         "leader" | "follower" | "down" => role.as_str(),
-        _ => "candidate",
+        _ => "waiting",
     };
     let id = format!("replica-{}", replica.id);
     process(&id, &format!("replica {}", replica.id), (class, role.as_str()), verbs(&id))
@@ -129,6 +130,16 @@ mod tests {
         assert!(html.contains("id=\"node-replica-1\" class=\"node down\""));
         assert_eq!(html.matches("class=\"trades\"").count(), 1);
         assert!(!html.contains("<button"));
+    }
+
+    #[test]
+    fn only_a_process_that_does_not_respond_is_down() {
+        let problem = || Some("no leader".to_owned());
+        let view = View { catalog_problem: problem(), frontend_problem: problem(), ..fixtures::view() };
+        let html = diagram(&view, &|_| &[]).into_string();
+        assert!(html.matches("node waiting").count() == 2 && !html.contains("node down"), "{html}");
+        let html = diagram(&View { catalog_answers: false, ..view }, &|_| &[]).into_string();
+        assert!(html.contains("id=\"node-catalog\" class=\"node down\""), "{html}");
     }
 
     #[test]

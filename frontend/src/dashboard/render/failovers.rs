@@ -41,21 +41,37 @@ fn details(failover: &Failover) -> Markup {
     }
 }
 
-/// All known steps in chronological order.
+/// All known steps, each after its cause.
+///
+/// Sorting by time would not do that: the times of replicas come from other clocks, are rounded down, and are noted a
+/// little late. So they are moved as far as necessary to fit between those of this frontend.
 fn steps(failover: &Failover) -> Vec<(String, f64)> {
-    let outage = failover.outage;
-    let lost = outage.map_or(0, |outage| outage.lost);
-    let all = [
-        (outage.and_then(|outage| Some(outage.gap?.0)), format!("replica {lost} stopped answering trades")),
-        (outage.map(|outage| outage.noticed), format!("this frontend stopped sending trades to replica {lost}")),
+    let mut steps = Vec::new();
+    let mut earliest = f64::MIN;
+    let mut latest = f64::MAX;
+    let mut add = |at: Option<f64>, what: String| steps.extend(at.map(|at| (what, at)));
+    if let Some(ObservedOutage { lost, noticed, gap, found, .. }) = failover.outage {
+        let stopped = gap.map(|(begin, _)| begin.min(noticed));
+        add(stopped, format!("replica {lost} stopped answering trades"));
+        add(Some(noticed), format!("this frontend stopped sending trades to replica {lost}"));
+        earliest = stopped.unwrap_or(earliest);
+        latest = found.unwrap_or(latest);
+    }
+    for (at, what) in [
         (failover.suspected, "failover started".into()),
         (failover.voted, format!("replica {} started an election", failover.leader)),
         (Some(failover.elected), format!("replica {} was elected", failover.leader)),
         (failover.first_commit, format!("first commit in term {}", failover.term)),
-        (outage.and_then(|outage| outage.found), "this frontend found the new leader".into()),
-        (outage.and_then(|outage| outage.first_answer), "first trade answered by the new leader".into()),
-    ];
-    let mut steps: Vec<(String, f64)> = all.into_iter().filter_map(|(at, what)| Some((what, at?))).collect();
+    ] {
+        let at = at.map(|at| at.min(latest).max(earliest));
+        earliest = at.unwrap_or(earliest);
+        add(at, what);
+    }
+    if let Some(outage) = failover.outage {
+        add(outage.found, "this frontend found the new leader".into());
+        add(outage.first_answer, "first trade answered by the new leader".into());
+    }
+    // Stable, so this only places the moment at which the frontend gave up, which no replica waits for.
     steps.sort_by(|one, other| one.1.total_cmp(&other.1));
     steps
 }
@@ -119,6 +135,11 @@ mod tests {
             expired: 0,
             newest_order: 500,
         };
+        let skewed = Failover { suspected: Some(1_029.0), first_commit: Some(1_054.0), ..failover() };
+        let names = steps(&Failover { outage: Some(outage), ..skewed });
+        let place = |part: &str| names.iter().position(|(what, _)| what.contains(part)).unwrap();
+        let causes = ["stopped answering", "failover started", "elected", "first commit", "found", "first trade"];
+        assert!(causes.map(place).is_sorted(), "{names:?}");
         let html = shown(vec![Failover { outage: Some(outage), lost: Some(0), ..failover() }]);
         for text in ["interrupted for <strong>24 ms", "12 trades retried, 2 duplicates prevented", "Orders lost: 0."] {
             assert!(html.contains(text), "{text}: {html}");

@@ -1,5 +1,5 @@
 //! LRU cache for stocks. It belongs to one link to the catalog, and returns entries only under a lease (R7 in
-//! docs/leases.md).
+//! docs/internals/leases.md).
 //!
 //! The caller must pass the catalog's messages in the order in which they arrive. Then a value in the cache is either
 //! current, or its invalidation comes before the next lease. So entries can stay when a lease lapses.

@@ -1,4 +1,4 @@
-//! Clusters on slow and faulty networks, with TLS and tokens (docs/networks.md).
+//! Clusters on slow and faulty networks, with TLS and tokens (docs/internals/networks.md).
 
 pub mod catch_up;
 pub mod cell;

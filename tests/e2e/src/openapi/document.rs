@@ -143,9 +143,13 @@ impl Document {
             return Ok(());
         };
         let found = answer.headers.get("content-type").context("the header Content-Type is missing")?.to_str()?;
+        if found == "application/problem+json" && answer.status >= 400 {
+            let problem = json!({"$ref": "#/components/schemas/Problem"});
+            return self.validate(&problem, &serde_json::from_slice(answer.body)?);
+        }
         let content = described.get(found).with_context(|| format!("the media type {found} is not documented"))?;
         let value = match found {
-            "application/json" | "application/problem+json" => serde_json::from_slice(answer.body)?,
+            "application/json" => serde_json::from_slice(answer.body)?,
             _ if found.starts_with("text/") => json!(std::str::from_utf8(answer.body)?),
             _ => return Ok(()),
         };

@@ -5,6 +5,7 @@ mod chaos;
 mod commands;
 mod deploy;
 mod disks;
+mod docs;
 mod faults;
 mod layout;
 mod lifecycle;

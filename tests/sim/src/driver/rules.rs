@@ -1,4 +1,4 @@
-//! The rules that the driver checks, besides what the oracle says about responses (`docs/reliability.md`).
+//! The rules that the driver checks, besides what the oracle says about responses (`docs/internals/reliability.md`).
 
 use std::{fs, time::Duration};
 

@@ -3,7 +3,7 @@
 //!
 //! It records how much of each file was synced. To simulate a power failure, a test kills the processes and truncates every
 //! file to its synced length, or to a random length between that and its end. The monotonic clock is never changed, because
-//! leases depend on it, see `docs/leases.md`.
+//! leases depend on it, see `docs/internals/leases.md`.
 //!
 //! Truncation matches file systems that extend a file only after its data is written (ext4 with ordered data, XFS). Zeros or
 //! old blocks at the end of a file are not simulated, and files that were removed or replaced do not come back.

@@ -4,7 +4,7 @@ mod bad_input;
 pub(crate) mod baskets;
 mod exactly_once;
 mod large;
-mod python;
+mod packages;
 mod shop_day;
 mod stock_keeping;
 mod stocks;

@@ -1,4 +1,4 @@
-//! Runs the `sh` blocks of the README and of the shop, operations and security guides as they are written. Only the ports are
+//! Runs the `sh` blocks of the README and of the guides as they are written. Only the ports are
 //! replaced, by free ones.
 
 use std::{fs, os::unix::fs::symlink, process::Command};
@@ -17,11 +17,11 @@ use crate::commands::local_cluster::run;
 /// Blocks with these words cannot run in a test. All others do.
 const NOT_RUN: [&str; 2] = ["sudo systemctl ", "docker compose "];
 /// Blocks in these languages are not commands.
-const DATA_LANGUAGES: [&str; 3] = ["json", "toml", "yaml"];
+const DATA_LANGUAGES: [&str; 5] = ["json", "toml", "yaml", "text", "python"];
 
 /// For sections of the operations guide: the heading, commands that create the situation which the section assumes, and
 /// commands that check its result.
-const SITUATIONS: [(&str, &str, &str); 6] = [
+const SITUATIONS: [(&str, &str, &str); 5] = [
     (
         "Start and stop",
         "leader() { curl -s http://127.0.0.1:8080/leader | jq .data.leader; }
@@ -29,8 +29,6 @@ const SITUATIONS: [(&str, &str, &str); 6] = [
         "until [ \"$(leader)\" = 2 ]; do sleep 0.1; done",
     ),
     ("Stocks", "printf 'name,price,quantity,max_quantity\\nCsvCo,1.50,10,20\\n' >stocks.csv", "bazaar query CsvCo"),
-    // The workload may have bought everything.
-    ("Baskets, returns and accounts", "bazaar stocks restock GameStart 3; bazaar stocks restock BoarCo 1", ""),
     // The text, not a block, says to delete the removed replica from the configuration.
     ("Members", "", "head -n -5 config/cluster.toml >shorter; mv shorter config/cluster.toml"),
     (
@@ -134,7 +132,7 @@ fn the_commands_of_the_readme_work() -> Result<()> {
     let output = Checkout::new()?.run(&commands)?;
     for shown in [
         "the cluster is ready, replica 3 leads",
-        "\"followers\":",
+        "\"membership\":",
         "\"key\":\"my-first-trade\"",
         "\"state\":\"confirmed\"",
     ] {
@@ -144,14 +142,13 @@ fn the_commands_of_the_readme_work() -> Result<()> {
 }
 
 #[test]
-fn the_shop_guide_prints_what_it_shows_and_sells_exactly_500_tickets() -> Result<()> {
-    if program("jq").is_none() || program("python3").is_none() {
-        println!("skipped: jq or python3 is not installed");
+fn the_shop_guide_prints_what_it_shows() -> Result<()> {
+    if program("jq").is_none() {
+        println!("skipped: jq is not installed");
         return Ok(());
     }
-    let text = fs::read_to_string(project().join("docs/shop.md"))?;
+    let text = fs::read_to_string(project().join("docs/guides/shop.md"))?;
     let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
-    ensure!(commands.contains("\n# 2000 buyers got 500 tickets, at most 2 each\n"), "the guide has no ticket sale");
     // The guide shows a rejection, so curl must accept any status. The comments have the expected responses.
     let output = Checkout::new()?.run(&format!("rm .curlrc\n{commands}"))?;
     let mut printed = output.lines();
@@ -162,12 +159,28 @@ fn the_shop_guide_prints_what_it_shows_and_sells_exactly_500_tickets() -> Result
 }
 
 #[test]
+fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
+    let text = fs::read_to_string(project().join("docs/guides/lab.md"))?;
+    let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
+    // A background job in place of each terminal.
+    let commands =
+        Regex::new(r"(?m)^(bazaar-.*?) +# terminal \d$")?.replace_all(&commands, "$1 >>terminals.log 2>&1 &");
+    let output = Checkout::new()?.run(&format!("trap 'kill -9 $(jobs -p) || :' EXIT\n{commands}"))?;
+    let mut printed = output.lines();
+    let cache = ["x-cache: miss", "x-cache: hit", "x-cache: miss"];
+    for shown in cache.into_iter().chain(["mismatches: 0", "\"snapshot\":null", "installed a snapshot"]) {
+        ensure!(printed.any(|line| line.contains(shown)), "{shown} is missing in:\n{output}");
+    }
+    Ok(())
+}
+
+#[test]
 fn the_commands_of_the_operations_guide_work_and_lose_no_order() -> Result<()> {
     if program("jq").is_none() {
         println!("skipped: jq is not installed");
         return Ok(());
     }
-    let text = fs::read_to_string(project().join("docs/operations.md"))?;
+    let text = fs::read_to_string(project().join("docs/guides/operations.md"))?;
     let sections = sections(&text)?;
     for (heading, ..) in SITUATIONS {
         ensure!(sections.iter().any(|(found, _)| *found == heading), "no commands under '{heading}'");
@@ -197,7 +210,7 @@ trade() {
 
 #[test]
 fn tokens_certificates_and_the_authority_are_replaced_while_a_client_trades() -> Result<()> {
-    let text = fs::read_to_string(project().join("docs/security.md"))?;
+    let text = fs::read_to_string(project().join("docs/guides/security.md"))?;
     let [("TLS", tls), ("Tokens", tokens), ("Replace credentials", rotation)] = &sections(&text)?[..] else {
         bail!("the guide has other sections than this test knows");
     };

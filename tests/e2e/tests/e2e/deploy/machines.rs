@@ -1,4 +1,4 @@
-//! Runs the `sh` blocks under "Three machines" in `docs/deploy.md` as they are written, in network namespaces with the
+//! Runs the `sh` blocks under "Three machines" in `docs/guides/deploy.md` as they are written, in network namespaces with the
 //! guide's addresses. The bundles, the firewall, and the commands, users and variables of the systemd units are real;
 //! `machines.sh` stands in for ssh, apt and systemd.
 
@@ -65,7 +65,7 @@ says 'another host or cluster' ssh 10.0.0.2 host-3/install
 
 /// The blocks for the installation, for the operator's shell, for an update, two for a new authority, and for a lost machine.
 fn guide() -> Result<[String; 6]> {
-    let text = fs::read_to_string(project().join("docs/deploy.md"))?;
+    let text = fs::read_to_string(project().join("docs/guides/deploy.md"))?;
     let (_, section) = text.split_once("\n## Three machines\n").context("the section is missing")?;
     let (section, _) = section.split_once("\n### On AWS\n").context("the end of the section is missing")?;
     let blocks = section.split("```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("```")?.0.to_owned()));

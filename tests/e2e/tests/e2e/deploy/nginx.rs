@@ -12,7 +12,7 @@ const NGINX: &str = "/usr/sbin/nginx";
 
 /// The nginx configuration in the deployment guide.
 fn guide() -> Result<String> {
-    let text = fs::read_to_string(project().join("docs/deploy.md"))?;
+    let text = fs::read_to_string(project().join("docs/guides/deploy.md"))?;
     let (_, rest) = text.split_once("```nginx\n").context("the guide has no configuration of nginx")?;
     Ok(rest.split_once("```").context("the configuration in the guide has no end")?.0.to_owned())
 }

@@ -2,5 +2,6 @@
 
 mod bootstrap;
 mod members;
+mod released;
 mod starts;
 mod upgrade;

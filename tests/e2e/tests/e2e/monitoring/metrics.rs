@@ -16,7 +16,7 @@ use bazaar_tests::{
 
 type Table = &'static [&'static Metric];
 
-/// Title, introduction and metrics of each section of `docs/metrics.md`.
+/// Title, introduction and metrics of each section of `docs/reference/metrics.md`.
 fn sections() -> [(&'static str, &'static str, Vec<Table>); 5] {
     [
         ("Every process", "Exported by all processes.", vec![SERVICE, PROCESS]),
@@ -39,17 +39,13 @@ fn document() -> String {
     let mut text = String::from(
         "# Metrics\n\n\
          Every process exports these metrics at `GET /metrics` in the Prometheus format. Counters and gauges without labels exist from the start, with the value 0.\n\n\
-         This file is generated from the code. Update it with `UPDATE_DOCS=1 cargo test --release --workspace --test e2e metrics::`. [Operations](operations.md) explains which metrics to watch first.\n",
+         This file is generated from the code. Update it with `UPDATE_DOCS=1 cargo test --release --workspace --test e2e metrics::`. [Operations](../guides/operations.md#watching) explains which metrics to watch first.\n",
     );
     for (title, introduction, tables) in sections() {
-        let _ = write!(
-            text,
-            "\n## {title}\n\n{introduction}\n\n| metric | type | labels | unit | meaning |\n|---|---|---|---|---|\n"
-        );
+        let _ = write!(text, "\n## {title}\n\n{introduction}\n\n");
         for Metric { name, kind, labels, help, .. } in tables.iter().copied().flatten() {
-            let unit = listed()[name].unit().unwrap_or("-");
-            let labels = if labels.is_empty() { "-".to_owned() } else { format!("`{}`", labels.join("`, `")) };
-            let _ = writeln!(text, "| `{name}` | {} | {labels} | {unit} | {help} |", kind.as_str());
+            let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
+            let _ = writeln!(text, "* `{name}{labels}` ({}): {help}", kind.as_str());
         }
     }
     text
@@ -57,13 +53,13 @@ fn document() -> String {
 
 #[test]
 fn the_documentation_lists_all_metrics() -> Result<()> {
-    let path = project().join("docs/metrics.md");
+    let path = project().join("docs/reference/metrics.md");
     if std::env::var_os("UPDATE_DOCS").is_some() {
         fs::write(&path, document())?;
     }
     ensure!(
         fs::read_to_string(&path)? == document(),
-        "docs/metrics.md is outdated; update it with the command in its second paragraph"
+        "docs/reference/metrics.md is outdated; update it with the command in its second paragraph"
     );
     Ok(())
 }
@@ -142,16 +138,16 @@ fn require_listed(what: &str, names: &BTreeSet<&str>) -> Result<()> {
 
 #[test]
 fn alerts_use_existing_metrics() -> Result<()> {
-    let operations = fs::read_to_string(project().join("docs/operations.md"))?;
+    let operations = fs::read_to_string(project().join("docs/guides/operations.md"))?;
     let sections: BTreeSet<String> = operations
         .lines()
         .filter_map(|line| line.strip_prefix("## ").or_else(|| line.strip_prefix("### ")))
         .map(|title| title.to_lowercase().replace(' ', "-"))
         .collect();
-    for file in ["docs/alerts.yml", "docs/alerts_test.yml"] {
+    for file in ["deploy/monitoring/alerts.yml", "deploy/monitoring/alerts_test.yml"] {
         require_listed(file, &names_in(&fs::read_to_string(project().join(file))?))?;
     }
-    let alerts = fs::read_to_string(project().join("docs/alerts.yml"))?;
+    let alerts = fs::read_to_string(project().join("deploy/monitoring/alerts.yml"))?;
     let count = |what: &str| alerts.lines().filter(|line| line.trim_start().starts_with(what)).count();
     ensure!(count("- alert:") >= 12, "there are {} alerts", count("- alert:"));
     for part in ["expr:", "summary:", "description:", "runbook_url:"] {
@@ -159,15 +155,15 @@ fn alerts_use_existing_metrics() -> Result<()> {
     }
     for line in alerts.lines().filter(|line| line.contains("runbook_url:")) {
         let (_, section) =
-            line.split_once("docs/operations.md#").with_context(|| format!("no link to a section in {line}"))?;
-        ensure!(sections.contains(section), "docs/operations.md has no section {section}");
+            line.split_once("docs/guides/operations.md#").with_context(|| format!("no link to a section in {line}"))?;
+        ensure!(sections.contains(section), "docs/guides/operations.md has no section {section}");
     }
     Ok(())
 }
 
 #[test]
 fn the_dashboard_uses_existing_metrics() -> Result<()> {
-    let text = fs::read_to_string(project().join("docs/grafana.json"))?;
+    let text = fs::read_to_string(project().join("deploy/monitoring/grafana.json"))?;
     let dashboard: serde_json::Value = serde_json::from_str(&text)?;
     let panels = dashboard["panels"].as_array().context("the dashboard has no panels")?;
     let rows: Vec<_> = panels.iter().filter(|panel| panel["type"] == "row").map(|row| row["title"].as_str()).collect();
@@ -184,7 +180,7 @@ fn the_dashboard_uses_existing_metrics() -> Result<()> {
             let expression = target["expr"].as_str().context("a target has no expression")?;
             let names = names_in(expression);
             ensure!(!names.is_empty(), "{expression} uses no metric");
-            require_listed("docs/grafana.json", &names)?;
+            require_listed("deploy/monitoring/grafana.json", &names)?;
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! Replays a shop's day with scarce stocks while leaders are killed, and compares the result with its own calculation.
 //!
-//! The day is generated, unless `SHOP_DAY` has the absolute path of a CSV file, as described in docs/reliability.md.
+//! The day is generated, unless `SHOP_DAY` has the absolute path of a CSV file, as described in docs/internals/reliability.md.
 
 mod day;
 

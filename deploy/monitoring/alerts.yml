@@ -1,0 +1,225 @@
+# Prometheus alerts. They expect the jobs bazaar-frontend, bazaar-catalog and bazaar-replica; docs/guides/operations.md has the
+# scrape configuration. `scripts/check-alerts` checks this file and runs deploy/monitoring/alerts_test.yml.
+groups:
+  - name: orders
+    rules:
+      - alert: NoLeader
+        expr: sum(bazaar_order_is_leader) < 1 or absent(bazaar_order_is_leader)
+        for: 15s
+        labels: { severity: page }
+        annotations:
+          summary: No order replica is the leader
+          description: Trades and order reads fail. Run `bazaar status`, then start the missing replicas with their data directories until a majority runs.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: TwoLeaders
+        expr: sum(bazaar_order_is_leader) > 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: More than one replica reports itself as the leader
+          description: One of them is cut off from the others, or belongs to another cluster. It rejects trades. Repair the network of the one with the lower term.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: NoQuorum
+        expr: sum(bazaar_order_is_leader) > 0 and sum(bazaar_order_is_leader * bazaar_order_ready) == 0
+        for: 15s
+        labels: { severity: page }
+        annotations:
+          summary: A replica leads, but no majority stores its trades
+          description: Trades fail. Run `bazaar status`, and check the followers, their disks and the network between the replicas.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: NoSpace
+        expr: bazaar_order_no_space == 1
+        labels: { severity: page }
+        annotations:
+          summary: New writes are refused, because disks are full
+          description: Reads, backups and the ends of holds still work. Make space on the disks of the replicas; trades then resume.
+          runbook_url: docs/guides/operations.md#what-runs-out
+      - alert: ReplicaMissing
+        expr: up{job="bazaar-replica"} == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: Replica {{ $labels.instance }} is down
+          description: With three replicas, the cluster cannot lose another. Start the replica with its data directory. If the directory is lost, replace the replica.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: ReplicaDamaged
+        expr: bazaar_order_damaged == 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: Replica {{ $labels.instance }} has damaged data and cannot begin its repair
+          description: Run `bazaar status` to see whether it still votes, and what it waits for.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: ReplicaRepaired
+        expr: bazaar_order_damaged_copies > 0
+        labels: { severity: warn }
+        annotations:
+          summary: Replica {{ $labels.instance }} has set damaged files aside
+          description: Check its disk, then delete the folders damaged-N in its data directory.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: ReplicaDiverged
+        expr: bazaar_order_diverged == 1
+        labels: { severity: page }
+        annotations:
+          summary: Replica {{ $labels.instance }} has different orders than another replica
+          description: A replica that differs from the majority stops serving. Keep all data directories, and run `bazaar status`.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: ReplicaUnreliable
+        expr: bazaar_order_problems > 0
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: Replica {{ $labels.instance }} reports a stalled or unreachable replica
+          description: The cluster may not survive the loss of another replica. Run `bazaar status` to see the cause.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: FollowerBehind
+        expr: bazaar_order_follower_lag_seconds > 10 or bazaar_order_follower_lag_entries > 100000
+        for: 2m
+        labels: { severity: warn }
+        annotations:
+          summary: Replica {{ $labels.replica }} lags behind the leader
+          description: It is slow, cut off or still catching up. Until it has caught up, a cluster of three cannot lose another replica. Check its disk and network.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: ElectionsTooOften
+        expr: changes(bazaar_order_term[10m]) > 5
+        labels: { severity: warn }
+        annotations:
+          summary: The term changed {{ $value }} times within 10 minutes at {{ $labels.instance }}
+          description: Each election interrupts trades. Look for a replica that lacks CPU or waits for its disk, and for a network that loses packets.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: FsyncSlow
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(bazaar_log_fsync_seconds_bucket[5m]))) > 0.1
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: An fsync of the log takes {{ $value | humanizeDuration }} at {{ $labels.instance }}
+          description: Trades wait for it. Look for other programs on the same disk, and for disk errors.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: Divergence
+        expr: increase(bazaar_order_divergences_total[1h]) > 0
+        labels: { severity: page }
+        annotations:
+          summary: A change from the leader did not fit the catalog's copy
+          description: It has loaded the correct data from the leader, but this is a bug. Keep the logs and the data directories of both, and run `bazaar check`.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: SnapshotOld
+        expr: bazaar_order_last_log_index - bazaar_order_snapshot_index > 1000000
+        for: 15m
+        labels: { severity: warn }
+        annotations:
+          summary: The newest snapshot at {{ $labels.instance }} lacks {{ $value | humanize }} log entries
+          description: Without a new snapshot the log keeps growing. `snapshot_problem` in `GET /admin/raft` gives the reason.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+  - name: clients
+    rules:
+      - alert: ErrorRatio
+        expr: sum(rate(bazaar_frontend_answers_total{class="5xx"}[5m])) / sum(rate(bazaar_frontend_answers_total[5m])) > 0.01
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests fail with a server error"
+          description: bazaar_frontend_failures_total counts errors by kind. The usual causes are a missing leader and a catalog without a lease.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: TradesSlowFast
+        expr: >
+          (1 - sum(rate(bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}[5m])) / sum(rate(bazaar_frontend_request_seconds_count{type="trade"}[5m]))) > 14.4 * 0.01
+          and
+          (1 - sum(rate(bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}[1h])) / sum(rate(bazaar_frontend_request_seconds_count{type="trade"}[1h]))) > 14.4 * 0.01
+        labels: { severity: page }
+        annotations:
+          summary: Too many trades take longer than 100 ms
+          description: The objective is 99 % within 100 ms over 30 days. At this rate the error budget is spent in two days. The dashboard shows the latency of each stage.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: TradesSlowSlow
+        expr: >
+          (1 - sum(rate(bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}[30m])) / sum(rate(bazaar_frontend_request_seconds_count{type="trade"}[30m]))) > 6 * 0.01
+          and
+          (1 - sum(rate(bazaar_frontend_request_seconds_bucket{type="trade",le="0.1"}[6h])) / sum(rate(bazaar_frontend_request_seconds_count{type="trade"}[6h]))) > 6 * 0.01
+        labels: { severity: warn }
+        annotations:
+          summary: More trades than planned take longer than 100 ms
+          description: At this rate the error budget of 30 days is spent in five. The dashboard shows the latency of each stage.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: GatewayFull
+        expr: bazaar_frontend_gateway_waiting / bazaar_frontend_gateway_waiting_max > 0.8
+        for: 30s
+        labels: { severity: warn }
+        annotations:
+          summary: The queue of {{ $labels.instance }} is {{ $value | humanizePercentage }} full
+          description: When it is full, new trades are rejected as overloaded. Either the leader is missing, or clients send more than the cluster can handle.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+  - name: catalog
+    rules:
+      - alert: CatalogSilent
+        expr: bazaar_catalog_serving < 1 or absent(bazaar_catalog_serving)
+        for: 15s
+        labels: { severity: page }
+        annotations:
+          summary: The catalog does not answer lookups
+          description: It is down, or has no lease from a leader. Frontends answer only cached stocks, until their leases end. Start the catalog, or restore a leader.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: InvalidationsFail
+        expr: max(bazaar_catalog_suspended_frontends) > 0
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: A frontend does not acknowledge cache invalidations
+          description: It has delayed trades, and works without its cache. The catalog's log names it. Check its host and its link to the catalog.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: CacheLeaseLost
+        expr: bazaar_frontend_cache_leased < 1 and bazaar_frontend_cache_capacity > 0
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: The cache of {{ $labels.instance }} has no lease
+          description: All its lookups go to the catalog. It cannot reach the catalog, or was suspended because it acknowledged too slowly.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: PublishFails
+        expr: rate(bazaar_order_publish_failures_total[5m]) > 0.5
+        for: 2m
+        labels: { severity: warn }
+        annotations:
+          summary: The leader cannot send trades to the catalog
+          description: Trades continue once the catalog's lease has ended, and the order leader answers the lookups. Check that the catalog runs and reaches the leader.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+  - name: processes
+    rules:
+      - alert: Warning
+        expr: bazaar_warnings > 0
+        for: 1m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} has a warning about: {{ $labels.topic }}"
+          description: A disk, certificate, token or limit is running out, a clock is wrong, or a file did not load. `bazaar status` has the details.
+          runbook_url: docs/guides/operations.md#what-runs-out
+      - alert: DiskFilling
+        expr: predict_linear(bazaar_data_free_bytes[6h], 24 * 3600) < 0 or bazaar_data_free_bytes / bazaar_data_size_bytes < 0.1
+        for: 15m
+        labels: { severity: page }
+        annotations:
+          summary: The disk of {{ $labels.instance }} is full or will be within a day
+          description: New writes are refused when it is full. Orders are never deleted, so enlarge the disk, or move the data directory to a larger one.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: Restarts
+        expr: changes(process_start_time_seconds{job=~"bazaar-.+"}[15m]) > 2
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} was started {{ $value }} times within 15 minutes"
+          description: The last line of its log gives the reason and the remedy.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: MemoryGrows
+        expr: process_resident_memory_bytes{job=~"bazaar-.+"} > 2e9
+        for: 10m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory"
+          description: That is far more than its data and its bounded queues need. Note the load, restart the process in a quiet moment, and report it.
+          runbook_url: docs/guides/operations.md#when-something-breaks
+      - alert: FilesRunOut
+        expr: process_open_fds{job=~"bazaar-.+"} / process_max_fds{job=~"bazaar-.+"} > 0.8
+        for: 5m
+        labels: { severity: warn }
+        annotations:
+          summary: "{{ $labels.instance }} has reached {{ $value | humanizePercentage }} of its limit of open files"
+          description: At the limit it accepts no more connections. Raise the limit (LimitNOFILE), or find the client that opens so many connections.
+          runbook_url: docs/guides/operations.md#when-something-breaks
