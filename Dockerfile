@@ -22,9 +22,11 @@ FROM debian:bookworm-slim
 # Volumes belong to this user id. Without these lines the package would choose any free one.
 RUN groupadd --gid 10001 bazaar \
     && useradd --uid 10001 --gid bazaar --no-create-home --home-dir /var/lib/bazaar --shell /usr/sbin/nologin bazaar
+# The base image would leave out the licences of the libraries.
 RUN --mount=from=packages,target=/packages \
     apt-get update \
-    && apt-get install --yes --no-install-recommends /packages/*.deb \
+    && apt-get install --yes --no-install-recommends \
+        --option 'Dpkg::Options::=--path-include=/usr/share/doc/bazaar/*' /packages/*.deb \
     && rm -rf /var/lib/apt/lists/*
 # Data is in a subfolder, because the top of a volume may contain lost+found.
 ENV BAZAAR_CONFIG=/etc/bazaar/cluster.toml \

@@ -1,6 +1,7 @@
 """A ticket shop. The bazaar knows who holds and owns what; this server adds a waiting list and pretended payments."""
 
 import argparse
+import hashlib
 import json
 import math
 import re
@@ -11,7 +12,7 @@ from datetime import datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from stock_bazaar import Bazaar, BazaarError, Rejected
+from stock_bazaar import Bazaar, BazaarError, FeedReset, Rejected
 
 LINE = {"name": "Ticket", "type": "buy", "quantity": 1}
 
@@ -22,6 +23,7 @@ class Shop:
         self.lock = threading.RLock()
         self.waiting = []  # Visitors, in the order of their arrival.
         self.paying = set()  # Visitors whose payment is on its way.
+        self.billed = set()  # The keys of holds for which a payment has begun.
         self.messages = {}
 
     def state(self, visitor):
@@ -65,51 +67,64 @@ class Shop:
 
     def follow_events(self):
         """An expiry, a cancellation, a refund and a delivery all free tickets in the same way."""
-        for _, event in self.bazaar.stream_events():
-            if any(change["name"] == "Ticket" and change["on_hand"] > change["held"] for change in event["changes"]):
-                self.serve_waiting()
+        while True:
+            try:
+                for _, event in self.bazaar.stream_events():
+                    if any(one["name"] == "Ticket" and one["on_hand"] > one["held"] for one in event["changes"]):
+                        self.serve_waiting()
+            except FeedReset:
+                pass  # The cluster was restored from a backup. Read it again.
 
     def start_payment(self, visitor, result):
         with self.lock:
             hold = self.hold_of(visitor)
-            if not hold or visitor in self.paying:
+            if not hold or hold["key"] in self.billed:
                 return
+            self.billed.add(hold["key"])
             self.paying.add(visitor)
         threading.Thread(target=self.pay, args=(visitor, hold, result), daemon=True).start()
 
     def pay(self, visitor, hold, result):
         try:
-            time.sleep(max(0, seconds_left(hold)) + 1 if result == "late" else 0.5)
+            time.sleep(0.5)
+            while result == "late" and self.bazaar.get_basket(hold["id"])["state"] == "held":
+                time.sleep(0.5)
             self.messages[visitor] = self.payment_failed(hold) if result == "fail" else self.payment_arrived(hold)
         finally:
-            self.paying.remove(visitor)
+            self.paying.discard(visitor)
 
-    def payment_failed(self, hold):
+    def cancel(self, hold):
         try:
             self.bazaar.cancel_basket(hold["id"])
         except Rejected:
             pass  # It has expired meanwhile.
-        return "Your payment failed, so the ticket is for sale again."
+
+    def payment_failed(self, hold):
+        self.cancel(hold)
+        return "Your payment failed, so we have released the ticket."
 
     def payment_arrived(self, hold):
         try:
             self.bazaar.confirm_basket(hold["id"])
             return "Thank you. Here is your ticket."
-        except Rejected:
-            pass
-        # The hold has expired. With this key, a repeated notice of the payment would not buy a second ticket.
-        line = {**LINE, "limit_price": hold["total"]}
+        except Rejected as rejected:
+            if rejected.kind != "hold_expired":  # For example, a count has found fewer tickets.
+                self.cancel(hold)
+                return f"The ticket is gone. We have sent {hold['total']} back."
+        body = {"account": hold["account"], "lines": [{**LINE, "limit_price": hold["total"]}]}
         try:
             with self.lock:
                 self.serve_waiting()
-                self.bazaar.create_basket({"account": hold["account"], "lines": [line]}, key=f"late-{hold['id']}")
-            return "Your payment was late, but a ticket was left."
+                # With this key, a repeated notice of the payment would not buy a second ticket.
+                change = hold["total"] - self.bazaar.create_basket(body, key=f"late-{hold['id']}")["total"]
+            return "Your payment was late, but a ticket was left." + (f" We have sent {change} back." if change else "")
         except Rejected:
             return f"Your payment was late, and the ticket is gone. We have sent {hold['total']} back."
 
     def refund(self, visitor, basket):
         # The bazaar trusts this server, so the server must check whose ticket it is.
-        if self.bazaar.get_basket(basket).get("account") == visitor:
+        found = self.bazaar.get_basket(basket)
+        if found.get("account") == visitor and found["state"] == "confirmed":
             returned = self.bazaar.return_basket(basket, key=f"refund-{basket}")
             self.messages[visitor] = f"We have sent {-returned['total']} back."
 
@@ -120,16 +135,17 @@ def seconds_left(hold):
 
 class Handler(BaseHTTPRequestHandler):
     def visitor(self):
-        """A random id. It becomes the account, which is kept for ever and so must hold no personal data."""
+        """The account is the hash of a random cookie, because accounts are no secret, and are kept for ever."""
         found = re.search(r"\bvisitor=([0-9a-f]{32})\b", self.headers.get("Cookie", ""))
-        return found[1] if found else uuid.uuid4().hex
+        self.cookie = found[1] if found else uuid.uuid4().hex
+        return hashlib.sha256(self.cookie.encode()).hexdigest()
 
     def do_GET(self):
         visitor = self.visitor()
         if self.path == "/state":
-            self.respond(200, "application/json", json.dumps(self.server.shop.state(visitor)), visitor)
+            self.respond("application/json", json.dumps(self.server.shop.state(visitor)))
         else:
-            self.respond(200, "text/html", Path(__file__).with_name("index.html").read_text("utf-8"), visitor)
+            self.respond("text/html", Path(__file__).with_name("index.html").read_text("utf-8"))
 
     def do_POST(self):
         shop, visitor = self.server.shop, self.visitor()
@@ -145,12 +161,12 @@ class Handler(BaseHTTPRequestHandler):
                     return self.send_error(404)
         except BazaarError as error:
             shop.messages[visitor] = f"That did not work: {error}."
-        self.respond(200, "text/plain", "", visitor)
+        self.respond("text/plain", "")
 
-    def respond(self, status, media_type, text, visitor):
-        self.send_response(status)
+    def respond(self, media_type, text):
+        self.send_response(200)
         self.send_header("Content-Type", f"{media_type}; charset=utf-8")
-        self.send_header("Set-Cookie", f"visitor={visitor}; Path=/; HttpOnly; SameSite=Strict")
+        self.send_header("Set-Cookie", f"visitor={self.cookie}; Path=/; HttpOnly; SameSite=Strict")
         self.end_headers()
         self.wfile.write(text.encode())
 

@@ -1,5 +1,6 @@
 """The requests, and the rules for repeating them."""
 
+import itertools
 import json
 import random
 import ssl
@@ -23,7 +24,7 @@ PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.05, 1.0
 class Bazaar:
     """A client of the frontends at `urls`. Threads can share it.
 
-    `authority` is the path of `authority.pem`, for TLS. No attempt starts later than `retry_seconds` after its call.
+    `authority` is the path of `authority.pem`, for TLS. A call tries each frontend, and goes on for `retry_seconds`.
 
     Each change takes a `key`, and happens at most once for it. Without one, each call gets its own. Pass a key that
     you have saved if your program may repeat the call, for example after a crash.
@@ -53,7 +54,7 @@ class Bazaar:
         self._http.close()
 
     def get_stock(self, name: str) -> types.Stock:
-        return self._get(f"/stocks/{quote(name, safe='')}")
+        return self._get(f"/stocks/{_segment(name)}")
 
     def list_stocks(self, *, prefix: str | None = None) -> Iterator[types.Stock]:
         return self._items("/stocks", prefix=prefix, limit=1000)
@@ -87,13 +88,13 @@ class Bazaar:
         """The open holds."""
         return self._items("/baskets", account=account)
 
-    def confirm_basket(self, id: int) -> types.Basket:
-        """Needs no key, because a hold ends only once. After `UnknownOutcome`, call it again."""
-        return self._post(f"/baskets/{id:d}/confirm", {})
+    def confirm_basket(self, id: int, *, key: str | None = None) -> types.Basket:
+        """Safe to repeat without a key, because a hold ends only once. Never pass the key that made the basket."""
+        return self._post(f"/baskets/{id:d}/confirm", {}, key)
 
-    def cancel_basket(self, id: int) -> types.Basket:
-        """Needs no key, like `confirm_basket`."""
-        return self._post(f"/baskets/{id:d}/cancel", {})
+    def cancel_basket(self, id: int, *, key: str | None = None) -> types.Basket:
+        """Safe to repeat without a key, like `confirm_basket`."""
+        return self._post(f"/baskets/{id:d}/cancel", {}, key)
 
     def change_basket(self, id: int, body: types.BasketChangeBody, *, key: str | None = None) -> types.Basket:
         return self._post(f"/baskets/{id:d}/change", body, key)
@@ -104,7 +105,7 @@ class Bazaar:
         return self._post(f"/baskets/{id:d}/returns", body or {}, key)
 
     def list_positions(self, account: str) -> Iterator[types.Position]:
-        for page in self._pages(f"/accounts/{quote(account, safe='')}", {}):
+        for page in self._pages(f"/accounts/{_segment(account)}", {}):
             yield from page["positions"]
 
     def list_events(self, *, name: str | None = None, account: str | None = None) -> Iterator[types.Event]:
@@ -113,7 +114,7 @@ class Bazaar:
     def stream_events(self, after: str = "0", *, account: str | None = None) -> Iterator[tuple[str, types.Event]]:
         """Yields each event after a position once, with its own position, and waits for new ones through any outage.
 
-        Save the position to continue later. Raises `FeedReset` if the cluster was restored since.
+        The default is the beginning. Save the position to continue later. Raises `FeedReset` if the cluster was restored since.
         """
         for attempt in self._attempts(float("inf")):
             query = _given({"after": after, "account": account})
@@ -134,15 +135,14 @@ class Bazaar:
                 continue
 
     def _get(self, path: str, cluster_id: str | None = None) -> Any:
-        return _parse(self._send(path, cluster_id).text)["data"]
+        return self._send(path, cluster_id)["data"]
 
     def _post(self, path: str, body: object, key: str | None = None, cluster_id: str | None = None) -> Any:
-        # A price has at most 12 digits, so a float is written with exactly those.
-        content = json.dumps(body, default=float, allow_nan=False)
-        key = str(uuid.uuid4()) if key is None else key
+        content = json.dumps(body, default=_price, allow_nan=False)
+        key = str(uuid.uuid4()) if key is None else key.strip()
         if not (key and key.isascii() and key.isprintable()):
             raise ValueError(f"expected a key of printable ASCII characters, got {key!r}")
-        return _parse(self._send(path, cluster_id, key=key.strip(), content=content).text)["data"]
+        return self._send(path, cluster_id, key=key, content=content)["data"]
 
     def _items(self, path: str, **query: object) -> Iterator[Any]:
         for page in self._pages(path, query):
@@ -151,35 +151,37 @@ class Bazaar:
     def _pages(self, path: str, query: dict[str, object]) -> Iterator[Any]:
         cluster_id = None
         while True:
-            response = self._send(path, cluster_id, query=_given(query))
-            page = _parse(response.text)
+            page = self._send(path, cluster_id, query=_given(query))
             yield page["data"]
             if page["next_after"] is None:
                 return
-            query["after"], cluster_id = page["next_after"], response.headers.get("X-Cluster-Id")
+            query["after"], cluster_id = page["next_after"], page["cluster_id"]
 
     def _send(
         self, path: str, cluster_id: str | None, *, query: Any = None, key: str | None = None, content: str | None = None
-    ) -> httpx.Response:
+    ) -> dict[str, Any]:
+        """Returns the body of the response, with its `cluster_id`."""
         headers = _given({"X-Cluster-Id": cluster_id, "Idempotency-Key": key, "Content-Type": key and "application/json"})
         method = "GET" if key is None else "POST"
         reason, error = "", None
         for number, url in enumerate(self._attempts(self._retry_seconds)):
             try:
                 response = self._http.request(method, url + path, params=query, headers=headers, content=content)
-            except httpx.RequestError as failure:
+                if response.status_code == 200:
+                    cluster = response.headers.get("X-Cluster-Id")
+                    self.cluster_id = cluster or self.cluster_id
+                    return {**_parse(response.text), "cluster_id": cluster}
+            except (httpx.RequestError, json.JSONDecodeError) as failure:
                 reason, error = f"{url}: {failure!r}", None
                 continue
-            if response.status_code == 200:
-                self.cluster_id = response.headers.get("X-Cluster-Id", self.cluster_id)
-                return response
             reason, error = _failure(response)
             if _is_temporary(response):
                 continue
-            if key is not None and error and error.get("outcome") == "not_applied":
+            # A reused key is a mistake of the caller, whose other request may well have succeeded.
+            if key and error and error.get("outcome") == "not_applied" and error["kind"] != "key_reused":
                 raise Rejected(reason, error)
-            # This attempt was refused, but an earlier one may have succeeded: a token can be revoked between them.
-            if number > 0:
+            # A proxy may have passed the request on. And a token can be revoked after an attempt that has succeeded.
+            if error is None or number > 0:
                 break
             raise BazaarError(reason, error)
         raise BazaarError(reason, error) if key is None else UnknownOutcome(key, reason, error)
@@ -188,10 +190,10 @@ class Bazaar:
         """Yields the frontend for each attempt. Later calls start with the one that has worked."""
         deadline, pause = time.monotonic() + seconds, PAUSE_SECONDS_MIN
         current = self._current
-        while True:
+        for attempts in itertools.count(1):
             yield self._urls[current]
             current = self._current = (current + 1) % len(self._urls)
-            if time.monotonic() >= deadline:
+            if time.monotonic() >= deadline and attempts >= len(self._urls):
                 return
             time.sleep(random.uniform(pause / 2, pause))
             pause = min(2 * pause, PAUSE_SECONDS_MAX)
@@ -199,6 +201,20 @@ class Bazaar:
 
 def _parse(text: str) -> Any:
     return json.loads(text, parse_float=Decimal)
+
+
+def _price(value: object) -> float:
+    """A valid price has at most 12 digits, so its float is written with exactly those."""
+    if not isinstance(value, Decimal) or not value.is_finite() or value != round(value, 2):
+        raise ValueError(f"expected a price with at most two decimals, got {value!r}")
+    return float(value)
+
+
+def _segment(name: str) -> str:
+    # HTTP clients remove these from a path, which then names something else.
+    if name in ("", ".", ".."):
+        raise ValueError(f"invalid name {name!r}")
+    return quote(name, safe="")
 
 
 def _given(fields: dict[str, Any]) -> dict[str, Any]:

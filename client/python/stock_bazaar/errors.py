@@ -6,7 +6,8 @@ from .types import ApiError
 class BazaarError(Exception):
     """A request has failed. `error` is the last error that the service sent, if any.
 
-    Unless this is one of the subclasses, the call has changed nothing. Correct the request, and keep its key.
+    Unless this is one of the subclasses, this call has changed nothing; an earlier one with the same key may have.
+    Correct the request, and keep its key.
     """
 
     def __init__(self, message: str, error: ApiError | None = None):
@@ -16,7 +17,7 @@ class BazaarError(Exception):
 
 
 class Rejected(BazaarError):
-    """The request has not happened, and never will with its key. `kind` says why."""
+    """The request has not happened, and never will with its key. `kind` says why; for a basket, see `error["lines"]`."""
 
 
 class UnknownOutcome(BazaarError):

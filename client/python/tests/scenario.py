@@ -40,6 +40,7 @@ assert failure(BazaarError, lambda: Bazaar(*URLS, authority=AUTHORITY).get_stock
 unreachable = Bazaar("https://127.0.0.1:1", retry_seconds=0)
 key = failure(UnknownOutcome, lambda: unreachable.create_order(buy("S1", 1))).key
 assert bazaar.create_order(buy("S1", 1), key=key)["number"] == bazaar.create_order(buy("S1", 1), key=key)["number"]
+assert failure(BazaarError, lambda: bazaar.create_order(buy("S1", 2), key=key)).kind == "key_reused"
 # A refusal says nothing about the attempt before it.
 revoked = Bazaar("https://127.0.0.1:1", URLS[0], token="revoked", authority=AUTHORITY)
 assert failure(UnknownOutcome, lambda: revoked.create_order(buy("S1", 1))).kind == "unauthenticated"

@@ -3,7 +3,8 @@ import type { ApiError, ErrorKind } from "./types.js";
 /**
  * A request has failed. `error` is the last error that the service sent, if any.
  *
- * Unless this is one of the subclasses, the call has changed nothing. Correct the request, and keep its key.
+ * Unless this is one of the subclasses, this call has changed nothing; an earlier one with the same key may have.
+ * Correct the request, and keep its key.
  */
 export class BazaarError extends Error {
   readonly kind?: ErrorKind;
@@ -15,7 +16,7 @@ export class BazaarError extends Error {
   }
 }
 
-/** The request has not happened, and never will with its key. `kind` says why. */
+/** The request has not happened, and never will with its key. `kind` says why; for a basket, see `error.lines`. */
 export class Rejected extends BazaarError {}
 
 /** The request may have happened, or still may. Send it again with `key`, never with another one. */

@@ -1,3 +1,4 @@
+import { randomUUID } from "node:crypto";
 import { LosslessNumber, parse, stringify } from "lossless-json";
 
 import { BazaarError, FeedReset, Rejected, UnknownOutcome } from "./errors.js";
@@ -16,7 +17,7 @@ export interface Options {
   /** The frontends. */
   urls: string[];
   token?: string;
-  /** No attempt starts later than this after its call. The default is 30. */
+  /** A call tries each frontend, and goes on for this long. The default is 30. */
   retrySeconds?: number;
 }
 
@@ -55,7 +56,7 @@ export class Bazaar {
   }
 
   getStock(name: string): Promise<types.Stock> {
-    return this.#get(`/stocks/${encodeURIComponent(name)}`);
+    return this.#get(`/stocks/${segment(name)}`);
   }
 
   listStocks(query: { prefix?: string } = {}): AsyncGenerator<types.Stock> {
@@ -97,14 +98,14 @@ export class Bazaar {
     return this.#items("/baskets", query);
   }
 
-  /** Needs no key, because a hold ends only once. After `UnknownOutcome`, call it again. */
-  confirmBasket(id: number): Promise<types.Basket> {
-    return this.#post(`/baskets/${segment(id)}/confirm`, {});
+  /** Safe to repeat without a key, because a hold ends only once. Never pass the key that made the basket. */
+  confirmBasket(id: number, options?: Keyed): Promise<types.Basket> {
+    return this.#post(`/baskets/${segment(id)}/confirm`, {}, options);
   }
 
-  /** Needs no key, like `confirmBasket`. */
-  cancelBasket(id: number): Promise<types.Basket> {
-    return this.#post(`/baskets/${segment(id)}/cancel`, {});
+  /** Safe to repeat without a key, like `confirmBasket`. */
+  cancelBasket(id: number, options?: Keyed): Promise<types.Basket> {
+    return this.#post(`/baskets/${segment(id)}/cancel`, {}, options);
   }
 
   changeBasket(id: number, body: types.BasketChangeBody, options?: Keyed): Promise<types.Basket> {
@@ -116,7 +117,7 @@ export class Bazaar {
   }
 
   listPositions(account: string): AsyncGenerator<types.Position> {
-    return this.#items(`/accounts/${encodeURIComponent(account)}`, {}, (data) => data.positions);
+    return this.#items(`/accounts/${segment(account)}`, {}, (data) => data.positions);
   }
 
   listEvents(query: { name?: string; account?: string } = {}): AsyncGenerator<types.Event> {
@@ -125,22 +126,19 @@ export class Bazaar {
 
   /**
    * Yields each event after a position once, with its own position, and waits for new ones through any outage, until
-   * `signal` aborts. Save the position to continue later. Throws `FeedReset` if the cluster was restored since.
+   * `signal` aborts. The default is the beginning. Save the position to continue later.
+   * Throws `FeedReset` if the cluster was restored since.
    */
   async *streamEvents(
     { after = "0", account, signal }: { after?: string; account?: string; signal?: AbortSignal } = {},
   ): AsyncGenerator<{ position: string; event: types.Event }> {
     for await (const url of this.#attempts(Infinity)) {
       signal?.throwIfAborted();
-      try {
-        const stream = url + withQuery("/events/stream", { after, account });
-        for await (const { id, event, data } of serverSentEvents(stream, this.#headers, signal)) {
-          after = id;
-          if (event === "reset") throw new FeedReset(id);
-          if (event !== "start") yield { position: id, event: decode(data) };
-        }
-      } catch (error) {
-        if (error instanceof BazaarError) throw error;
+      const stream = url + withQuery("/events/stream", { after, account });
+      for await (const { id, event, data } of serverSentEvents(stream, this.#headers, signal)) {
+        after = id;
+        if (event === "reset") throw new FeedReset(id);
+        if (event !== "start") yield { position: id, event: decode(data) };
       }
     }
   }
@@ -149,10 +147,8 @@ export class Bazaar {
     return (await this.#send(path, { clusterId: options?.clusterId })).data;
   }
 
-  async #post(path: string, body: object, { key = crypto.randomUUID(), clusterId }: Keyed & InCluster = {}) {
-    if (!/^[ -~]+$/.test(key)) throw new TypeError(`expected a key of printable ASCII characters, got "${key}"`);
-    const exact = (name: string, value: unknown) =>
-      MONEY.has(name) && typeof value === "string" ? new LosslessNumber(value) : value;
+  async #post(path: string, body: object, { key = randomUUID(), clusterId }: Keyed & InCluster = {}) {
+    if (!/^[ -~]+$/.test(key.trim())) throw new TypeError(`expected a key of printable ASCII characters, got "${key}"`);
     return (await this.#send(path, { key, clusterId, body: stringify(body, exact) })).data;
   }
 
@@ -181,20 +177,22 @@ export class Bazaar {
       try {
         response = await fetch(url + path, { ...request, signal: AbortSignal.timeout(ATTEMPT_MS) });
         text = await response.text();
+        if (response.status === 200) {
+          const clusterId = response.headers.get("X-Cluster-Id") ?? undefined;
+          this.clusterId = clusterId ?? this.clusterId;
+          return { ...decode(text), clusterId };
+        }
       } catch (error) {
         failure = [`${url}: ${(error as Error).cause ?? error}`];
         continue;
       }
-      if (response.status === 200) {
-        const clusterId = response.headers.get("X-Cluster-Id") ?? undefined;
-        this.clusterId = clusterId ?? this.clusterId;
-        return { ...decode(text), clusterId };
-      }
       failure = failureOf(response, text);
       if (isTemporary(response)) continue;
-      if (key && failure[1]?.outcome === "not_applied") throw new Rejected(...failure);
-      // This attempt was refused, but an earlier one may have succeeded: a token can be revoked between them.
-      if (attempts > 1) break;
+      const [, error] = failure;
+      // A reused key is a mistake of the caller, whose other request may well have succeeded.
+      if (key && error?.outcome === "not_applied" && error.kind !== "key_reused") throw new Rejected(...failure);
+      // A proxy may have passed the request on. And a token can be revoked after an attempt that has succeeded.
+      if (!error || attempts > 1) break;
       throw new BazaarError(...failure);
     }
     throw key ? new UnknownOutcome(key, ...failure) : new BazaarError(...failure);
@@ -204,10 +202,10 @@ export class Bazaar {
   async *#attempts(ms: number) {
     const deadline = performance.now() + ms;
     let current = this.#current;
-    for (let pause = PAUSE_MS_MIN; ; pause = Math.min(2 * pause, PAUSE_MS_MAX)) {
+    for (let attempts = 1, pause = PAUSE_MS_MIN; ; attempts++, pause = Math.min(2 * pause, PAUSE_MS_MAX)) {
       yield this.#urls[current];
       current = this.#current = (current + 1) % this.#urls.length;
-      if (performance.now() >= deadline) return;
+      if (performance.now() >= deadline && attempts >= this.#urls.length) return;
       await new Promise((resolve) => setTimeout(resolve, (pause * (1 + Math.random())) / 2));
     }
   }
@@ -220,14 +218,23 @@ function decode(text: string): any {
   });
 }
 
-/** Without types, an id can be any text from a visitor, such as `7/cancel?`. */
-function segment(id: number) {
-  if (!/^\d+$/.test(String(id))) throw new TypeError(`expected a whole number, got "${id}"`);
-  return id;
+function exact(name: string, value: unknown) {
+  // JSON has null in place of NaN, and null removes a limit.
+  if (typeof value === "number" && !Number.isFinite(value)) throw new TypeError(`${name}: expected a number, got ${value}`);
+  if (!MONEY.has(name) || typeof value !== "string") return value;
+  if (!/^\d+(\.\d\d?)?$/.test(value)) throw new TypeError(`${name}: expected at most two decimals, got "${value}"`);
+  return new LosslessNumber(value);
+}
+
+/** Also for ids, because without types they can be any text from a visitor, such as `7/cancel?`. */
+function segment(name: string | number) {
+  // HTTP clients remove these from a path, which then names something else.
+  if (["", ".", ".."].includes(String(name))) throw new TypeError(`invalid name "${name}"`);
+  return encodeURIComponent(name);
 }
 
 function withQuery(path: string, query: Query) {
-  const given = Object.entries(query).filter(([, value]) => value !== undefined);
+  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== null);
   return `${path}?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}`;
 }
 
@@ -253,8 +260,8 @@ async function* serverSentEvents(url: string, headers: Headers, signal?: AbortSi
     return step.finally(() => clearTimeout(timer));
   };
   try {
-    const either = signal ? AbortSignal.any([signal, connection.signal]) : connection.signal;
-    const response = await unlessSilent(fetch(url, { headers, signal: either }));
+    signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
+    const response = await unlessSilent(fetch(url, { headers, signal: connection.signal }));
     if (isTemporary(response)) return;
     if (response.status !== 200) throw new BazaarError(...failureOf(response, await unlessSilent(response.text())));
     const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
@@ -267,6 +274,9 @@ async function* serverSentEvents(url: string, headers: Headers, signal?: AbortSi
         if (parsed.id) yield parsed;
       }
     }
+  } catch (error) {
+    // Anything else is a failure of the connection.
+    if (error instanceof BazaarError) throw error;
   } finally {
     connection.abort();
   }

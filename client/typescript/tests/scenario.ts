@@ -37,6 +37,8 @@ assert.equal((await failure(BazaarError, new Bazaar({ urls }).getStock("S1"))).k
 const unreachable = new Bazaar({ urls: ["https://127.0.0.1:2"], retrySeconds: 0 });
 const { key } = await failure(UnknownOutcome, unreachable.createOrder(buy("S1", 1)));
 assert.equal((await bazaar.createOrder(buy("S1", 1), { key })).number, (await bazaar.createOrder(buy("S1", 1), { key })).number);
+assert.equal((await failure(BazaarError, bazaar.createOrder(buy("S1", 2), { key }))).kind, "key_reused");
+await assert.rejects(bazaar.changeStock({ action: "set", name: "S1", max_per_account: NaN }), TypeError);
 // A refusal says nothing about the attempt before it.
 const revoked = new Bazaar({ urls: ["https://127.0.0.1:2", urls[0]], token: "revoked" });
 assert.equal((await failure(UnknownOutcome, revoked.createOrder(buy("S1", 1)))).kind, "unauthenticated");

@@ -65,7 +65,8 @@ pub(crate) struct Orders {
 pub(crate) fn events(replicas: &[ReplicaState]) -> Vec<(ReplicaId, Event)> {
     let of = |replica: &ReplicaState| {
         let id = replica.id;
-        replica.events().iter().map(move |event| (id, Event { what: sentence(event), ..event.clone() })).collect()
+        // Reversed, because the sort keeps the order of events within one millisecond.
+        replica.events().iter().rev().map(move |event| (id, Event { what: sentence(event), ..event.clone() })).collect()
     };
     let mut all: Vec<(ReplicaId, Event)> = replicas.iter().flat_map::<Vec<_>, _>(of).collect();
     all.sort_by_key(|(id, event)| (std::cmp::Reverse(event.unix_ms), *id));
@@ -231,6 +232,7 @@ mod tests {
         replica.raft.as_mut().unwrap().events = hidden.map(|details| Event::new(5, 7, details)).into();
         let shown = events(&[replica]);
         assert!(shown.len() == 4 && shown.iter().all(|(_, event)| !event.what.contains("127.0.0.1")), "{shown:?}");
+        assert!(shown[0].1.what.contains("snapshot"), "the newest is not first: {shown:?}");
     }
 
     #[test]

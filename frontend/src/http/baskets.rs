@@ -57,7 +57,7 @@ type IdPath = Result<Path<String>, PathRejection>;
         example = json!({"lines": [{"name": "GameStart", "type": "buy", "quantity": 3}], "hold_seconds": 600}),
     ),
     responses((
-        status = 200, description = "The basket is confirmed or held.", body = Data<BasketView>,
+        status = 200, description = "The new basket, confirmed or held. For a repeated request, the basket as it is now.", body = Data<BasketView>,
         headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
     )),
     extensions(("x-errors" = json!([

@@ -323,9 +323,8 @@ impl Node {
             }
             self.events.note(report.current_term, EventDetails::Removing { replica });
             self.change(Change::RemoveVoters(voters)).await?;
-        } else if learners.is_empty() {
-            return Err(conflict(format!("replica {replica} is not a member")));
         }
+        // If it is no member, this succeeds too: a caller that has lost the response must be able to ask again.
         self.remove_learners(learners).await
     }
 

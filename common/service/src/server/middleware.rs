@@ -80,7 +80,7 @@ struct Internal;
 impl<R: Into<Routes>> From<R> for HttpService {
     fn from(routes: R) -> Self {
         let Routes { router: routes, parameters } = routes.into();
-        let routes = with_fallbacks(routes, "path not found; docs/reference/http.md lists all paths");
+        let routes = with_fallbacks(routes, "path not found; GET /openapi.json lists all paths");
         Self { routes, parameters: Arc::new(parameters), audience: Audience::Internal }
     }
 }

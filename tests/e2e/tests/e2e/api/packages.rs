@@ -16,10 +16,22 @@ use bazaar_tests::{
 /// Each process is dead while the client makes this many trades.
 const TRADES: usize = 60;
 
-/// Whether the programs are installed. Prints a note if not.
-fn has(programs: &[&str]) -> bool {
-    let missing = programs.iter().find(|name| program(name).is_none());
-    missing.inspect(|name| println!("skipped: {name} not found")).is_none()
+fn has_npm() -> bool {
+    let found = program("npm").is_some();
+    if !found {
+        println!("skipped: npm not found");
+    }
+    found
+}
+
+/// On Debian, virtual environments are a package of their own.
+fn has_python() -> bool {
+    let found =
+        Command::new("python3").args(["-c", "import ensurepip"]).output().is_ok_and(|done| done.status.success());
+    if !found {
+        println!("skipped: python3 or python3-venv not found");
+    }
+    found
 }
 
 /// Runs commands in the folder of the cluster, with the project in `$project`.
@@ -84,7 +96,7 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
 
 #[tokio::test]
 async fn the_python_package_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
-    if !has(&["python3"]) {
+    if !has_python() {
         return Ok(());
     }
     let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python"
@@ -94,7 +106,7 @@ async fn the_python_package_survives_the_death_of_the_leader_and_of_frontends() 
 
 #[tokio::test]
 async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
-    if !has(&["npm"]) {
+    if !has_npm() {
         return Ok(());
     }
     // From a copy, because npm builds in the folder of the package.
@@ -108,7 +120,7 @@ async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontend
 
 #[tokio::test]
 async fn the_types_of_the_packages_match_the_description() -> Result<()> {
-    if !has(&["python3", "npm"]) {
+    if !has_python() || !has_npm() {
         return Ok(());
     }
     let cluster = Cluster::start().await?;
@@ -119,7 +131,7 @@ async fn the_types_of_the_packages_match_the_description() -> Result<()> {
 #[tokio::test]
 async fn the_example_shop_sells_a_ticket_while_the_leader_is_killed() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let Some(page) = Browser::open(cluster.folder()).await?.filter(|_| has(&["python3"])) else { return Ok(()) };
+    let Some(page) = Browser::open(cluster.folder()).await?.filter(|_| has_python()) else { return Ok(()) };
     let mut add = Command::new(binary("bazaar"));
     add.args(["stocks", "add", "Ticket", "--price", "49", "--quantity", "1", "--config"]).arg(cluster.config());
     ensure!(add.output()?.status.success(), "cannot add the stock");
@@ -127,11 +139,6 @@ async fn the_example_shop_sells_a_ticket_while_the_leader_is_killed() -> Result<
     wait_success(shell(&cluster, "install", install)?).await?;
     let start =
         format!(r#"exec venv/bin/python -u "$project/examples/tickets/shop.py" --port 0 --url {}"#, cluster.url());
-    let open = async |shop: &Process| {
-        let address = || async { Some(shop.output().split_once("open ")?.1.split_once('\n')?.0.to_owned()) };
-        let url = wait_until("the shop prints its address", address).await.with_context(|| shop.output())?;
-        page.go(&url).await.map(|()| url)
-    };
     let press = async |action: &str| {
         let button = format!("[data-action={action}]");
         page.wait_for(
@@ -143,14 +150,16 @@ async fn the_example_shop_sells_a_ticket_while_the_leader_is_killed() -> Result<
     };
 
     let shop = shell(&cluster, "shop", &format!("{start} --hold-seconds 600"))?;
-    let url = open(&shop).await?;
+    let address = || async { Some(shop.output().split_once("open ")?.1.split_once('\n')?.0.to_owned()) };
+    let url = wait_until("the shop prints its address", address).await.with_context(|| shop.output())?;
+    page.go(&url).await?;
     press("reserve").await?;
     press("fail").await?;
     page.wait_for_text("#message", "payment failed").await?;
     press("reserve").await?;
-    page.wait_for_text("#hold", "seconds").await?;
+    page.wait_for("the hold counts down", "document.querySelector('#hold').checkVisibility()").await?;
     if let Some(folder) = std::env::var_os("BAZAAR_SCREENSHOTS") {
-        page.screenshot(640, &std::path::Path::new(&folder).join("tickets.png")).await?;
+        page.screenshot(780, &std::path::Path::new(&folder).join("tickets.png")).await?;
     }
     let leader = Name::Replica(cluster.leader().await?);
     cluster.kill(leader);
@@ -167,18 +176,20 @@ async fn the_example_shop_sells_a_ticket_while_the_leader_is_killed() -> Result<
         .json(&[(); 0])
         .send()
         .await?;
-    let holds = async || anyhow::Ok(cluster.get(&format!("{}/baskets?account={visitor}", cluster.url())).await?.1);
+    let holds = async || anyhow::Ok(cluster.get(&format!("{}/baskets", cluster.url())).await?.1);
     ensure!(holds().await?["data"][0].is_null(), "a sold ticket is held");
     press("refund").await?;
-    let hold = wait_until("the waiting visitor has a hold", || async { holds().await.ok()?["data"][0]["id"].as_u64() })
-        .await?;
-    cluster.client().post(format!("{}/baskets/{hold}/cancel", cluster.url())).send().await?.error_for_status()?;
+    let change_hold = async |action: &str, body: serde_json::Value| {
+        let id = wait_until("a visitor has a hold", || async { holds().await.ok()?["data"][0]["id"].as_u64() }).await?;
+        let request = cluster.client().post(format!("{}/baskets/{id}/{action}", cluster.url())).json(&body);
+        request.send().await?.error_for_status().map(drop).context("cannot change the hold")
+    };
+    change_hold("cancel", serde_json::json!({})).await?;
 
-    drop(shop);
-    let shop = shell(&cluster, "shop", &format!("{start} --hold-seconds 10"))?;
-    open(&shop).await?;
     press("reserve").await?;
     press("late").await?;
+    page.wait_for_text("#message", "Waiting for your payment").await?;
+    change_hold("change", serde_json::json!({"hold_seconds": 1})).await?;
     page.wait_for_text("#message", "late, but").await?;
     page.wait_for_text("#tickets", "Ticket 3").await?;
     cluster.check(None).await.map(drop)

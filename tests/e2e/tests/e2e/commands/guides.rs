@@ -17,7 +17,7 @@ use crate::commands::local_cluster::run;
 /// Blocks with these words cannot run in a test. All others do.
 const NOT_RUN: [&str; 2] = ["sudo systemctl ", "docker compose "];
 /// Blocks in these languages are not commands.
-const DATA_LANGUAGES: [&str; 5] = ["json", "toml", "yaml", "text", "python"];
+const DATA_LANGUAGES: [&str; 4] = ["json", "toml", "yaml", "text"];
 
 /// For sections of the operations guide: the heading, commands that create the situation which the section assumes, and
 /// commands that check its result.
@@ -160,12 +160,18 @@ fn the_shop_guide_prints_what_it_shows() -> Result<()> {
 
 #[test]
 fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
+    if program("jq").is_none() {
+        println!("skipped: jq is not installed");
+        return Ok(());
+    }
     let text = fs::read_to_string(project().join("docs/guides/lab.md"))?;
     let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
     // A background job in place of each terminal.
     let commands =
         Regex::new(r"(?m)^(bazaar-.*?) +# terminal \d$")?.replace_all(&commands, "$1 >>terminals.log 2>&1 &");
-    let output = Checkout::new()?.run(&format!("trap 'kill -9 $(jobs -p) || :' EXIT\n{commands}"))?;
+    // Each of the loops in the lab sleeps, so this ends them all, and no process is left.
+    let bounded = "trap 'kill -9 $(jobs -p) || :' EXIT; sleep() { [ $SECONDS -lt 240 ] && command sleep $1; }";
+    let output = Checkout::new()?.run(&format!("{bounded}\n{commands}"))?;
     let mut printed = output.lines();
     let cache = ["x-cache: miss", "x-cache: hit", "x-cache: miss"];
     for shown in cache.into_iter().chain(["mismatches: 0", "\"snapshot\":null", "installed a snapshot"]) {

@@ -134,6 +134,9 @@ async fn invalid_membership_changes_are_rejected() -> Result<()> {
     ensure!(error.contains("unknown replica 9"), "{error}");
     let error = refused(&cluster, "remove", "9").await?;
     ensure!(error.contains("replica 9 is not a member"), "{error}");
+    // The command checks that first. The request itself may be a retry, after a response was lost.
+    let again = cluster.client().post(format!("{}/admin/members", cluster.admin_url(leader)));
+    ensure!(again.json(&serde_json::json!({"action": "remove", "id": 9})).send().await?.status() == 200);
     let (status, body) = cluster.get(&format!("{}/admin/members", cluster.admin_url(leader))).await?;
     ensure!(status == 200 && body["data"]["members"].as_array().is_some_and(|all| all.len() == 3), "{body}");
     cluster.check(None).await?;
