@@ -21,6 +21,7 @@ IGNORED = [
     # Rules that would make the schemas hard to use for generated clients.
     ("RejectedPositiveData", None, b"stock name must not contain"),
     ("RejectedPositiveData", "POST /admin/stocks", b"must contain a letter or a digit|the action 'set' needs|not both|since needs"),
+    ("RejectedPositiveData", "POST /baskets/{id}/change", b"send lines, hold_seconds or both"),
     ("RejectedPositiveData", "POST /baskets/{id}/returns", b"appears twice"),
     # This cluster has no tokens, so its frontend refuses before it reads the request. The catalog has the same handler.
     ("AcceptedNegativeData", "POST /admin/stocks", b"needs a token with the scope 'manage'"),
