@@ -81,7 +81,7 @@ class Ledger:
         number = number_in(answer)
         if number is not None:
             self.acknowledged[number] = (request.key, request.change) if request else ("", None)
-        elif "stock_version" in data and set(data) == {"name", "stock_version"}:
+        elif set(data) == {"name", "stock_version", "shortfall"}:
             self.restocks += 1
             if request:
                 self.add(request.change[1], request.change[2])
