@@ -21,8 +21,7 @@ impl Faults<'_> {
             let (code, output) = bazaar(self.context, arguments).await?;
             let outcome = if code == 0 { "done" } else { output.lines().last().unwrap_or_default() };
             self.context.tell(format_args!("  bazaar {arguments}: {outcome}"));
-            // An earlier run of the command can have removed the replica before it lost the leader.
-            if code == 0 || outcome.contains("is not a member; see") {
+            if code == 0 {
                 return Ok(());
             }
             sleep(RETRY_PAUSE).await;
