@@ -120,8 +120,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
             return Ok(());
         }
         MembersCommand::Add { id } => {
-            let members = cluster.list().await?;
-            if members.members.iter().any(|member| member.id == id && member.voter) {
+            if cluster.current().await?.iter().any(|member| member.id == id && member.voter) {
                 bail!("replica {id} is already a member; if it lost its data, run: bazaar members replace {id}");
             }
             (format!("added replica {id}"), cluster.add(id).await?)
@@ -150,7 +149,6 @@ pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
 /// Fails unless the replica is a member, the others have a majority without it, and the caller may change the members.
 pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> {
     let cluster = Cluster::new(context)?;
-    cluster.must_be_member(id).await?;
     let caller = context.frontend.caller();
     let voters: Vec<MemberView> = cluster.list().await?.members.into_iter().filter(|member| member.voter).collect();
     let others = voters.iter().filter(|member| member.id != id).map(|member| caller.url(&member.service, ""));
@@ -164,6 +162,7 @@ pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> 
         );
         bail!(CliError::new(Exit::Unavailable, why));
     }
+    cluster.must_be_member(id).await?;
     // Promoting a voter changes nothing, but needs the same certificate and token as the replacement.
     let other = voters.iter().find(|member| member.id != id).context("a majority has another voter")?;
     cluster.change(&MemberChange::Promote { id: other.id }).await.map(drop)
@@ -197,6 +196,14 @@ impl Cluster {
         bail!(CliError::new(Exit::Unavailable, "no replica answers; see 'bazaar status'"))
     }
 
+    /// The members according to the leader; waits for an election. Whatever depends on who is a member uses this,
+    /// because any other replica may lack the last change.
+    async fn current(&self) -> Result<Vec<MemberView>> {
+        // Fails at once if no replica answers or permits it.
+        self.list().await?;
+        Ok(self.ask_leader(Replica::members).await?.members)
+    }
+
     async fn leader(&self) -> Option<&Replica> {
         for replica in self.replicas.iter().rev() {
             if replica.health().await.is_ok_and(|health| health.role == Role::Leader && health.ready) {
@@ -213,7 +220,7 @@ impl Cluster {
     }
 
     async fn must_be_member(&self, id: ReplicaId) -> Result<()> {
-        if !self.list().await?.members.iter().any(|member| member.id == id) {
+        if !self.current().await?.iter().any(|member| member.id == id) {
             bail!(CliError::new(Exit::Refused, format!("replica {id} is not a member; see 'bazaar members list'")));
         }
         Ok(())
@@ -222,8 +229,7 @@ impl Cluster {
     /// A replica that still has its data would run twice, as the old and as the new member.
     async fn must_be_joining(&self, id: ReplicaId) -> Result<()> {
         let (_, replica) = self.configured(id)?;
-        let members = self.list().await?;
-        if !members.members.iter().any(|member| member.id == id) {
+        if !self.current().await?.iter().any(|member| member.id == id) {
             bail!("replica {id} is not a member; add it with: bazaar members add {id}");
         }
         let health = replica.health().await.map_err(|failure| {
@@ -257,8 +263,8 @@ impl Cluster {
         let mut last_note = began;
         let mut blocked_since = None;
         loop {
-            let members = self.list().await?;
-            let newest = members.members.iter().rfind(|member| member.id == id && !member.voter);
+            let members = self.current().await?;
+            let newest = members.iter().rfind(|member| member.id == id && !member.voter);
             let Some(learner) = newest.filter(|learner| learner.lag.is_none_or(|lag| lag > LAG_ENTRIES_MAX)) else {
                 return Ok(());
             };
@@ -288,14 +294,18 @@ impl Cluster {
         }
     }
 
-    /// Sends a change to the leader. Retries during elections and other changes.
     async fn change(&self, change: &MemberChange) -> Result<Members> {
+        self.ask_leader(async |leader| leader.change_members(change).await).await
+    }
+
+    /// Sends a request to the leader. Retries during elections and other changes.
+    async fn ask_leader(&self, request: impl AsyncFn(&Replica) -> Result<Members, Failure>) -> Result<Members> {
         let began = Instant::now();
         let mut has_noted = false;
         loop {
             let why = match self.leader().await {
                 None => "there is no leader".to_owned(),
-                Some(leader) => match leader.change_members(change).await {
+                Some(leader) => match request(leader).await {
                     Ok(members) => return Ok(members),
                     Err(failure) if !is_retryable(&failure) => bail!(failure),
                     Err(failure) => failure.to_string(),

@@ -144,6 +144,35 @@ async fn invalid_membership_changes_are_rejected() -> Result<()> {
 }
 
 #[tokio::test]
+async fn only_the_leader_decides_who_is_a_member() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    cluster.kill(Name::Replica(1));
+    cluster.write_config(&[1, 2, 3, 4])?;
+    cluster.launch(Name::Replica(4), false)?;
+    cluster.wait_role(4, "joining").await?;
+    cluster.run_bazaar("add", &["members", "add", "4"]).await?;
+    let others = [2, 3, 4].map(Name::Replica);
+    for name in others {
+        cluster.kill(name);
+    }
+    // The only replica that answers has never heard of replica 4.
+    cluster.launch(Name::Replica(1), false)?;
+    let members = format!("{}/admin/members", cluster.admin_url(1));
+    wait_until("replica 1 answers", || async { cluster.get(&members).await.ok().filter(|(status, _)| *status == 200) })
+        .await?;
+    let remove = cluster.start_bazaar("remove", &["members", "remove", "4"])?;
+    let output =
+        wait_until("the command reports", || async { Some(remove.output()).filter(|it| it.ends_with('\n')) }).await?;
+    ensure!(output.contains("retrying: there is no leader"), "{output}");
+    for name in others {
+        cluster.launch(name, false)?;
+    }
+    let output = wait_success(remove).await?;
+    ensure!(output.contains("removed replica 4"), "{output}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn the_last_voter_cannot_be_removed() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     for id in [3, 2] {
