@@ -32,7 +32,7 @@ pub(crate) enum FirstFrontend {
 pub(super) fn rows(
     caller: &Caller,
     first: FirstFrontend,
-    asked: Vec<(&str, Result<(), Failure>)>,
+    asked: Vec<(String, Result<(), Failure>)>,
     mut known: Vec<FrontendReport>,
 ) -> Vec<FrontendRow> {
     let mut rows = Vec::new();
@@ -40,7 +40,7 @@ pub(super) fn rows(
     let is_asked = |report: &FrontendReport| asked.iter().any(|(url, _)| address_of(url) == report.address);
     let others_work = known.iter().any(|report| report.takes_trades && !is_asked(report));
     for (index, (url, response)) in asked.into_iter().enumerate() {
-        let address = address_of(url);
+        let address = address_of(&url);
         let outage = response.as_ref().err().and_then(outage);
         let mut report = match known.iter().position(|report| report.address == address) {
             Some(position) => known.remove(position),
@@ -60,7 +60,7 @@ pub(super) fn rows(
                 }
             }
         }
-        rows.push(FrontendRow { name: name(rows.len()), url: url.to_owned(), report, outage });
+        rows.push(FrontendRow { name: name(rows.len()), url, report, outage });
     }
     for report in known {
         rows.push(FrontendRow { name: name(rows.len()), url: caller.url(&report.address, ""), report, outage: None });
@@ -80,7 +80,7 @@ mod tests {
     fn a_host_needs_no_frontend_of_its_own() {
         let shown = |first, response, known: &[&str]| {
             let known = known.iter().map(|address| FrontendReport::new(address, None)).collect();
-            let rows = rows(&Caller::new(), first, vec![("http://own:1", response)], known);
+            let rows = rows(&Caller::new(), first, vec![("http://own:1".into(), response)], known);
             rows.iter().map(|row| format!("{} {}", row.report.address, row.report.takes_trades)).collect::<Vec<_>>()
         };
         assert_eq!(shown(Guessed, Err(Failure::Refused), &["a:1"]), ["a:1 true"]);

@@ -254,9 +254,10 @@ pub(crate) async fn collect(
     let catalog = settled(|| ready(caller, &catalog_url));
     let at_catalog = catalog_frontends(caller, &config.catalog.service);
     let urls = std::iter::once(context.frontend.url()).chain(more_frontends.iter().map(String::as_str));
-    let asked = join_all(urls.map(async |url| (url, settled(|| ready(caller, url)).await)));
+    let ask = async |url: String| (url.clone(), settled(|| ready(caller, &url)).await);
+    let asked = join_all(urls.map(|url| ask(url.to_owned())));
     let healths = replicas.iter().map(|replica| settled(|| replica.health()));
-    let (mut healths, catalog, at_catalog, asked) = join4(join_all(healths), catalog, at_catalog, asked).await;
+    let (mut healths, catalog, at_catalog, mut asked) = join4(join_all(healths), catalog, at_catalog, asked).await;
     // Members may have been added after the configuration was written.
     let known = healths.iter().flatten().flat_map(|health| &health.voters);
     let unconfigured: BTreeMap<ReplicaId, Replica> = known
@@ -293,8 +294,16 @@ pub(crate) async fn collect(
     let digests = digests.await;
     let catalog_outage = catalog.as_ref().err().and_then(outage);
     let catalog = catalog.err().map(|failure| reason(&failure));
-    let mut frontends = frontends::rows(caller, first, asked, find(&reports, at_catalog.as_deref().ok()));
-    if first == FirstFrontend::Guessed && replica_outages.contains(&Some(Outage::NotPermitted)) {
+    let known = find(&reports, at_catalog.as_deref().ok());
+    let is_refused = replica_outages.contains(&Some(Outage::NotPermitted));
+    if is_refused {
+        // If that replica leads, only the frontends can say whether trades commit.
+        let urls = known.iter().map(|frontend| caller.url(&frontend.address, ""));
+        let others = join_all(urls.filter(|url| asked.iter().all(|(known, _)| known != url)).map(ask)).await;
+        asked.extend(others);
+    }
+    let mut frontends = frontends::rows(caller, first, asked, known);
+    if first == FirstFrontend::Guessed && is_refused {
         // The replicas have not said where frontends run, so none is known to be missing on this host.
         frontends.retain(|row| row.url != context.frontend.url() || row.outage != Some(Outage::Stopped));
     }

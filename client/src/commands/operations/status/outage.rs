@@ -72,7 +72,7 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
     if outages.iter().any(|(_, outage)| *outage == Outage::NotPermitted) {
         steps.push(
             "use the operator's configuration (--config) as a user who can read its key, or set --ca, --certificate \
-             and --certificate-key"
+             and --certificate-key; if only some processes refuse, check their clocks and certificates"
                 .into(),
         );
     }

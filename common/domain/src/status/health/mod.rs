@@ -138,9 +138,17 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
     let newest = newest_leader(reports.iter().copied());
     if voters.len() < quorum || !newest.is_some_and(|leader| leader.ready) {
         if reports.iter().any(|report| is_not_permitted(report)) {
-            // The replicas that could not be asked may have a leader and a quorum.
-            let sentence = format!("Unknown: {}", problems.join(", "));
-            return ClusterHealth { state: State::Unknown, sentence, blocker: None, leader_last: None };
+            // The replicas that could not be asked may have a leader and a quorum, and a frontend knows that. But if no
+            // replica can be asked, the caller's credentials are wrong, and that must fail.
+            let is_asked = !voters.is_empty() && newest.is_none_or(|leader| leader.ready);
+            let problems = problems.join(", ");
+            let (state, sentence) = match frontends.iter().find(|frontend| is_asked && frontend.takes_trades) {
+                Some(FrontendReport { address, .. }) => {
+                    (State::Degraded, format!("Degraded: frontend {address} accepts trades; {problems}"))
+                }
+                None => (State::Unknown, format!("Unknown: {problems}")),
+            };
+            return ClusterHealth { state, sentence, blocker: None, leader_last: None };
         }
         // Each replica is named once, with what it knows itself if possible. What the others say about one that is down
         // follows from that. Without a leader, no witness is better than another.

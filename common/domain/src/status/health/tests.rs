@@ -70,6 +70,17 @@ fn a_lost_replica_degrades_the_cluster_and_is_named() {
 }
 
 #[test]
+fn a_frontend_speaks_for_a_leader_that_refuses_the_caller() {
+    let refusing = |id| down(id, NOT_PERMITTED);
+    let reports = [follower(1), follower(2), refusing(3)];
+    let found = assess(&reports, None, &ready());
+    assert_eq!(found.sentence, "Degraded: frontend a:1 accepts trades; replica 3: not permitted");
+    assert_eq!(found.state, State::Degraded);
+    assert_eq!(assess(&reports, None, &[frontend("a:1", Some("no leader"))]).state, State::Unknown);
+    assert_eq!(assess(&[1, 2, 3].map(refusing), None, &ready()).state, State::Unknown, "the credentials are wrong");
+}
+
+#[test]
 fn less_than_a_quorum_is_unavailable() {
     let found = assess(&[follower(1), down(2, "refused"), down(3, "timeout")], None, &ready());
     assert_eq!(
