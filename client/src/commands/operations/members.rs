@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bazaar_domain::{
     ErrorKind, ReplicaId,
-    api::{Health, MemberChange, MemberView, Members, Role},
+    api::{Health, MemberChange, MemberView, Members, Role, ServiceAddress},
     config::{ClusterConfig, ReplicaConfig},
 };
 use clap::{Args, Subcommand};
@@ -13,7 +13,7 @@ use futures::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    api::admin::{Replica, configured, must_be_permitted, ready},
+    api::admin::{Replica, configured, must_be_permitted},
     context::Context,
     output::{
         Report,
@@ -130,7 +130,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
             (format!("replaced replica {id}"), cluster.add(id).await?)
         }
         MembersCommand::Remove { id } => {
-            cluster.must_be_member(id).await?;
+            must_be_member(&cluster.current().await?, id)?;
             let members = cluster.change(&MemberChange::Remove { id }).await?;
             (
                 format!("removed replica {id}; stop it now, and empty its data directory before you add it again"),
@@ -149,23 +149,34 @@ pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
 /// Fails unless the replica is a member, the others have a majority without it, and the caller may change the members.
 pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> {
     let cluster = Cluster::new(context)?;
-    let caller = context.frontend.caller();
-    let voters: Vec<MemberView> = cluster.list().await?.members.into_iter().filter(|member| member.voter).collect();
-    let others = voters.iter().filter(|member| member.id != id).map(|member| caller.url(&member.service, ""));
-    let ready = join_all(others.map(async |url| ready(caller, &url).await.is_ok())).await;
-    let ready = ready.into_iter().filter(|is_ready| *is_ready).count();
+    let members = cluster.current().await?;
+    must_be_member(&members, id)?;
+    let voters: Vec<MemberView> = members.into_iter().filter(|member| member.voter).collect();
+    let others = voters.iter().filter(|member| member.id != id).filter_map(|member| {
+        Replica::of_voter(&ServiceAddress { id: member.id, service: member.service.clone() }, context.frontend.caller())
+    });
+    let healths = join_all(others.map(async |replica| replica.health().await)).await;
+    // During another replacement, a learner answers at the address of a voter.
+    let votes = |health: &Health| health.ready && matches!(health.role, Role::Leader | Role::Follower);
+    let ready = healths.into_iter().flatten().filter(votes).count();
     let all = voters.len();
     if ready <= all / 2 {
         let why = format!(
-            "cannot stop replica {id}: only {ready} of {all} replicas would remain, which is not a majority; start the \
-             others first"
+            "cannot stop replica {id}: only {ready} of {all} replicas would remain, which is not a majority; see \
+             'bazaar status'"
         );
         bail!(CliError::new(Exit::Unavailable, why));
     }
-    cluster.must_be_member(id).await?;
     // Promoting a voter changes nothing, but needs the same certificate and token as the replacement.
     let other = voters.iter().find(|member| member.id != id).context("a majority has another voter")?;
     cluster.change(&MemberChange::Promote { id: other.id }).await.map(drop)
+}
+
+fn must_be_member(members: &[MemberView], id: ReplicaId) -> Result<()> {
+    if !members.iter().any(|member| member.id == id) {
+        bail!(CliError::new(Exit::Refused, format!("replica {id} is not a member; see 'bazaar members list'")));
+    }
+    Ok(())
 }
 
 struct Cluster {
@@ -182,7 +193,7 @@ impl Cluster {
 
     /// Asks the leader for the members, or any replica if there is no leader.
     async fn list(&self) -> Result<Members> {
-        if let Some(leader) = self.leader().await
+        if let Ok(leader) = self.leader().await
             && let Ok(members) = leader.members().await
         {
             return Ok(members);
@@ -204,26 +215,23 @@ impl Cluster {
         Ok(self.ask_leader(Replica::members).await?.members)
     }
 
-    async fn leader(&self) -> Option<&Replica> {
+    /// `Err` says why there is none.
+    async fn leader(&self) -> Result<&Replica, String> {
+        let mut why = "there is no leader".to_owned();
         for replica in self.replicas.iter().rev() {
-            if replica.health().await.is_ok_and(|health| health.role == Role::Leader && health.ready) {
-                return Some(replica);
+            match replica.health().await {
+                Ok(health) if health.role == Role::Leader && health.ready => return Ok(replica),
+                Err(failure) if failure.is_denied() => why = format!("replica {} may lead: {failure}", replica.id),
+                Ok(_) | Err(_) => {}
             }
         }
-        None
+        Err(why)
     }
 
     fn configured(&self, id: ReplicaId) -> Result<(&ReplicaConfig, &Replica)> {
         let config = configured(&self.config, id)?;
         let replica = self.replicas.iter().find(|replica| replica.id == id).context("every replica has a client")?;
         Ok((config, replica))
-    }
-
-    async fn must_be_member(&self, id: ReplicaId) -> Result<()> {
-        if !self.current().await?.iter().any(|member| member.id == id) {
-            bail!(CliError::new(Exit::Refused, format!("replica {id} is not a member; see 'bazaar members list'")));
-        }
-        Ok(())
     }
 
     /// A replica that still has its data would run twice, as the old and as the new member.
@@ -304,8 +312,8 @@ impl Cluster {
         let mut has_noted = false;
         loop {
             let why = match self.leader().await {
-                None => "there is no leader".to_owned(),
-                Some(leader) => match request(leader).await {
+                Err(why) => why,
+                Ok(leader) => match request(leader).await {
                     Ok(members) => return Ok(members),
                     Err(failure) if !is_retryable(&failure) => bail!(failure),
                     Err(failure) => failure.to_string(),

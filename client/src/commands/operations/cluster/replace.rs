@@ -26,12 +26,15 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
     configured(&config, id)?;
     let name = Name::Replica(id);
     ensure!(folder.is_bootstrapped(), "the cluster in {} was never ready; start it first", folder.path.display());
+    // The lock covers the check too. Otherwise two commands could each count on the replica that the other one empties.
+    let lock = folder.lock().await?;
     // A replica that already waits with an empty directory was left by an interrupted replacement.
     if !is_joining(context, &config, id).await {
         members::must_be_expendable(context, id).await?;
         restart_empty(cluster, name, &config).await?;
         wait_joining(cluster, id, &config).await?;
     }
+    drop(lock);
     members::replace(context, id).await?;
     cluster.wait_ready(&[name], &config).await
 }
@@ -39,7 +42,6 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
 /// Restarts the replica with an empty directory. Keeps the old one, in case it was the wrong replica.
 async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfig) -> Result<()> {
     let folder = &cluster.folder;
-    let _lock = folder.lock().await?;
     let server = cluster.check(&[name], config).await?.remove(0);
     server.must_have_ports(folder, &cluster.context.config_path())?;
     let backup = FolderMove::prepare(&folder.data_of(name))?;

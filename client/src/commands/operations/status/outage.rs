@@ -54,10 +54,11 @@ pub(super) fn outage(failure: &Failure) -> Option<Outage> {
 
 /// The failure as the status shows it.
 pub(super) fn reason(failure: &Failure) -> String {
-    if outage(failure) == Some(Outage::NotPermitted) {
-        format!("{NOT_PERMITTED} ({failure})")
+    let text = failure.to_string();
+    if outage(failure) == Some(Outage::NotPermitted) && !text.starts_with(NOT_PERMITTED) {
+        format!("{NOT_PERMITTED} ({text})")
     } else {
-        failure.to_string()
+        text
     }
 }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_tests::{Cluster, Name, process::binary, wait::POLL_INTERVAL};
+use bazaar_tests::{Cluster, Name, process::binary, wait::POLL_INTERVAL, wait_until};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -229,6 +229,24 @@ fn commands_that_cannot_succeed_stop_no_process() -> Result<()> {
     cluster.succeeds(&["stop"])?;
     ensure!(cluster.pids()?.is_empty(), "processes are left after 'stop'");
     Ok(())
+}
+
+#[tokio::test]
+async fn two_replacements_at_once_leave_a_majority() -> Result<()> {
+    let cluster = Local::start()?;
+    // Both commands get as far as they can without the lock.
+    let lock = File::open(cluster.data().join("run/lock"))?;
+    lock.lock()?;
+    let start = |id| Running::start(&mut cluster.command(&["replace", id]));
+    let commands = [start("1")?, start("2")?];
+    let waits = |command: &Running| command.output("err").contains("waiting for another command");
+    wait_until("both commands wait", || async { commands.iter().all(waits).then_some(()) }).await?;
+    drop(lock);
+    for command in commands {
+        let done = command.finish()?;
+        ensure!(done.status.success() || done.err.contains("not a majority"), "{done:?}");
+    }
+    wait_until("the cluster is healthy", || async { cluster.is_healthy().ok()?.then_some(()) }).await
 }
 
 #[test]
