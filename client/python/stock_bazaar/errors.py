@@ -17,7 +17,7 @@ class BazaarError(Exception):
 
 
 class Rejected(BazaarError):
-    """The request has not happened, and never will with its key. `kind` says why; for a basket, see `error["lines"]`."""
+    """The request has not happened, and never will with its key. `kind` says why, or `.error["lines"]` for a basket."""
 
 
 class UnknownOutcome(BazaarError):
