@@ -114,9 +114,11 @@ impl Report for Changed {
 
 pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
     let cluster = Cluster::new(context)?;
+    // Also before a change: it fails at once if no replica answers or permits it, while a change would wait for a leader.
+    let listed = cluster.list().await?;
     let (done, members) = match args.command {
         MembersCommand::List => {
-            context.printer.print(&cluster.list().await?);
+            context.printer.print(&listed);
             return Ok(());
         }
         MembersCommand::Add { id } => {
@@ -149,6 +151,8 @@ pub async fn replace(context: &Context, id: ReplicaId) -> Result<()> {
 /// Fails unless the replica is a member, the others have a majority without it, and the caller may change the members.
 pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> {
     let cluster = Cluster::new(context)?;
+    // As in `run`, to fail at once.
+    cluster.list().await?;
     let members = cluster.current().await?;
     must_be_member(&members, id)?;
     let voters: Vec<MemberView> = members.into_iter().filter(|member| member.voter).collect();
@@ -210,8 +214,6 @@ impl Cluster {
     /// The members according to the leader; waits for an election. Whatever depends on who is a member uses this,
     /// because any other replica may lack the last change.
     async fn current(&self) -> Result<Vec<MemberView>> {
-        // Fails at once if no replica answers or permits it.
-        self.list().await?;
         Ok(self.ask_leader(Replica::members).await?.members)
     }
 

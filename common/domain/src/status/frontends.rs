@@ -89,7 +89,7 @@ fn seen_by(witnesses: &[&Health], leader: Option<&Health>, address: &str) -> Opt
             }
         }
     }
-    report.takes_trades = leader.is_some_and(|leader| !report.unreachable.contains(&leader.id));
+    report.takes_trades = leader.is_some_and(|leader| leader.ready && !report.unreachable.contains(&leader.id));
     report.problem = if problems.is_empty() { None } else { Some(problems.join(" and ")) };
     Some(report)
 }

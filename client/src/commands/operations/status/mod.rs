@@ -185,7 +185,10 @@ impl Report for StatusReport {
         let mut lines: Vec<String> =
             [&self.sentence].into_iter().chain(problems).map(|line| wrapped(line, width)).collect();
         let has_unapplied = |health: &Health| health.last_log_index > health.applied;
-        if !self.has_leader() && self.replicas.iter().filter_map(|row| row.health.as_ref()).any(has_unapplied) {
+        if self.verdict().is_err()
+            && !self.has_leader()
+            && self.replicas.iter().filter_map(|row| row.health.as_ref()).any(has_unapplied)
+        {
             lines.push("ORDERS may lack the newest orders until there is a leader.".into());
         }
         // If the command fails, the next steps are part of the error that follows the report.
@@ -296,7 +299,7 @@ pub(crate) async fn collect(
     let catalog = catalog.err().map(|failure| reason(&failure));
     let known = find(&reports, at_catalog.as_deref().ok());
     let is_refused = replica_outages.contains(&Some(Outage::NotPermitted));
-    if is_refused {
+    if is_refused && !newest_leader(&reports).is_some_and(|leader| leader.ready) {
         // If that replica leads, only the frontends can say whether trades commit.
         let urls = known.iter().map(|frontend| caller.url(&frontend.address, ""));
         let others = join_all(urls.filter(|url| asked.iter().all(|(known, _)| known != url)).map(ask)).await;

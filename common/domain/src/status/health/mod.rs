@@ -140,9 +140,9 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         if reports.iter().any(|report| is_not_permitted(report)) {
             // The replicas that could not be asked may have a leader and a quorum, and a frontend knows that. But if no
             // replica can be asked, the caller's credentials are wrong, and that must fail.
-            let is_asked = !voters.is_empty() && newest.is_none_or(|leader| leader.ready);
+            let witness = frontends.iter().find(|frontend| frontend.takes_trades && !voters.is_empty());
             let problems = problems.join(", ");
-            let (state, sentence) = match frontends.iter().find(|frontend| is_asked && frontend.takes_trades) {
+            let (state, sentence) = match witness {
                 Some(FrontendReport { address, .. }) => {
                     (State::Degraded, format!("Degraded: frontend {address} accepts trades; {problems}"))
                 }
