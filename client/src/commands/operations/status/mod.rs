@@ -493,6 +493,8 @@ mod tests {
         assert!(text.contains("192.168.100.102:16006") && !text.contains("COMMITTED"), "{text}");
         assert!(!text.contains("ORDERS may lack"), "{text}");
         status.replicas[0].health.as_mut().unwrap().applied = Some(8);
+        assert!(!status.to_text(false).contains("ORDERS may lack"), "a leader exists, but could not be asked");
+        status.state = State::Unavailable;
         assert!(status.to_text(false).contains("ORDERS may lack"));
         status.replicas[0].health.as_mut().unwrap().role = Role::Leader;
         assert!(!status.to_text(false).contains("ORDERS may lack"));
