@@ -81,6 +81,9 @@ impl Frontends {
             // Lost frontends are only remembered for the status and their budgets.
             self.connections.retain(|_, connection| connection.link.is_open());
         }
+        // A frontend that listens on 0.0.0.0 learns its address from its first link to a replica, which can come after
+        // its first link to the catalog. The earlier address must not remain in the status as a lost frontend.
+        self.connections.retain(|_, other| other.incarnation != incarnation || other.location == location);
         self.budgets.entry(location.clone()).or_insert_with(|| DelayBudget::new(self.leases, now));
         self.connections.insert(cache, Connection { location, incarnation, link, open_at: now });
     }

@@ -133,6 +133,21 @@ async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
 }
 
 #[tokio::test]
+async fn a_frontend_that_has_learned_its_address_is_listed_once() {
+    let cluster = Cluster::start().await;
+    let folder = tempfile::tempdir().unwrap();
+    let catalog = cluster.catalog(folder.path()).await;
+    catalog.until_ready().await;
+    drop(catalog.connect_as(1, "0.0.0.0:8080").await);
+    drop(catalog.connect_as(2, "10.0.0.2:8080").await);
+    let _link = catalog.connect_as(1, "10.0.0.1:8080").await;
+    let listed = body(catalog.get("/frontends").await).await;
+    let addresses: Vec<_> = listed["data"].as_array().unwrap().iter().map(|frontend| &frontend["public"]).collect();
+    assert_eq!(addresses, ["10.0.0.1:8080", "10.0.0.2:8080"]);
+    catalog.stop().await;
+}
+
+#[tokio::test]
 async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
     let cluster = Cluster::start().await;
     let folder = tempfile::tempdir().unwrap();

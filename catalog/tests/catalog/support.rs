@@ -227,9 +227,17 @@ impl RunningCatalog {
     }
 
     pub(crate) async fn connect(&self) -> Link<FrontendToCatalog, CatalogToFrontend> {
+        self.connect_as(9, "127.0.0.1:8080").await
+    }
+
+    pub(crate) async fn connect_as(
+        &self,
+        incarnation: u64,
+        public: &str,
+    ) -> Link<FrontendToCatalog, CatalogToFrontend> {
         let address = self.url.replace("http://", "");
         let mut dialer = Dialer::new(Connector::default(), Identity::Frontend, Identity::Catalog, address);
-        let hello = CacheHello { incarnation: 9, public: "127.0.0.1:8080".parse().unwrap() };
+        let hello = CacheHello { incarnation, public: public.parse().unwrap() };
         dialer.dial(hello, None).await.unwrap()
     }
 
