@@ -3,7 +3,7 @@
 
 FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends build-essential curl libclang-dev procps \
+    && apt-get install --yes --no-install-recommends build-essential curl libclang-dev \
     && rm -rf /var/lib/apt/lists/*
 ENV XDG_CACHE_HOME=/cache
 WORKDIR /src

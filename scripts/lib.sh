@@ -8,6 +8,8 @@ cd "$root"
 
 bin="${CARGO_TARGET_DIR:-$root/target}/release"
 profile=(--release)
+# The whole workspace, so that all builds have the same features and share compiled dependencies.
+selection=(--workspace)
 
 # From now on, builds the programs as for the packages: they are faster, but the build takes longer.
 use_package_profile() {
@@ -40,12 +42,13 @@ have_libclang() {
   compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null && compgen -G '/usr/lib/llvm-*/lib/clang/*/include/stddef.h' >/dev/null
 }
 
+is_root_on_debian() { [ "$(id -u)" = 0 ] && grep -qx ID=debian /etc/os-release; }
+can_install() { [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; }
+
 # Installs these Debian packages. Without root, fails and lists them.
 install_packages() {
   [ $# -gt 0 ] || return 0
-  if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
-    fail "missing packages; install them with: sudo apt-get install $*"
-  fi
+  can_install || fail "missing packages; install them with: sudo apt-get install $*"
   echo "installing $*"
   apt-get update -qq
   # Some packages start a server when they are installed. This policy prevents it.
@@ -68,8 +71,6 @@ install_missing() {
   have_libclang || packages+=(libclang-dev)
   command -v curl >/dev/null || packages+=(curl)
   command -v setsid >/dev/null || packages+=(util-linux)
-  # The program, not the shell's builtin: tests send signals with it.
-  type -P kill >/dev/null || packages+=(procps)
   install_packages "${packages[@]+"${packages[@]}"}"
   if ! command -v cargo >/dev/null && [ -x "$HOME/.cargo/bin/cargo" ]; then
     PATH="$HOME/.cargo/bin:$PATH"
@@ -79,12 +80,6 @@ install_missing() {
 
 have_browser() { type -P chromium >/dev/null && type -P chromedriver >/dev/null; }
 browser_packages=(chromium chromium-driver fonts-dejavu-core)
-
-# Installs packages that only some tests need. Without the packages, these tests are skipped.
-install_for_tests() {
-  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null && (install_packages "$@"); then return; fi
-  echo "note: some tests will be skipped because these packages are missing: $*" >&2
-}
 
 # For scripts that start a new cluster: removes the caller's settings for another one.
 forget_settings() {
@@ -101,13 +96,12 @@ from_caller() {
 
 programs=(bazaar bazaar-catalog bazaar-frontend bazaar-order-raft)
 
-# Runs a cargo command. Always for the whole workspace, so that all builds have the same features and share compiled
-# dependencies; choose targets with arguments such as --bin.
+# Runs a cargo command. Choose targets with arguments such as --bin.
 cargo_release() {
   # 'set -e' has no effect here if the caller handles errors.
   scripts/rocksdb || return
   # shellcheck disable=SC2086 # 'nextest run' is two words
-  cargo $1 "${profile[@]}" --locked --workspace "${@:2}"
+  cargo $1 "${profile[@]}" --locked "${selection[@]}" "${@:2}"
 }
 
 # Runs tests with cargo nextest, or with cargo test if nextest is not installed.
@@ -136,6 +130,12 @@ build() {
   local program
   for program in "${programs[@]}" "$@"; do binaries+=(--bin "$program"); done
   cargo_release build "${quiet[@]+"${quiet[@]}"}" "${binaries[@]}" || fail "the build failed; see the messages above"
+}
+
+# Builds the programs that tests start. Otherwise each test asks Cargo to do it (tests/harness/src/process.rs).
+build_for_tests() {
+  build bazaar-sim
+  export BAZAAR_PROGRAMS_BUILT=yes
 }
 
 # Installs and builds what a cluster with a network namespace per process needs, and the given binary.

@@ -12,7 +12,7 @@ jobs:
   ci:
     runs-on: ubuntu-latest
     timeout-minutes: 90
-    # The scripts install Debian packages. Tests create network namespaces and mounts, and are skipped without the
+    # The scripts install Debian packages. Tests create network namespaces and mounts, and the run fails without the
     # privileges. They also kill daemons, which an init process must reap.
     container:
       image: rust:1.95-bookworm

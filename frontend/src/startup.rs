@@ -27,7 +27,7 @@ use crate::{
     http,
     http::{App, Timings, origin_policy::OriginPolicy},
     leader_client::Gateway,
-    lookup::{Lookups, cache_log::CacheLog, catalog_client::Catalog, link::LinkTask},
+    lookup::{Lookups, cache_log::CacheLog, catalog_client::Catalog, link::LinkTask, routing},
     memory::BodyMemory,
     metrics, order_stream,
     order_stream::Streams,
@@ -59,6 +59,8 @@ pub struct Options {
     pub keep_alive_every: Duration,
     /// Close a public connection if the client reads nothing of its response for this long.
     pub write_stall_max: Duration,
+    /// How long a lookup waits for the catalog or the leader before it asks the other one too.
+    pub lookup_patience: Duration,
 }
 
 impl Default for Options {
@@ -69,6 +71,7 @@ impl Default for Options {
             pages_max: dashboard::stream::WATCHERS_MAX,
             keep_alive_every: order_stream::KEEP_ALIVE_EVERY,
             write_stall_max: HttpLimits::default().write_stall_max,
+            lookup_patience: routing::PATIENCE,
         }
     }
 }
@@ -88,7 +91,12 @@ pub async fn run(
     let tls = Tls::load(config.tls.as_ref(), Identity::Frontend)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let clock = Clock::start();
-    let (catalog, queue) = Catalog::new(tls.caller(), config.catalog.service.clone(), config.frontend.read_consistency);
+    let (catalog, queue) = Catalog::new(
+        tls.caller(),
+        config.catalog.service.clone(),
+        config.frontend.read_consistency,
+        options.lookup_patience,
+    );
     let log = match &config.frontend.cache_log {
         Some(path) => Some(CacheLog::open(Path::new(path)).await?),
         None => None,

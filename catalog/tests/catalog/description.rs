@@ -1,7 +1,7 @@
 //! The API description matches the routes.
 
 use bazaar_service::Caller;
-use bazaar_tests::openapi::{Document, send};
+use bazaar_test_support::openapi::{Document, send};
 
 use crate::support::Cluster;
 

@@ -12,7 +12,7 @@ use bazaar_domain::{
 use bazaar_service::{Caller, process::start::Replaced};
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, RunningCatalog, eventually};
+use crate::support::{Cluster, LASTING_LEASE_MS, RunningCatalog, eventually};
 
 fn header<'a>(response: &'a reqwest::Response, name: &str) -> &'a str {
     response.headers().get(name).unwrap_or_else(|| panic!("no {name}")).to_str().unwrap()
@@ -95,7 +95,8 @@ async fn invalid_requests_get_an_error() {
 
 #[tokio::test]
 async fn a_trade_is_exposed_only_after_the_frontend_has_acknowledged() {
-    let cluster = Cluster::start().await;
+    // The end of the frontend's lease exposes the trade too. This lease survives any stall that its link survives.
+    let cluster = Cluster::with_leases(3_000, LASTING_LEASE_MS).await;
     let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
@@ -149,7 +150,7 @@ async fn a_frontend_that_has_learned_its_address_is_listed_once() {
 
 #[tokio::test]
 async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::with_leases(800, 800).await;
     let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
@@ -170,7 +171,7 @@ async fn without_a_lease_only_lookups_that_accept_stale_answers_succeed() {
 
 #[tokio::test]
 async fn after_a_restart_the_copy_is_served_as_current_only_after_the_silence() {
-    let cluster = Cluster::start().await;
+    let cluster = Cluster::with_leases(800, LASTING_LEASE_MS).await;
     let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
@@ -282,7 +283,7 @@ async fn the_key_of_a_listing_change_may_be_in_the_header() {
         let body = format!(r#"{{"name":"BoarCo","action":"restock","quantity":5{more}}}"#);
         let request = Caller::new().http().post(format!("{}/admin/stocks", catalog.url));
         let request = request.header("content-type", "application/json").header("idempotency-key", key);
-        bazaar_tests::openapi::send(request.body(body)).await.unwrap()
+        bazaar_test_support::openapi::send(request.body(body)).await.unwrap()
     };
     let first = restock("op-7", "").await;
     assert_eq!(header(&first, "idempotency-key"), "op-7");

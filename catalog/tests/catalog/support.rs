@@ -34,14 +34,15 @@ use bazaar_service::{
     link::{Dialer, Hello, Link, LinkSender},
     security::tls::{Connector, Identity},
 };
-use bazaar_tests::openapi;
+use bazaar_test_support::{openapi, wait::WAIT_MAX};
 use parking_lot::Mutex;
 use tokio::{net::TcpListener, sync::mpsc, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
 
-/// Short, but longer than scheduling delays.
-const TTL_MS: u64 = 800;
-const WAIT_MAX: Duration = Duration::from_secs(20);
+/// A catalog is silent for one TTL after its start, so most tests have a short one.
+const TTL_MS: u64 = 150;
+/// A lease that no stall of the machine lets expire.
+pub(crate) const LASTING_LEASE_MS: u64 = 3_600_000;
 
 const STOCKS: &str = r#"
 [[stock]]
@@ -74,6 +75,7 @@ pub(crate) struct FakeLeader {
     /// Cancelled to close all links.
     links: Mutex<CancellationToken>,
     pub(crate) grants: AtomicBool,
+    lease: Duration,
     stocks: Mutex<HashMap<StockName, Stock>>,
     pub(crate) committed: AtomicU64,
     /// The newest connection of the catalog, and the replies that arrive on it.
@@ -128,7 +130,7 @@ impl FakeLeader {
     }
 
     fn grant(&self) -> LeaseGrant {
-        LeaseGrant { duration: Duration::from_millis(TTL_MS), floor: self.committed.load(Ordering::SeqCst) }
+        LeaseGrant { duration: self.lease, floor: self.committed.load(Ordering::SeqCst) }
     }
 
     fn accept<P: Protocol>(&self, request: Request) -> Result<(Response, Accepted<P>), ApiFailure> {
@@ -266,12 +268,18 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn start() -> Self {
+        Self::with_leases(TTL_MS, LASTING_LEASE_MS).await
+    }
+
+    /// `ttl_ms` is the catalog's silence and the longest lease that it grants. The leader grants it `lease_ms`.
+    pub(crate) async fn with_leases(ttl_ms: u64, lease_ms: u64) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let leader = Arc::new(FakeLeader {
             address: listener.local_addr().unwrap().to_string(),
             links: Mutex::default(),
             cluster_id: Mutex::new("c1".into()),
             grants: AtomicBool::new(true),
+            lease: Duration::from_millis(lease_ms),
             stocks: Mutex::default(),
             committed: AtomicU64::new(0),
             catalog: tokio::sync::Mutex::default(),
@@ -285,7 +293,7 @@ impl Cluster {
                 "[[replica]]\nid = {id}\nservice = \"{service}\"\npeers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n"
             )
         };
-        let leases = format!("[leases]\nttl_ms = {TTL_MS}\nrenew_ms = 50\n");
+        let leases = format!("[leases]\nttl_ms = {ttl_ms}\nrenew_ms = 50\n");
         let text = leases + &replica(3, &*leader.address);
         Self { leader, config: Arc::new(ClusterConfig::parse(&text).unwrap()) }
     }

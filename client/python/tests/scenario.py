@@ -1,4 +1,4 @@
-"""The same steps as in client/typescript/tests. tests/e2e/tests/e2e/api/packages.rs runs them, and kills processes."""
+"""The same steps as in client/typescript/tests. tests/e2e/api/packages.rs runs them, and kills processes."""
 
 import os
 import sys

@@ -1,13 +1,19 @@
 //! The commands and their output.
 
-use std::{fs, process::Output};
+use std::{
+    fs,
+    process::{Output, Stdio},
+    sync::Arc,
+    time::Instant,
+};
 
 use bazaar_client::commands::experiments::sweep::report::{Request, SweepReport};
 use serde_json::Value;
+use tokio::io::AsyncReadExt;
 
 use crate::{
     fake::Fake,
-    support::{bazaar, closed_port, cluster_of_one, in_time, text},
+    support::{bazaar, closed_port, cluster_of_one, command, in_time, text},
 };
 
 /// The report of a workload, which must end with this exit code.
@@ -85,7 +91,7 @@ async fn experiments_trade_only_their_own_stocks_and_remove_them() {
     let folder = tempfile::tempdir().unwrap();
     let config = cluster_of_one(&fake, folder.path()).await;
     let before = fake.state().stocks.clone();
-    for line in ["workload --own-stocks", "bench --duration-s 1 --warm-up-s 0", "sweep --requests 5 --clients 1"] {
+    for line in ["workload --own-stocks", "bench --duration-s 2 --warm-up-s 0", "sweep --requests 5 --clients 1"] {
         let orders = fake.state().orders.len();
         let output = bazaar(&fake, &line.split(' ').chain(["--config", &config]).collect::<Vec<_>>()).await;
         assert!(output.status.success() && fake.state().orders.len() > orders, "{line}: {output:?}");
@@ -206,18 +212,25 @@ async fn an_order_is_found_by_its_key() {
 #[tokio::test]
 async fn a_command_that_waits_says_so() {
     let fake = Fake::start().await;
+    let gate = Arc::clone(&fake.state().lookup_gate);
+    let closed = gate.lock().await;
+    let mut child = command(&fake, &["query", "BoarCo"]).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let expected = format!("waiting for a response from {}\n", fake.url());
+    let mut note = vec![0; expected.len()];
+    in_time(child.stderr.as_mut().unwrap().read_exact(&mut note)).await.unwrap();
+    drop(closed);
+    let output = in_time(child.wait_with_output()).await.unwrap();
+    assert_eq!((output.status.code(), text(&note) + &text(&output.stderr)), (Some(0), expected));
+
     fake.state().lookup_pause_ms = 1_500;
-    let note = format!("waiting for a response from {}\n", fake.url());
-    for (format, expected) in [("table", note.as_str()), ("json", "")] {
-        let output = bazaar(&fake, &["query", "BoarCo", "--output", format]).await;
-        assert_eq!((output.status.code(), text(&output.stderr).as_str()), (Some(0), expected));
-    }
+    let json = bazaar(&fake, &["query", "BoarCo", "--output", "json"]).await;
+    assert_eq!((json.status.code(), text(&json.stderr).as_str()), (Some(0), ""));
 }
 
 #[tokio::test]
 async fn bench_counts_every_accepted_trade() {
     let fake = Fake::start().await;
-    let flags = ["bench", "--connections", "4", "--duration-s", "1", "--warm-up-s", "0", "--output", "json"];
+    let flags = ["bench", "--connections", "4", "--duration-s", "2", "--warm-up-s", "0", "--output", "json"];
     let output = bazaar(&fake, &flags).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
@@ -232,13 +245,15 @@ async fn an_open_loop_follows_its_rate() {
     let fake = Fake::start().await;
     let flags =
         ["bench", "--kind", "lookup", "--rate", "100", "--threads", "2", "--duration-s", "2", "--warm-up-s", "0"];
+    let started = Instant::now();
     let output = bazaar(&fake, &[&flags[..], &["--output", "json"]].concat()).await;
     assert!(output.status.success(), "{}", text(&output.stderr));
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((&report["loop"], &report["wanted_requests_per_s"]), (&"open".into(), &100.into()));
     let requests = report["requests"].as_u64().unwrap();
     let unanswered = report["unanswered"].as_u64().unwrap();
-    let scheduled = 100.0 * report["measured_s"].as_f64().unwrap() + 2.0;
+    // A thread that starts late catches up with its schedule, so the time that it has measured is no limit.
+    let scheduled = 100.0 * started.elapsed().as_secs_f64() + 2.0;
     assert!(requests > 0 && requests as f64 <= scheduled, "sent more than scheduled: {report}");
     assert_eq!(unanswered, 200_u64.saturating_sub(requests));
     assert_eq!(report["series"].as_array().unwrap().len(), 2);
@@ -255,7 +270,9 @@ async fn latencies_grow_if_the_server_is_slower_than_the_rate() {
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     // Two connections get at most 40 responses per second: 80 of 400 requests are answered, the last ones 1.6 s late.
     assert_eq!(report["wanted_rate_reached"], false);
-    assert!(report["max_ms"].as_f64().unwrap() > 1_000.0, "a closed loop would show 50 ms: {report}");
+    // A busy machine gets fewer responses, but each still adds 20 ms to the delay. The histogram rounds a little.
+    let delay_ms_min = 19.0 * report["requests"].as_f64().unwrap();
+    assert!(report["max_ms"].as_f64().unwrap() > delay_ms_min, "a closed loop would show 50 ms: {report}");
 }
 
 #[tokio::test]
@@ -328,7 +345,8 @@ async fn errors_are_one_line_with_the_next_step() {
     assert!(text(&missing.stderr).contains("--config"), "{}", text(&missing.stderr));
     let unknown = bazaar(&fake, &["query", "Nobody"]).await;
     assert_eq!(unknown.status.code(), Some(5));
-    assert_eq!(text(&unknown.stderr).lines().count(), 1);
+    // On a busy machine, the command also says that it waits.
+    assert_eq!(text(&unknown.stderr).lines().filter(|line| !line.starts_with("waiting for ")).count(), 1);
     let (_socket, address) = closed_port();
     let refused = bazaar(&fake, &["order", "1", "--url", &format!("http://{address}")]).await;
     assert!(!refused.status.success());

@@ -46,6 +46,8 @@ pub(crate) struct FakeState {
     /// Lookups return this version instead of the real one.
     pub(crate) shown_version: Option<u64>,
     pub(crate) lookup_pause_ms: u64,
+    /// Lookups wait while the test holds this lock.
+    pub(crate) lookup_gate: Arc<tokio::sync::Mutex<()>>,
     /// Streams disconnect after this many orders.
     pub(crate) stream_breaks_after: Option<usize>,
     /// Streams skip the order with this number.
@@ -155,6 +157,8 @@ async fn stocks(State(state): Shared) -> Json<Value> {
 }
 
 async fn stock(State(state): Shared, Path(name): Path<String>) -> Response {
+    let gate = Arc::clone(&state.lock().lookup_gate);
+    drop(gate.lock().await);
     let pause_ms = state.lock().lookup_pause_ms;
     tokio::time::sleep(Duration::from_millis(pause_ms)).await;
     let state = state.lock();

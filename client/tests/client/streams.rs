@@ -6,6 +6,7 @@ use std::{
 };
 
 use bazaar_domain::{Cents, IdempotencyKey, Quantity, Side, StockName, api::OrderView};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::{
     io::{AsyncBufReadExt, BufReader, Lines},
@@ -51,15 +52,15 @@ impl Running {
 
     /// Sends SIGINT, like Ctrl-C.
     async fn interrupt(self) -> Output {
-        self.signal("-INT").await
+        self.signal(Signal::INT).await
     }
 
-    fn send(&self, signal: &str) {
-        let id = self.child.id().unwrap().to_string();
-        assert!(std::process::Command::new("kill").args([signal, &id]).status().unwrap().success());
+    fn send(&self, signal: Signal) {
+        let id = self.child.id().unwrap().cast_signed();
+        kill_process(Pid::from_raw(id).unwrap(), signal).unwrap();
     }
 
-    async fn signal(self, signal: &str) -> Output {
+    async fn signal(self, signal: Signal) -> Output {
         self.send(signal);
         let Self { mut child, lines } = self;
         child.stdout = Some(lines.into_inner().into_inner());
@@ -182,7 +183,7 @@ async fn a_followed_log_shows_new_entries_until_ctrl_c() {
 
 #[tokio::test]
 async fn an_interrupted_workload_still_verifies_its_orders() {
-    for (signal, code) in [("-TERM", 0), ("-INT", 130)] {
+    for (signal, code) in [(Signal::TERM, 0), (Signal::INT, 130)] {
         let fake = Fake::start().await;
         let args = ["workload", "--requests", "100000000", "--clients", "1", "--prob", "1", "--output", "json"];
         let running = Running::start(&fake, &args);
@@ -214,7 +215,7 @@ async fn a_change_that_is_interrupted_names_its_key() {
     let config = cluster_of_one(&fake, folder.path()).await;
     fake.state().is_silent = true;
     // Not SIGHUP: the command would ignore it if the tests run under nohup.
-    for signal in ["-INT", "-TERM"] {
+    for signal in [Signal::INT, Signal::TERM] {
         for words in ["trade buy BoarCo 1", "trade buy BoarCo 1 -n 5", "stocks add NewCo --price 1 --quantity 1"] {
             let args: Vec<&str> = words.split(' ').chain(["--config", &config, "--output", "json"]).collect();
             let running = Running::start(&fake, &args);
@@ -239,7 +240,7 @@ async fn a_workload_names_its_undecided_keys_when_it_gives_up_or_is_forced_to_ex
     fake.state().is_silent = true;
     let running = Running::start(&fake, &args);
     until(|| fake.state().keys.len() > 3).await;
-    running.send("-TERM");
+    running.send(Signal::TERM);
     let stderr = text(&running.interrupt().await.stderr);
     assert!(stderr.contains(&fake.state().keys[3]), "{stderr}");
 }

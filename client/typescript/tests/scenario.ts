@@ -1,4 +1,4 @@
-// The same steps as in client/python/tests. tests/e2e/tests/e2e/api/packages.rs runs them, and kills processes.
+// The same steps as in client/python/tests. tests/e2e/api/packages.rs runs them, and kills processes.
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";

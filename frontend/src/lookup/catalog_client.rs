@@ -80,10 +80,12 @@ impl Catalog {
         caller: Caller,
         address: Address,
         fallback: ReadConsistency,
+        patience: Duration,
     ) -> (Self, mpsc::Receiver<QueuedFetch>) {
         let requests = Pool::new(open_files::percent(8).min(CONCURRENT_REQUESTS_MAX));
         let (fetches, queue) = mpsc::channel(QUEUED_FETCHES_MAX);
-        (Self { caller, address, requests, fetches, routing: Arc::default(), fallback }, queue)
+        let routing = Arc::new(Mutex::new(Routing::new(patience)));
+        (Self { caller, address, requests, fetches, routing, fallback }, queue)
     }
 
     pub(crate) fn routing(&self) -> MutexGuard<'_, Routing> {

@@ -18,7 +18,7 @@ use crate::{
         CacheStatus, LookupResult, Lookups,
         cache::StockResponse,
         catalog_client::{Consistency, ListResponse, not_found},
-        routing::{Need, PATIENCE, Source},
+        routing::{Need, Source},
     },
 };
 
@@ -54,7 +54,8 @@ impl Lookups {
             self.catalog.routing().leader_took(now.since(started), now);
             Ok(found)
         };
-        Ok(self.count(catalog_or_leader(first, sleep(PATIENCE), catalog, leader).await?))
+        let patience = self.catalog.routing().patience;
+        Ok(self.count(catalog_or_leader(first, sleep(patience), catalog, leader).await?))
     }
 
     /// Reads a page of stocks, or all of them.
@@ -72,10 +73,11 @@ impl Lookups {
         let need = if self.catalog.accepts_stale(consistency) { Need::Any } else { Need::Current };
         let first = self.catalog.routing().first(need, started);
         let is_overdue = || self.clock.now().since(started) >= LIST_PATIENCE;
+        let check_every = self.catalog.routing().patience;
         let patience = async {
-            sleep(PATIENCE).await;
+            sleep(check_every).await;
             while first == Source::Catalog && !is_overdue() && !self.catalog.routing().is_silent(self.clock.now()) {
-                sleep(PATIENCE).await;
+                sleep(check_every).await;
             }
         };
         let leader = async {
@@ -193,6 +195,7 @@ mod tests {
     use std::future::{pending, ready};
 
     use super::*;
+    use crate::lookup::routing::PATIENCE;
 
     fn error<T>(kind: ErrorKind) -> Result<T, ApiError> {
         Err(ApiError::new(kind, "test"))
@@ -225,7 +228,7 @@ mod tests {
     async fn the_leader_answers_if_the_catalog_is_silent() {
         assert_eq!(catalog_or_leader(Source::Catalog, ready(()), pending(), ready(Ok(2))).await, Ok(2));
         let late = async {
-            tokio::time::sleep(PATIENCE).await;
+            sleep(PATIENCE).await;
             Ok(1)
         };
         assert_eq!(catalog_or_leader(Source::Catalog, ready(()), late, ready(error(ErrorKind::NoLeader))).await, Ok(1));

@@ -5,7 +5,7 @@ pub(crate) mod cache_log;
 pub(crate) mod catalog_client;
 pub(crate) mod fallback;
 pub(crate) mod link;
-mod routing;
+pub(crate) mod routing;
 
 use std::sync::{
     Arc,

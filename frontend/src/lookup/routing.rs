@@ -32,17 +32,18 @@ pub(crate) enum Need {
     Quickest,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Connection {
     /// The frontend has just started.
-    #[default]
     Opening,
     Open(Serving),
     Closed,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Routing {
+    /// See [`PATIENCE`].
+    pub(crate) patience: Duration,
     connection: Connection,
     /// When the renewals without a response were sent, oldest first.
     unanswered: VecDeque<MonotonicTime>,
@@ -53,6 +54,16 @@ pub(crate) struct Routing {
 }
 
 impl Routing {
+    pub(crate) fn new(patience: Duration) -> Self {
+        Self {
+            patience,
+            connection: Connection::Opening,
+            unanswered: VecDeque::new(),
+            catalog_times: [Duration::ZERO; 2],
+            leader_time: (Duration::ZERO, MonotonicTime::ZERO),
+        }
+    }
+
     /// A renewal was sent.
     pub(crate) fn asked(&mut self, now: MonotonicTime) {
         if self.unanswered.len() < UNANSWERED_MAX {
@@ -82,7 +93,7 @@ impl Routing {
     }
 
     pub(crate) fn is_silent(&self, now: MonotonicTime) -> bool {
-        self.is_disconnected() || self.unanswered.front().is_some_and(|sent_at| now.since(*sent_at) > PATIENCE)
+        self.is_disconnected() || self.unanswered.front().is_some_and(|sent_at| now.since(*sent_at) > self.patience)
     }
 
     pub(crate) fn leader_took(&mut self, took: Duration, now: MonotonicTime) {
@@ -121,7 +132,7 @@ mod tests {
 
     #[test]
     fn a_catalog_that_is_silent_or_has_no_lease_is_avoided_until_it_recovers() {
-        let mut routing = Routing::default();
+        let mut routing = Routing::new(PATIENCE);
         routing.asked(at(0));
         assert_eq!(choices(&mut routing, 200), [Catalog; 3]);
         assert_eq!(choices(&mut routing, 300), [Leader; 3]);
@@ -135,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_distant_catalog_is_avoided_only_if_the_leader_is_much_quicker() {
-        let mut routing = Routing::default();
+        let mut routing = Routing::new(PATIENCE);
         routing.responded(at(0), Serving::Yes, at(60));
         routing.responded(at(100), Serving::Yes, at(160));
         assert_eq!([161, 162].map(|now| routing.first(Need::Quickest, at(now))), [Leader, Catalog], "one lookup tries");

@@ -1,7 +1,6 @@
 //! Malformed requests get a 4xx error and execute no trade.
 
-use std::time::Duration;
-
+use bazaar_test_support::wait::WAIT_MAX;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -145,7 +144,7 @@ async fn raw(bazaar: &Bazaar, bytes: &[u8]) -> String {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(10), read).await.expect("no answer in time");
+    tokio::time::timeout(WAIT_MAX, read).await.expect("no answer in time");
     String::from_utf8_lossy(&answer).into_owned()
 }
 

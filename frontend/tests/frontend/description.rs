@@ -1,6 +1,6 @@
 //! The API description and `GET /docs`
 
-use bazaar_tests::openapi::Document;
+use bazaar_test_support::openapi::Document;
 use serde_json::Value;
 
 use crate::fakes::{Bazaar, bazaar, send};

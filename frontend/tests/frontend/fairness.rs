@@ -47,7 +47,7 @@ async fn floods_the_queue(greedy: impl Fn(&Bazaar) -> RequestBuilder, other: Cli
     }
     let request = other.post(format!("http://{}/orders/batch", bazaar.public)).json(&batch("other", 1));
     let trade = tokio::spawn(status(request));
-    bazaar.until("the trade reaches the leader", |world| world.refused_keys.contains("other.0")).await;
+    bazaar.until("the trade", |world| world.refused_keys.contains("other.0")).await;
     bazaar.shared.world().is_overloaded = false;
     assert_eq!(trade.await.unwrap(), 200);
 }

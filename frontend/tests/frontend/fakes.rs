@@ -36,16 +36,14 @@ use bazaar_frontend::{Listeners, Options, run};
 use bazaar_service::{
     ApiFailure, HttpLimits, RequestId,
     link::{Hello, LinkSender},
-    process::start::Replaced,
+    process::{open_files, start::Replaced},
     security::tls::Identity,
 };
-use bazaar_tests::openapi;
+use bazaar_test_support::{openapi, wait::WAIT_MAX, wait_until};
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use tokio::{net::TcpListener, sync::Notify, task::JoinHandle};
 use tokio_util::sync::CancellationToken;
-
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The time of all orders.
 fn order_time() -> Timestamp {
@@ -121,6 +119,11 @@ pub(crate) struct Bazaar {
     config: Arc<ClusterConfig>,
 }
 
+/// With the usual patience, a stall of the machine would send a lookup to the leader, past the catalog and the cache.
+pub(crate) fn options() -> Options {
+    Options { lookup_patience: 2 * WAIT_MAX, ..Options::default() }
+}
+
 /// Starts a frontend with default settings and waits until it is ready.
 pub(crate) async fn bazaar() -> Bazaar {
     bazaar_with("").await
@@ -128,7 +131,7 @@ pub(crate) async fn bazaar() -> Bazaar {
 
 /// `settings` are lines for the section `[frontend]`.
 pub(crate) async fn bazaar_with(settings: &str) -> Bazaar {
-    bazaar_of(Options::default(), settings).await
+    bazaar_of(options(), settings).await
 }
 
 /// The cache has a lease, unless it is off.
@@ -143,10 +146,12 @@ pub(crate) async fn bazaar_of(options: Options, settings: &str) -> Bazaar {
 
 /// Starts a frontend without waiting for it.
 pub(crate) async fn start(settings: &str, lease_millis: u64) -> Bazaar {
-    start_of(Options::default(), settings, lease_millis).await
+    start_of(options(), settings, lease_millis).await
 }
 
 async fn start_of(options: Options, settings: &str, lease_millis: u64) -> Bazaar {
+    // Under `cargo test`, all frontends and their clients share the limit of one process, which is often only 1,024.
+    open_files::raise_limit(0).unwrap();
     let world = World {
         cluster_id: "bazaar-1".into(),
         leader: Some(2),
@@ -199,8 +204,10 @@ async fn start_frontend(options: Options, config: Arc<ClusterConfig>, shared: Ar
     Bazaar { shared, public, internal, admin, client, shutdown, frontend, config }
 }
 
-async fn bind() -> TcpListener {
-    TcpListener::bind("127.0.0.1:0").await.unwrap()
+pub(crate) async fn bind() -> TcpListener {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    openapi::forget(listener.local_addr().unwrap());
+    listener
 }
 
 async fn serve(routes: Router) -> SocketAddr {
@@ -250,7 +257,7 @@ impl Answer {
 }
 
 pub(crate) async fn send(request: reqwest::RequestBuilder) -> Answer {
-    let response = tokio::time::timeout(TIMEOUT, openapi::send(request)).await.expect("an answer in time").unwrap();
+    let response = tokio::time::timeout(WAIT_MAX, openapi::send(request)).await.expect("an answer in time").unwrap();
     let status = response.status().as_u16();
     let headers = response.headers().clone();
     Answer { status, headers, text: response.text().await.unwrap() }
@@ -277,22 +284,36 @@ impl Bazaar {
     /// Posts until the response has this status.
     pub(crate) async fn until_answer(&self, path: &str, body: &'static str, status: u16) {
         let wait = async { while self.post(path, body).await.status != status {} };
-        tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("no answer with status {status} in time"));
+        tokio::time::timeout(WAIT_MAX, wait).await.unwrap_or_else(|_| panic!("no answer with status {status} in time"));
     }
 
     /// Waits for a state of the fakes.
     pub(crate) async fn until(&self, what: &str, holds: impl Fn(&World) -> bool) {
-        let wait = async {
-            while !holds(&self.shared.world()) {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timeout while waiting for {what}"));
+        let poll = || async { holds(&self.shared.world()).then_some(()) };
+        wait_until(format!("the fakes have seen {what}"), poll).await.unwrap();
+    }
+
+    /// Removes the leader, and waits until the frontend has noticed. Before that, a trade could be on its way to the old
+    /// leader at its deadline, and would get 504 instead of 503.
+    pub(crate) async fn lose_leader(&self) {
+        self.shared.world().leader = None;
+        let is_gone = || async { (self.get("/leader").await.status == 503).then_some(()) };
+        wait_until("the frontend has no leader", is_gone).await.unwrap();
+    }
+
+    /// Starts a second frontend for the same fakes, whose trades reach their deadline soon. Use it only for trades that
+    /// cannot succeed, because a busy machine makes any trade miss this deadline.
+    pub(crate) async fn impatient_frontend(&self) -> Self {
+        let mut config = ClusterConfig::clone(&self.config);
+        config.frontend.trade_deadline_ms = 300;
+        let bazaar = start_frontend(options(), Arc::new(config), Arc::clone(&self.shared)).await;
+        bazaar.until_ready().await;
+        bazaar
     }
 
     pub(crate) async fn until_ready(&self) {
         let wait = async { while self.get("/readyz").await.status != 200 {} };
-        tokio::time::timeout(TIMEOUT, wait).await.expect("the frontend is not ready in time");
+        tokio::time::timeout(WAIT_MAX, wait).await.expect("the frontend is not ready in time");
     }
 
     /// Simulates a restore from a backup with the first `orders` orders. The frontend ends, and is started again.
@@ -303,16 +324,18 @@ impl Bazaar {
 
     /// Waits until the frontend has noticed a restore, and starts the next one.
     pub(crate) async fn restart(self) -> Self {
-        let ended = tokio::time::timeout(TIMEOUT, self.frontend).await.expect("the frontend does not end").unwrap();
+        let ended = tokio::time::timeout(WAIT_MAX, self.frontend).await.expect("the frontend does not end").unwrap();
         assert!(ended.unwrap_err().is::<Replaced>());
-        let bazaar = start_frontend(Options::default(), self.config, self.shared).await;
+        let bazaar = start_frontend(options(), self.config, self.shared).await;
         bazaar.until_ready().await;
         bazaar
     }
 
     pub(crate) async fn stop(self) -> Arc<Shared> {
+        // The frontend would wait a second for the idle connections of this client.
+        drop(self.client);
         self.shutdown.cancel();
-        tokio::time::timeout(TIMEOUT, self.frontend).await.expect("the frontend does not stop").unwrap().unwrap();
+        tokio::time::timeout(WAIT_MAX, self.frontend).await.expect("the frontend does not stop").unwrap().unwrap();
         self.shared
     }
 }

@@ -1,5 +1,6 @@
 //! The internal and admin listeners, the cache's lease, and the cache log.
 
+use bazaar_test_support::wait_until;
 use serde_json::json;
 
 use crate::fakes::{bazaar, bazaar_with, send, start};
@@ -41,7 +42,9 @@ async fn the_admin_listener_returns_metrics() {
 async fn the_lease_is_requested_with_the_public_address_and_returned_at_shutdown() {
     let bazaar = bazaar().await;
     assert_eq!(bazaar.shared.world().link.as_ref().unwrap().1, bazaar.public);
-    assert!(bazaar.stop().await.world().has_left);
+    let shared = bazaar.stop().await;
+    // The frontend waits only briefly for the catalog to read its last message.
+    wait_until("the lease is returned", || async { shared.world().has_left.then_some(()) }).await.unwrap();
 }
 
 #[tokio::test]
@@ -49,8 +52,8 @@ async fn without_a_renewal_lookups_bypass_the_cache() {
     let bazaar = start("", 300).await;
     bazaar.until_ready().await;
     bazaar.shared.world().lease_millis = 0;
-    let bypassed = async { while bazaar.get("/stocks/GameStart").await.header("x-cache") != "bypass" {} };
-    tokio::time::timeout(std::time::Duration::from_secs(10), bypassed).await.expect("the lease ends");
+    let is_bypassed = || async { (bazaar.get("/stocks/GameStart").await.header("x-cache") == "bypass").then_some(()) };
+    wait_until("the lease has ended", is_bypassed).await.unwrap();
 }
 
 #[tokio::test]
@@ -62,10 +65,6 @@ async fn the_cache_log_lists_the_names_after_each_change() {
         bazaar.get(&format!("/stocks/{name}")).await;
     }
     let expected = "GameStart\nBoarCo GameStart\nMenhirCo GameStart\n";
-    let written = async {
-        while std::fs::read_to_string(&path).unwrap_or_default() != expected {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(std::time::Duration::from_secs(10), written).await.expect("the three lines");
+    let written = || async { std::fs::read_to_string(&path).ok().filter(|text| text == expected) };
+    wait_until("the three lines are written", written).await.unwrap();
 }

@@ -1,6 +1,6 @@
 //! Legacy request forms. Their answers are compared literally.
 
-use crate::fakes::{Answer, Bazaar, bazaar, bazaar_with, send};
+use crate::fakes::{Answer, Bazaar, bazaar, send};
 
 fn plain(answer: &Answer) -> (u16, &str) {
     (answer.status, answer.text.as_str())
@@ -64,7 +64,7 @@ async fn the_legacy_forms_take_the_side_in_any_case() {
 
 #[tokio::test]
 async fn a_failed_trade_with_the_legacy_fields() {
-    let bazaar = bazaar_with("trade_deadline_ms = 200").await;
+    let bazaar = bazaar().await;
     let trade =
         |name: &str, quantity: &str| format!(r#"{{"stock_name":"{name}","trade_type":"buy","quantity":{quantity}}}"#);
     let missing = bazaar.post("/orders", trade("Nobody", "1")).await;
@@ -74,8 +74,9 @@ async fn a_failed_trade_with_the_legacy_fields() {
     assert_eq!((poor.status, poor.json()["order_no"].as_i64()), (409, Some(-1)));
     let malformed = bazaar.post("/orders", trade("GameStart", "0")).await;
     assert_eq!((malformed.status, malformed.json()["order_no"].as_i64()), (400, Some(-1)));
-    bazaar.shared.world().leader = None;
-    let late = bazaar.post("/orders", trade("GameStart", "1")).await;
+    let impatient = bazaar.impatient_frontend().await;
+    impatient.lose_leader().await;
+    let late = impatient.post("/orders", trade("GameStart", "1")).await;
     assert_eq!((late.status, late.header("retry-after")), (503, "1"));
     assert_eq!(late.json()["order_no"], -1);
 }

@@ -75,9 +75,7 @@ async fn a_refused_token_says_nothing_about_the_key() {
 #[tokio::test]
 async fn without_a_leader_nothing_is_known_about_a_key() {
     let bazaar = bazaar_with("trade_deadline_ms = 300").await;
-    bazaar.shared.world().leader = None;
-    // A trade that is on its way to the old leader at its deadline would get 504.
-    bazaar.until_answer("/orders", TRADE, 503).await;
+    bazaar.lose_leader().await;
     check_outcomes(&bazaar, 503, "", |request| request).await;
     let legacy = bazaar.post_keyed("k", r#"{"stock_name":"GameStart","trade_type":"buy","quantity":1}"#).await;
     assert!(legacy.text.contains("with the same idempotency key"), "{}", legacy.text);

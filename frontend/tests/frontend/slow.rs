@@ -17,12 +17,12 @@ async fn a_trade_with_a_slow_body_is_408_and_not_executed() {
     let stream = TcpStream::connect(bazaar.public).await.unwrap();
     let (mut answers, mut requests) = stream.into_split();
     requests.write_all(b"POST /orders HTTP/1.1\r\nhost: x\r\ncontent-length: 10000\r\n\r\n{").await.unwrap();
-    let dripping = async {
+    tokio::spawn(async move {
         // The timeout applies to the complete body, not to each byte.
         while requests.write_all(b" ").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-    };
+    });
     let answered = async {
         let mut answer = Vec::new();
         let mut part = [0; 1_024];
@@ -33,10 +33,7 @@ async fn a_trade_with_a_slow_body_is_408_and_not_executed() {
         }
         String::from_utf8_lossy(&answer).into_owned()
     };
-    let answer = tokio::select! {
-        answer = tokio::time::timeout(TIMEOUT, answered) => answer.expect("an answer"),
-        () = dripping => panic!("closed without an answer"),
-    };
+    let answer = tokio::time::timeout(TIMEOUT, answered).await.expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
     assert!(bazaar.shared.world().requests.is_empty());
 }

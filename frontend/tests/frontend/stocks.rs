@@ -6,7 +6,7 @@ use bazaar_domain::internal::{CatalogToFrontend, InvalidatedStocks};
 use bazaar_service::Caller;
 use tokio::sync::Notify;
 
-use crate::fakes::{Bazaar, bazaar, bazaar_with, send, start};
+use crate::fakes::{Bazaar, bazaar, bazaar_of, bazaar_with, bind, send, start};
 
 const GAME_START: &str = "{\"data\":{\"name\":\"GameStart\",\"price\":15.99,\"quantity\":100,\"on_hand\":100,\"open\":true,\"trade_volume\":0,\
      \"version\":1,\"held\":0,\"sellers\":\"anyone\"}}\n";
@@ -57,6 +57,8 @@ async fn an_unknown_stock_is_404_and_not_cached() {
 #[tokio::test]
 async fn a_cache_of_size_0_is_bypassed_and_requests_no_lease() {
     let bazaar = bazaar_with("cache_size = 0").await;
+    // Without a cache, the quicker source answers. On a busy machine, that could be the leader.
+    bazaar.shared.world().is_overloaded = true;
     for _ in 0..2 {
         assert_eq!(bazaar.get("/stocks/GameStart").await.header("x-cache"), "bypass");
     }
@@ -84,7 +86,7 @@ async fn once_ready_a_frontend_needs_no_catalog_for_lookups() {
 
 #[tokio::test]
 async fn lookups_skip_a_silent_catalog_until_it_responds_again() {
-    let bazaar = bazaar().await;
+    let bazaar = bazaar_of(bazaar_frontend::Options::default(), "").await;
     bazaar.shared.world().catalog_is_silent = true;
     for path in ["/stocks/GameStart", "/stocks/GameStart?consistency=stale"].repeat(5) {
         assert_eq!(bazaar.get(path).await.text, GAME_START);
@@ -93,7 +95,7 @@ async fn lookups_skip_a_silent_catalog_until_it_responds_again() {
     bazaar.shared.world().link.take().unwrap().0.close();
     bazaar.shared.world().catalog_is_silent = false;
     let is_hit = || async { (bazaar.get("/stocks/GameStart").await.header("x-cache") == "hit").then_some(()) };
-    bazaar_tests::wait_until("the cache is filled again", is_hit).await.unwrap();
+    bazaar_test_support::wait_until("the cache is filled again", is_hit).await.unwrap();
 }
 
 #[tokio::test]
@@ -152,7 +154,6 @@ async fn without_a_catalog_lookups_fail_as_catalog_unavailable() {
     let text = "[catalog]\nservice = \"127.0.0.1:9\"\n[[replica]]\nid = 1\nservice = \"127.0.0.1:10\"\n\
                 peers = \"127.0.0.1:0\"\nadmin = \"127.0.0.1:0\"\n";
     let config = Arc::new(bazaar_domain::config::ClusterConfig::parse(text).unwrap());
-    let bind = || async { tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap() };
     let listeners = bazaar_frontend::Listeners { public: bind().await, internal: bind().await, admin: bind().await };
     let public = listeners.public.local_addr().unwrap();
     tokio::spawn(bazaar_frontend::run(
@@ -248,7 +249,7 @@ async fn a_removed_stock_frees_its_place_in_the_cache() {
 async fn cache(bazaar: &Bazaar, name: &str) {
     let path = format!("/stocks/{name}");
     let is_hit = || async { (bazaar.get(&path).await.header("x-cache") == "hit").then_some(()) };
-    bazaar_tests::wait_until("the stock is cached", is_hit).await.unwrap();
+    bazaar_test_support::wait_until("the stock is cached", is_hit).await.unwrap();
 }
 
 async fn invalidate(bazaar: &Bazaar, name: &str) {

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use bazaar_frontend::Options;
-use bazaar_tests::openapi;
+use bazaar_test_support::{openapi, wait::WAIT_MAX, wait_until};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::fakes::{Bazaar, bazaar, bazaar_of, bazaar_with, send};
+use crate::fakes::{Bazaar, bazaar, bazaar_of, bazaar_with, options, send};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
 const TRADE: &str = r#"{"name":"BoarCo","type":"sell","quantity":2}"#;
 const OPEN: &str = "bazaar_frontend_streams_open";
 const SENT: &str = "bazaar_frontend_stream_events_total";
@@ -31,7 +30,7 @@ impl Follower {
     }
 
     async fn sent(request: reqwest::RequestBuilder) -> Self {
-        let response = timeout(TIMEOUT, openapi::open(request)).await.expect("an answer in time").unwrap();
+        let response = timeout(WAIT_MAX, openapi::open(request)).await.expect("an answer in time").unwrap();
         assert_eq!(response.status(), 200);
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         Self { response, text: String::new() }
@@ -56,7 +55,7 @@ impl Follower {
                 self.text = rest;
                 return block;
             }
-            let piece = timeout(TIMEOUT, self.response.chunk()).await.expect("a piece in time").unwrap();
+            let piece = timeout(WAIT_MAX, self.response.chunk()).await.expect("a piece in time").unwrap();
             self.text += std::str::from_utf8(&piece.expect("the stream goes on")).unwrap();
         }
     }
@@ -198,7 +197,7 @@ async fn a_client_far_behind_gets_all_orders_in_order() {
 async fn a_client_that_does_not_read_delays_no_other_and_misses_nothing() {
     // Do not disconnect the slow client, even if the machine is busy.
     let write_stall_max = Duration::from_secs(3_600);
-    let bazaar = bazaar_of(Options { write_stall_max, ..Options::default() }, "").await;
+    let bazaar = bazaar_of(Options { write_stall_max, ..options() }, "").await;
     let mut slow = Follower::open(&bazaar, "").await;
     let mut fast = Follower::open(&bazaar, "").await;
     for part in 0..20 {
@@ -218,10 +217,7 @@ async fn a_stream_continues_during_a_failover() {
     trade(&bazaar, 1).await;
     let mut follower = Follower::open(&bazaar, "?after=0").await;
     assert_eq!(follower.numbers(1).await, [1]);
-    bazaar.shared.world().leader = None;
-    // The gateway notices at its next health check.
-    let gone = async { while bazaar.get("/leader").await.status != 503 {} };
-    tokio::time::timeout(Duration::from_secs(30), gone).await.unwrap();
+    bazaar.lose_leader().await;
     bazaar.shared.world().leader = Some(3);
     trade(&bazaar, 1).await;
     assert_eq!(follower.numbers(1).await, [2]);
@@ -248,8 +244,9 @@ async fn without_streams_no_orders_are_read() {
     assert_eq!(bazaar.shared.world().reads, 0);
     drop(Follower::open(&bazaar, "").await);
     assert_ne!(bazaar.shared.world().reads, 0);
-    let gone = async { while metric(&bazaar, OPEN).await != 0 {} };
-    timeout(TIMEOUT, gone).await.expect("the stream ends");
+    // Under `cargo test`, this also waits for the streams of other tests.
+    let is_gone = || async { (metric(&bazaar, OPEN).await == 0).then_some(()) };
+    wait_until("the stream has ended", is_gone).await.unwrap();
     // Earlier reads are answered before this one.
     assert_eq!(bazaar.get("/orders/1").await.status, 200);
     let before = bazaar.shared.world().reads;
@@ -261,7 +258,7 @@ async fn without_streams_no_orders_are_read() {
 
 /// The frontend notices a disconnected client when it sends something.
 fn frequent_keep_alive() -> Options {
-    Options { keep_alive_every: Duration::from_millis(20), ..Options::default() }
+    Options { keep_alive_every: Duration::from_millis(20), ..options() }
 }
 
 /// All frontends of this process share the metrics. The value is exact if each test runs in its own process.
@@ -282,7 +279,7 @@ async fn the_number_of_open_streams_is_limited() {
         let url = format!("http://{}/orders/stream", bazaar.public);
         while bazaar.client.get(&url).send().await.unwrap().status() != 200 {}
     };
-    timeout(TIMEOUT, again).await.expect("a new stream can be opened");
+    timeout(WAIT_MAX, again).await.expect("a new stream can be opened");
 }
 
 #[tokio::test]
@@ -303,6 +300,6 @@ async fn streams_end_when_the_frontend_stops() {
     let stopping = tokio::spawn(bazaar.stop());
     // The stream must end properly, not with an error.
     let ending = async { while reading.response.chunk().await.unwrap().is_some() {} };
-    timeout(TIMEOUT, ending).await.expect("the end in time");
+    timeout(WAIT_MAX, ending).await.expect("the end in time");
     stopping.await.unwrap();
 }

@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use bazaar_frontend::Options;
 use bazaar_service::security::auth::tokens::hash;
-use bazaar_tests::openapi::Document;
+use bazaar_test_support::openapi::Document;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{

@@ -113,22 +113,26 @@ async fn clients_do_not_notice_a_change_of_the_leader() {
 #[tokio::test]
 async fn without_a_leader_a_trade_fails_at_its_deadline() {
     let bazaar = bazaar_with("trade_deadline_ms = 300").await;
-    bazaar.shared.world().leader = None;
+    bazaar.lose_leader().await;
     let answer = bazaar.post_keyed("k1", BUY_3).await;
     assert_eq!((answer.status, answer.kind().as_str()), (503, "no_leader"));
     assert_eq!((answer.header("retry-after"), answer.header("idempotency-key")), ("1", "k1"));
     assert_eq!(answer.json()["error"]["outcome"], "unknown");
     let not_ready = || async { Some(bazaar.get("/readyz").await).filter(|ready| ready.status == 503) };
-    assert_eq!(bazaar_tests::wait_until("the frontend is not ready", not_ready).await.unwrap().kind(), "no_leader");
+    assert_eq!(
+        bazaar_test_support::wait_until("the frontend is not ready", not_ready).await.unwrap().kind(),
+        "no_leader"
+    );
 }
 
 #[tokio::test]
 async fn a_trade_that_may_have_been_executed_fails_with_an_unknown_outcome() {
-    let bazaar = bazaar_with("trade_deadline_ms = 300").await;
+    let bazaar = bazaar().await;
     bazaar.shared.world().lost_answers = usize::MAX;
-    let answer = bazaar.post_keyed("k1", BUY_3).await;
+    let answer = bazaar.impatient_frontend().await.post_keyed("k1", BUY_3).await;
     assert_eq!((answer.status, answer.kind().as_str()), (504, "outcome_unknown"));
     assert_eq!(answer.json()["error"]["outcome"], "unknown");
+    bazaar.until("the trade", |world| !world.orders.is_empty()).await;
     bazaar.shared.world().lost_answers = 0;
     let again = bazaar.post_keyed("k1", BUY_3).await;
     assert_eq!((again.status, again.header("idempotency-replayed")), (200, "true"));
@@ -149,11 +153,14 @@ async fn too_many_waiting_trades_are_rejected_as_overloaded() {
 #[tokio::test]
 async fn a_trade_is_executed_after_its_client_has_disconnected() {
     let bazaar = bazaar().await;
-    bazaar.shared.world().leader = None;
-    let request = bazaar.post_to("/orders").header("content-type", "application/json").body(BUY_3);
-    let impatient = request.timeout(std::time::Duration::from_millis(100)).send().await;
-    assert!(impatient.unwrap_err().is_timeout());
-    bazaar.shared.world().leader = Some(3);
+    bazaar.shared.world().is_overloaded = true;
+    tokio::select! {
+        answer = bazaar.post("/orders", BUY_3) => panic!("{}", answer.text),
+        () = bazaar.until("the first attempt", |world| !world.refused_keys.is_empty()) => {}
+    }
+    // Dropping the request has closed its connection. The frontend sees that before it sees this new connection.
+    bazaar.get("/livez").await;
+    bazaar.shared.world().is_overloaded = false;
     bazaar.until("the trade", |world| world.orders.len() == 1).await;
 }
 

@@ -1,15 +1,15 @@
 //! The dashboard, its events, and the playground's commands
 
-use std::{fs, os::unix::fs::PermissionsExt, time::Duration};
+use std::{fs, os::unix::fs::PermissionsExt};
 
 use bazaar_frontend::{Options, Playground};
+use bazaar_test_support::{wait::WAIT_MAX, wait_until};
 use reqwest::Response;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::fakes::{Answer, Bazaar, bazaar, bazaar_of, bazaar_with, send};
 
-const TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) const TOKEN: &str = "0123456789abcdef0123456789abcdef";
 
 struct Stream {
@@ -36,7 +36,7 @@ impl Stream {
                     return Some(serde_json::from_slice(data).unwrap());
                 }
             }
-            let chunk = tokio::time::timeout(TIMEOUT, self.answer.chunk()).await.expect("an event in time");
+            let chunk = tokio::time::timeout(WAIT_MAX, self.answer.chunk()).await.expect("an event in time");
             // The stream must end properly, not with an error.
             self.unread.extend_from_slice(&chunk.unwrap()?);
         }
@@ -55,7 +55,9 @@ fn is_state(message: &Value, what: &str) -> bool {
 #[tokio::test]
 async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
     let bazaar = bazaar().await;
-    let page = bazaar.get("/ui").await;
+    // After a stall of the machine, the dashboard shows the replicas as unreachable until its next update.
+    let with_leader = || async { Some(bazaar.get("/ui").await).filter(|page| page.text.contains("replica 2 leads")) };
+    let page = wait_until("the dashboard shows the leader", with_leader).await.unwrap();
     assert_eq!((page.status, page.header("content-type")), (200, "text/html; charset=utf-8"));
     assert_eq!(bazaar.get("/").await.header("content-type"), page.header("content-type"), "/ leads to the dashboard");
     let policy = page.header("content-security-policy");
@@ -92,8 +94,14 @@ async fn the_dashboard_works_without_scripts_and_allows_no_external_content() {
 async fn a_stream_begins_with_all_parts_and_continues_with_changes() {
     let bazaar = bazaar().await;
     let mut stream = Stream::open(&bazaar).await;
-    stream.until(|message| is_state(message, "replica 2 leads")).await;
-    stream.until(|message| message["name"] == "traffic").await;
+    // After a stall of the machine, only a later update shows the leader.
+    let mut has_leader = false;
+    let mut has_traffic = false;
+    while !(has_leader && has_traffic) {
+        let message = stream.next().await.expect("the stream continues");
+        has_leader |= is_state(&message, "replica 2 leads");
+        has_traffic |= message["name"] == "traffic";
+    }
     bazaar.shared.world().leader = None;
     stream.until(|message| is_state(message, "Unavailable")).await;
 }
@@ -105,7 +113,7 @@ async fn an_open_stream_ends_when_the_frontend_stops() {
     stream.next().await.unwrap();
     let stopping = tokio::spawn(bazaar.stop());
     let ending = async { while stream.next().await.is_some() {} };
-    tokio::time::timeout(TIMEOUT, ending).await.expect("the end in time");
+    tokio::time::timeout(WAIT_MAX, ending).await.expect("the end in time");
     stopping.await.unwrap();
 }
 
@@ -120,7 +128,7 @@ async fn the_number_of_open_dashboards_is_limited() {
         let url = format!("http://{}/ui/events", bazaar.public);
         while bazaar.client.get(&url).send().await.unwrap().status() != 200 {}
     };
-    tokio::time::timeout(TIMEOUT, again).await.expect("a new dashboard can be opened");
+    tokio::time::timeout(WAIT_MAX, again).await.expect("a new dashboard can be opened");
 }
 
 #[tokio::test]
@@ -234,12 +242,7 @@ async fn a_command_continues_after_its_browser_has_disconnected() {
     let kill = |name: &str| json!({ "verb": "kill", "name": name });
     let request = bazaar.post_to("/ui/control").header("X-Playground-Token", TOKEN).header("Origin", &own);
     let asking = tokio::spawn(request.json(&kill("2")).send());
-    let wait = async {
-        while !folder.path().join("begun").exists() {
-            tokio::task::yield_now().await
-        }
-    };
-    tokio::time::timeout(TIMEOUT, wait).await.expect("the command does not start");
+    wait_until("the command has begun", || async { folder.path().join("begun").exists().then_some(()) }).await.unwrap();
     asking.abort();
     assert!(asking.await.unwrap_err().is_cancelled());
     // The connection is closed now or soon, but the command is still running.
@@ -249,5 +252,5 @@ async fn a_command_continues_after_its_browser_has_disconnected() {
     }
     fs::write(folder.path().join("go"), "").unwrap();
     let done = async { while command(&bazaar, TOKEN, &own, kill("1")).await.status != 200 {} };
-    tokio::time::timeout(TIMEOUT, done).await.expect("the next command can run");
+    tokio::time::timeout(WAIT_MAX, done).await.expect("the next command can run");
 }

@@ -127,42 +127,43 @@ mod tests {
     const SECOND: RaftId = RaftId { replica: 2, incarnation: 0 };
     const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-    fn later(seconds: u64) -> Instant {
-        Instant::now() + Duration::from_secs(seconds)
+    /// The time at which no frontend has been heard for so long. A handover starts the silence over.
+    fn silent_for(frontends: &Frontends, seconds: u64) -> Instant {
+        frontends.state.lock().heard + Duration::from_secs(seconds)
     }
 
-    fn accepts_offer(frontends: &Frontends, now: Instant) -> bool {
+    fn accepts_offer_after(frontends: &Frontends, seconds: u64) -> bool {
         frontends.offered(SECOND);
-        frontends.successor(now) == Some(SECOND)
+        frontends.successor(silent_for(frontends, seconds)) == Some(SECOND)
     }
 
     #[test]
     fn a_leader_hands_over_only_if_no_frontend_reaches_it_and_one_reaches_another_replica() {
         let frontends = Frontends::new(CHECK_INTERVAL);
-        assert_eq!(frontends.successor(later(60)), None, "nobody offered");
-        assert!(!accepts_offer(&frontends, later(1)), "a frontend reached it a second ago");
-        assert_eq!(frontends.successor(later(60)), None, "an offer is used once");
-        assert!(accepts_offer(&frontends, later(3)));
-        assert!(!accepts_offer(&frontends, later(6)), "the next attempt waits twice as long");
-        assert!(accepts_offer(&frontends, later(8)));
+        assert_eq!(frontends.successor(silent_for(&frontends, 60)), None, "nobody offered");
+        assert!(!accepts_offer_after(&frontends, 1), "a frontend reached it a second ago");
+        assert_eq!(frontends.successor(silent_for(&frontends, 60)), None, "an offer is used once");
+        assert!(accepts_offer_after(&frontends, 3));
+        assert!(!accepts_offer_after(&frontends, 3), "the next attempt waits twice as long");
+        assert!(accepts_offer_after(&frontends, 5));
     }
 
     #[test]
     fn a_leader_that_frontends_rarely_check_waits_for_several_checks() {
         let frontends = Frontends::new(Duration::from_secs(5));
-        assert!(!accepts_offer(&frontends, later(19)));
-        assert!(accepts_offer(&frontends, later(21)));
+        assert!(!accepts_offer_after(&frontends, 19));
+        assert!(accepts_offer_after(&frontends, 21));
     }
 
     #[test]
     fn replicas_that_keep_handing_over_to_each_other_do_so_less_and_less_often() {
         let frontends = Frontends::new(CHECK_INTERVAL);
-        assert!(accepts_offer(&frontends, later(3)));
+        assert!(accepts_offer_after(&frontends, 3));
         frontends.reset();
-        assert!(!accepts_offer(&frontends, later(3)), "another replica led in the meantime");
-        assert!(accepts_offer(&frontends, later(5)));
-        frontends.state.lock().heard = later(700);
-        assert!(accepts_offer(&frontends, later(703)), "the last handover was long ago");
+        assert!(!accepts_offer_after(&frontends, 3), "another replica led in the meantime");
+        assert!(accepts_offer_after(&frontends, 5));
+        frontends.state.lock().heard += Duration::from_secs(700);
+        assert!(accepts_offer_after(&frontends, 3), "the last handover was long ago");
     }
 
     #[test]

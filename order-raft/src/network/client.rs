@@ -94,6 +94,7 @@ pub struct PeerNetwork {
     connector: Connector,
     check: SnapshotCheck,
     on_snapshot: OnSnapshot,
+    pub(super) rejected_snapshot_pause: Duration,
     connections: Arc<Mutex<BTreeMap<RaftId, Weak<Connection>>>>,
 }
 
@@ -105,7 +106,14 @@ pub struct Connection {
 
 impl PeerNetwork {
     pub fn new(peers: Arc<Peers>, connector: Connector, check: SnapshotCheck, on_snapshot: OnSnapshot) -> Self {
-        Self { peers, connector, check, on_snapshot, connections: Arc::default() }
+        Self {
+            peers,
+            connector,
+            check,
+            on_snapshot,
+            rejected_snapshot_pause: REJECTED_SNAPSHOT_PAUSE,
+            connections: Arc::default(),
+        }
     }
 
     /// Starts to dial a member, unless another caller has.
@@ -319,7 +327,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             }
             tokio::select! {
                 closed = cancel => return Err(closed.into()),
-                () = tokio::time::sleep(REJECTED_SNAPSHOT_PAUSE) => {}
+                () = tokio::time::sleep(self.network.rejected_snapshot_pause) => {}
             }
         }
         let response = sent.map_err(RPCError::from)?;

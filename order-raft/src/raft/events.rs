@@ -188,17 +188,23 @@ fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDet
 mod tests {
     use std::{fs, time::Duration};
 
-    use super::{EVENTS_MAX, EventDetails, Events, FILE, FILE_LINES_MAX};
+    use super::{EVENTS_MAX, EventDetails, Events, FILE, FILE_LINES_MAX, UNWRITTEN_MAX};
 
     /// Waits for the writing thread.
     fn wait_until(holds: impl Fn() -> bool) {
-        for _ in 0..1_000 {
+        for _ in 0..6_000 {
             if holds() {
                 return;
             }
             std::thread::sleep(Duration::from_millis(10));
         }
         panic!("the events were not written");
+    }
+
+    /// Like `drop`, but without its time limit, which one sync of a busy disk can exceed.
+    fn close(mut events: Events) {
+        events.writer = None;
+        events.written.get_mut().recv().unwrap_err();
     }
 
     fn wait_for_lines(folder: &std::path::Path, holds: impl Fn(usize) -> bool) {
@@ -211,7 +217,7 @@ mod tests {
         let events = Events::open(folder.path());
         events.note(3, EventDetails::Elected);
         wait_for_lines(folder.path(), |lines| lines == 1);
-        drop(events);
+        close(events);
         let mut torn = fs::read(folder.path().join(FILE)).unwrap();
         torn.extend_from_slice(b"{\"unix_ms\":17");
         fs::write(folder.path().join(FILE), torn).unwrap();
@@ -229,7 +235,7 @@ mod tests {
         fs::write(folder.path().join(FILE), earlier).unwrap();
         let events = Events::open(folder.path());
         events.note(4, EventDetails::Elected);
-        drop(events);
+        close(events);
         let sentences: Vec<String> = Events::open(folder.path()).all().into_iter().map(|event| event.what).collect();
         assert_eq!(sentences, ["elected leader", "elected leader"]);
     }
@@ -245,7 +251,7 @@ mod tests {
         wait_until(|| file.with_extension("new").exists());
         fs::remove_dir(&file).unwrap();
         events.note(2, EventDetails::Elected);
-        drop(events);
+        close(events);
         assert_eq!(Events::open(folder.path()).all().len(), 2);
     }
 
@@ -255,7 +261,10 @@ mod tests {
         let events = Events::open(folder.path());
         for number in 0..FILE_LINES_MAX {
             events.note(1, EventDetails::Snapshot { index: number as u64 });
-            wait_for_lines(folder.path(), |lines| lines > number || number + 1 == FILE_LINES_MAX);
+            // A full queue would drop events.
+            if number % UNWRITTEN_MAX == 0 {
+                wait_for_lines(folder.path(), |lines| lines > number);
+            }
         }
         wait_for_lines(folder.path(), |lines| lines == EVENTS_MAX);
         let again = Events::open(folder.path());

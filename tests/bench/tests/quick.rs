@@ -9,8 +9,11 @@ use std::{
     time::Instant,
 };
 
-use bazaar_bench::measure::procfs::Stat;
-use bazaar_tests::wait::{POLL_INTERVAL, WAIT_MAX};
+use bazaar_bench::measure::{machine::require_disk, procfs::Stat};
+use bazaar_harness::{
+    process::send_signal,
+    wait::{POLL_INTERVAL, WAIT_MAX},
+};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -90,7 +93,10 @@ fn a_quick_run_measures_trades_and_writes_the_results() {
     assert_eq!(groups(&point["resident_mib"]), processes.clone().into());
     assert_eq!(groups(&point["cpu_us_per_operation"]), processes.into_iter().chain(["client".to_owned()]).collect());
     let written = point["written_bytes_per_operation"]["leader"].as_f64().unwrap();
-    assert!(written > 50.0, "the leader must log each trade, but wrote only {written} bytes per trade");
+    // The kernel does not count writes to a file system in memory.
+    if require_disk().is_ok() {
+        assert!(written > 50.0, "the leader must log each trade, but wrote only {written} bytes per trade");
+    }
 }
 
 #[test]
@@ -103,7 +109,7 @@ fn a_quick_soak_has_a_row_for_each_minute_and_counts_elections() {
 #[test]
 fn a_terminated_run_stops_its_processes_and_removes_their_data() {
     let (mut run, folder) = run_with_a_replica();
-    assert!(Command::new("kill").arg(run.id().to_string()).status().unwrap().success());
+    send_signal(run.id(), "TERM").unwrap();
     assert_eq!(run.wait().unwrap().code(), Some(1));
     assert!(!is_used(&folder));
     assert!(!Path::new(&folder).exists());

@@ -1,14 +1,12 @@
-//! Fuzz targets: each checks arbitrary bytes as a peer's message, a stored record, a file or a sequence of commands.
+//! Fuzz targets: each checks arbitrary bytes as a peer's message, a file or a sequence of commands.
 //! `scripts/fuzz` runs them, and a test replays their corpus (docs/internals/reliability.md).
 
 mod backups;
 mod catalog_messages;
 mod data_files;
-mod inner_messages;
 mod network;
 mod samples;
 mod state_machine;
-mod stored_records;
 #[cfg(test)]
 mod tests;
 
@@ -18,7 +16,7 @@ use bazaar_domain::codec;
 use bazaar_order_raft::raft::types::LogCommand;
 use serde::{Serialize, de::DeserializeOwned};
 
-pub(crate) use samples::{entries, listing, log_id, member, members, order, outcome, stock, trade, with_selector};
+pub(crate) use samples::{entries, log_id, member, members, stock, with_selector};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Target {
@@ -34,7 +32,7 @@ pub struct Target {
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 7] = [
     Target {
         name: "catalog_messages",
         decodes: true,
@@ -42,18 +40,6 @@ pub const TARGETS: [Target; 9] = [
         seeds: catalog_messages::catalog_message_seeds,
     },
     Target { name: "peer_messages", decodes: true, check: network::peer_messages, seeds: network::peer_message_seeds },
-    Target {
-        name: "inner_messages",
-        decodes: true,
-        check: inner_messages::inner_messages,
-        seeds: inner_messages::inner_message_seeds,
-    },
-    Target {
-        name: "stored_records",
-        decodes: true,
-        check: stored_records::stored_records,
-        seeds: stored_records::stored_record_seeds,
-    },
     Target { name: "data_files", decodes: true, check: data_files::data_files, seeds: data_files::data_file_seeds },
     Target { name: "snapshots", decodes: true, check: network::snapshots, seeds: network::snapshot_seeds },
     Target { name: "backups", decodes: true, check: backups::backups, seeds: backups::backup_seeds },

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use bazaar_domain::{
-    AccountId, Cents, Command, IdempotencyKey, Listing, ListingChange, Operation, Order, Outcome, Quantity, Reference,
-    Rejection, Sellers, Side, Stock, StockName, Timestamp, Trade,
-    basket::{Basket, BasketState, PricedLine, RejectedLines},
+    AccountId, Cents, Command, IdempotencyKey, Listing, ListingChange, Operation, Quantity, Reference, Sellers, Side,
+    Stock, StockName, Timestamp, Trade,
     operation::{Actor, BasketAction, BasketRequest, NewBasket, QuantityChange, Return, Update},
-    order::StoredOutcome,
 };
 use bazaar_order_raft::raft::types::{Entry, LogCommand, LogId, Member, RaftId, TypeConfig};
 use openraft::{EntryPayload, Membership};
@@ -24,17 +22,17 @@ fn price() -> Cents {
     Cents::new(1_599).expect("a small price")
 }
 
-pub(crate) fn trade(number: u64) -> Trade {
+fn trade(number: u64) -> Trade {
     let side = if number.is_multiple_of(2) { Side::Buy } else { Side::Sell };
     let quantity = Quantity::new(3).expect("positive");
     Trade::new(key(&format!("k-{number}")), name("GameStart"), side, quantity)
 }
 
-pub(crate) fn listing(change: ListingChange) -> Listing {
+fn listing(change: ListingChange) -> Listing {
     Listing { key: key("listing"), name: name("GameStart"), change, reference: None }
 }
 
-pub(crate) fn changes() -> [ListingChange; 7] {
+fn changes() -> [ListingChange; 7] {
     [
         ListingChange::list(price(), 100),
         ListingChange::List {
@@ -63,11 +61,11 @@ pub(crate) fn changes() -> [ListingChange; 7] {
     ]
 }
 
-pub(crate) fn account() -> AccountId {
+fn account() -> AccountId {
     AccountId::new("ann@example.org").expect("an account")
 }
 
-pub(crate) fn shop_operations() -> Vec<Operation> {
+fn shop_operations() -> Vec<Operation> {
     let lines = vec![trade(2).line(); 2];
     let actor = Actor::Bound(account());
     vec![
@@ -91,28 +89,7 @@ pub(crate) fn shop_operations() -> Vec<Operation> {
     ]
 }
 
-pub(crate) fn basket() -> Basket {
-    let Order { key, name, side, quantity, price, time: expires, reference, .. } = order();
-    let lines = vec![PricedLine { name, side, quantity, price }];
-    let time = Timestamp::from_millis(1);
-    let state = BasketState::Confirmed;
-    let account = Some(account());
-    Basket { id: 1, key, state, lines, account, reference, time, expires: Some(expires), first_order: Some(1) }
-}
-
-pub(crate) fn rejected_lines() -> RejectedLines {
-    RejectedLines(vec![(1, Rejection::AccountLimit { available: 2 })])
-}
-
-pub(crate) fn stock_with_rules() -> Stock {
-    Stock { held: 2, sellers: Sellers::Owners, max_per_account: Some(2), ..stock() }
-}
-
-pub(crate) fn order_with_account() -> Order {
-    Order { account: Some(account()), basket: Some(1), returns: Some(1), ..order() }
-}
-
-pub(crate) fn commands() -> Vec<Command> {
+fn commands() -> Vec<Command> {
     let listings = changes().map(listing).to_vec();
     let limited = Trade { limit_price: Some(price()), reference: Reference::new("cart 17").ok(), ..trade(1) };
     vec![
@@ -125,35 +102,6 @@ pub(crate) fn commands() -> Vec<Command> {
 
 pub(crate) fn stock() -> Stock {
     Stock { trade_volume: 3, version: 2, max_quantity: Some(200), ..Stock::new(name("GameStart"), price(), 97) }
-}
-
-pub(crate) fn order() -> Order {
-    let Trade { key, name, side, quantity, .. } = trade(1);
-    let time = Timestamp::from_millis(1_700_000_000_123);
-    let reference = Reference::new("cart 17").ok();
-    Order {
-        number: 1,
-        key,
-        name,
-        side,
-        quantity,
-        price: price(),
-        stock_version: 2,
-        log_index: 7,
-        time,
-        reference,
-        account: None,
-        basket: None,
-        returns: None,
-        restock: true,
-        other_events: 0,
-        returned: 0,
-    }
-}
-
-pub(crate) fn outcome() -> StoredOutcome {
-    let rejected = Outcome::Rejected(Rejection::InsufficientQuantity { available: 2 });
-    StoredOutcome { fingerprint: trade(1).fingerprint(), log_index: 7, outcome: rejected }
 }
 
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {

@@ -1,4 +1,4 @@
-//! Checks what clients saw. The simulation and chaos both use it.
+//! Checks what clients saw. The simulation and the tests on real processes both use it.
 //!
 //! A history is *linearizable* (Herlihy and Wing 1990) if its operations can be put into one order that explains every
 //! response, and in which none comes before another that was answered before it was sent. In general that takes a
@@ -11,6 +11,7 @@
 //!
 //! All clients must use the same token or none, and all their requests must be recorded.
 
+mod bodies;
 mod log;
 mod replay;
 #[cfg(test)]
@@ -28,6 +29,14 @@ use serde_json::{Value, json};
 pub use self::log::CommittedLog;
 use self::replay::{Replay, Subject};
 
+/// A trade or a basket without an idempotency key needs a unique `reference` that begins with this. The oracle uses it
+/// in place of the key, which the frontend generates and the client may never learn.
+pub const KEYLESS: &str = "without-";
+
+fn keyless(reference: &Value) -> Option<String> {
+    reference.as_str().filter(|text| text.starts_with(KEYLESS)).map(str::to_owned)
+}
+
 /// One request and its response. A retry is another exchange. Times come from one clock.
 #[derive(Debug, Clone)]
 pub struct Exchange {
@@ -40,6 +49,8 @@ pub struct Exchange {
     pub writes: Vec<(String, Value)>,
     /// The status and the body, if they arrived.
     pub response: Option<(u16, Bytes)>,
+    /// The header `X-Log-Index` of the response, if the client has recorded it.
+    pub log_index: Option<u64>,
 }
 
 impl Exchange {
@@ -47,11 +58,12 @@ impl Exchange {
     pub fn of(request: &Request, began: Duration) -> Self {
         let body = request.body().and_then(|body| serde_json::from_slice(body.as_bytes()?).ok()).unwrap_or(json!({}));
         let keyed = |trade: &Value| Some((trade["key"].as_str()?.to_owned(), trade.clone()));
-        let writes = match request.headers().get("idempotency-key").and_then(|key| key.to_str().ok()) {
-            Some(key) => vec![(key.to_owned(), body)],
+        let key = request.headers().get("idempotency-key").and_then(|key| key.to_str().ok());
+        let writes = match key.map(str::to_owned).or_else(|| keyless(&body["reference"])) {
+            Some(key) => vec![(key, body)],
             None => items(&body["orders"]).iter().filter_map(keyed).collect(),
         };
-        Self { began, ended: began, url: request.url().clone(), writes, response: None }
+        Self { began, ended: began, url: request.url().clone(), writes, response: None, log_index: None }
     }
 }
 
@@ -79,9 +91,10 @@ pub fn check(log: &[(u64, Command)], exchanges: &[Exchange]) -> Result<Model> {
             *first = if exchange.began < first.began { exchange } else { first };
         }
     }
-    let replay = Replay::of(log);
+    let replay = Replay::of(log)?;
     let mut by_arrival: Vec<&Exchange> = exchanges.iter().collect();
     by_arrival.sort_by_key(|exchange| exchange.ended);
+    check_indexes_of_lists(&by_arrival)?;
     let mut seen = Seen::default();
     for exchange in by_arrival {
         let (floor, witness) = seen.at(exchange.began);
@@ -103,8 +116,23 @@ pub fn check(log: &[(u64, Command)], exchanges: &[Exchange]) -> Result<Model> {
         };
         let (floor, witness) = seen.at(first.began);
         ensure!(index > floor, "entry {index} is from {first}\n  but log index {floor} was seen at {}", witness());
+        // A batch becomes one entry, so no read can show half of it.
+        let index_of_batch = replay.outcome(&first.writes[0].0).map(|decided| decided.index);
+        ensure!(index_of_batch == Some(index), "entry {index} has only a part of the batch at {first}");
     }
     Ok(replay.model)
+}
+
+/// A list of all stocks names the log index at which it was current. That index must never go back.
+fn check_indexes_of_lists(by_arrival: &[&Exchange]) -> Result<()> {
+    let mut seen = Seen::default();
+    for list in by_arrival.iter().filter(|exchange| exchange.url.path() == "/stocks") {
+        let Some(index) = list.log_index else { continue };
+        let (floor, witness) = seen.at(list.began);
+        ensure!(index >= floor, "stale X-Log-Index {index} at {list}\n  it was {floor} at {}", witness());
+        seen.add(index, list);
+    }
+    Ok(())
 }
 
 /// The responses that showed a higher log index than all before them, in the order of their arrival.
@@ -147,12 +175,12 @@ fn explain(replay: &Replay, exchange: &Exchange, floor: u64) -> Result<Option<u6
     for (place, (key, request)) in exchange.writes.iter().enumerate() {
         let of_batch = body["data"].get(place);
         let result = of_batch.unwrap_or(if *status == 200 { &body["data"] } else { &body });
-        index = index.max(explain_write(replay, (key, request), result, of_batch.is_some(), floor)?);
+        index = index.max(explain_write(replay, (key, request), result, exchange.url.path(), floor)?);
     }
     Ok(Some(index))
 }
 
-/// See `replay::order_view`.
+/// See `bodies::order`.
 fn remove_returned(value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -168,23 +196,27 @@ fn explain_write(
     replay: &Replay,
     (key, request): (&str, &Value),
     result: &Value,
-    is_in_batch: bool,
+    path: &str,
     floor: u64,
 ) -> Result<u64> {
     let decided = replay.outcome(key);
     let error = &result["error"];
     if matches!(error["code"].as_u64(), Some(503 | 504 | 507)) {
         let has_effect = decided.is_some_and(|decided| decided.result["error"].is_null());
-        ensure!(!has_effect || error["outcome"] != "not_applied", "the key {key} was applied");
+        ensure!(!has_effect || error["outcome"] == "unknown", "the key {key} was applied");
         return Ok(0);
     }
     let decided = decided.with_context(|| format!("the log does not have the key {key}"))?;
-    if let Some(logged) = &decided.request {
-        ensure!(contains(logged, request), "entry {} has another request: {logged}", decided.index);
-    }
+    let is_in_batch = path == "/orders/batch";
+    let (logged_path, logged) = bodies::request(&decided.operation);
+    let is_as_sent = (is_in_batch || path == logged_path) && contains(&logged, request);
+    ensure!(is_as_sent, "entry {} has another request: {logged_path} {logged}", decided.index);
     let mut expected = decided.result.clone();
     if is_in_batch && expected["error"].is_null() {
         expected = json!({ "transaction_number": expected["number"], "stock_version": expected["stock_version"] });
+    }
+    if !is_in_batch && result["transaction_number"].is_u64() {
+        expected["transaction_number"] = expected["number"].clone();
     }
     // A repeated request shows its basket as it is now. It is certainly repeated if the outcome was known before.
     if let Some(id) = expected["id"].as_u64()

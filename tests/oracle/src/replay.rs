@@ -2,19 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bazaar_domain::{
-    AccountId, ApiError, Command, IdempotencyKey, KeyScope, Operation, Order, Outcome, StockName,
-    api::{
-        OrderView, StockView,
-        baskets::{BasketReturn, BasketView},
-        events::EventView,
-    },
-    basket::Basket,
-    feed::Event,
-    order::Decision,
-};
+use anyhow::{Result, bail};
+use bazaar_domain::{AccountId, ApiError, Command, Operation, Outcome, StockName, feed::Event, order::Decision};
 use bazaar_reference::Model;
 use serde_json::{Value, json};
+
+use crate::{bodies, keyless};
 
 /// What one read can ask for.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,8 +24,6 @@ pub(crate) enum Subject {
 pub(crate) struct Decided {
     pub(crate) index: u64,
     pub(crate) operation: Operation,
-    /// The fields of the operation, if they have the same names in a request.
-    pub(crate) request: Option<Value>,
     /// The `data` of the response, or its `error` in an object.
     pub(crate) result: Value,
 }
@@ -48,76 +39,77 @@ pub(crate) struct Replay {
 }
 
 impl Replay {
-    pub(crate) fn of(log: &[(u64, Command)]) -> Self {
+    pub(crate) fn of(log: &[(u64, Command)]) -> Result<Self> {
         let mut replay = Self::default();
         for (index, command) in log {
-            replay.apply(*index, command);
+            replay.apply(*index, command)?;
         }
-        replay
+        Ok(replay)
     }
 
-    fn apply(&mut self, index: u64, command: &Command) {
+    fn apply(&mut self, index: u64, command: &Command) -> Result<()> {
         let events_before = self.model.events.len();
         let expected = self.model.apply(index, command);
         let mut changed = Vec::new();
         let mut accounts = BTreeSet::new();
         for stock in expected.changes.iter().map(|change| &change.stock) {
             self.stocks.insert(stock.name);
-            changed.push((Subject::Stock(stock.name), json!(stock.is_listed().then(|| StockView::from(stock)))));
+            changed.push((Subject::Stock(stock.name), json!(stock.is_listed().then(|| bodies::stock(stock)))));
         }
         let mut baskets = BTreeSet::new();
-        for event in &self.model.events[events_before..] {
-            let view =
-                EventView::seen_by(event, event.token().and_then(|name| KeyScope::new(name).ok()).as_ref(), true);
-            accounts.extend(view.account.clone());
-            baskets.extend(view.basket);
-            changed.push((Subject::Event(view.number), json!(view)));
+        for (number, event) in (events_before as u64 + 1..).zip(&self.model.events[events_before..]) {
+            let body = bodies::event(number, event);
+            accounts.extend(event.account().cloned());
+            baskets.extend(body["basket"].as_u64());
+            changed.push((Subject::Event(number), body));
             if let Event::Order(order) = event {
-                changed.push((Subject::Order(order.number), order_view(order)));
+                changed.push((Subject::Order(order.number), bodies::order(order)));
             }
         }
         changed.extend(
-            baskets.into_iter().map(|id| (Subject::Basket(id), basket_view(&self.model.baskets[id as usize - 1]))),
+            baskets.into_iter().map(|id| (Subject::Basket(id), bodies::basket(&self.model.baskets[id as usize - 1]))),
         );
         changed.extend(accounts.into_iter().map(|id| (Subject::Account(id.clone()), self.positions(&id))));
         for (subject, value) in changed {
             self.values.entry(subject).or_default().push((index, value));
         }
         for (operation, decision) in command.operations.iter().zip(expected.decisions) {
-            self.decide(index, operation, &decision);
+            self.decide(index, operation, &decision)?;
         }
+        Ok(())
     }
 
-    fn decide(&mut self, index: u64, operation: &Operation, decision: &Decision) {
+    fn decide(&mut self, index: u64, operation: &Operation, decision: &Decision) -> Result<()> {
         let error = |ApiError { kind, available, lines, .. }| {
             let lines = Some(lines).filter(|lines| !lines.is_empty());
             json!({ "error": { "kind": kind, "available": available, "lines": lines } })
         };
         let result = match (decision, decision.outcome()) {
-            (Decision::Replayed(_), _) | (_, None) => return,
+            (Decision::Replayed(_), _) | (_, None) => return Ok(()),
             (Decision::BasketRejected(lines), _) => error(lines.clone().into()),
-            (Decision::Basket(basket), _) => basket_view(basket),
-            (_, Some(Outcome::Accepted { number, .. })) => order_view(&self.model.orders[number as usize - 1]),
+            (Decision::Basket(basket), _) => bodies::basket(basket),
+            (_, Some(Outcome::Accepted { number, .. })) => bodies::order(&self.model.orders[number as usize - 1]),
             (_, Some(Outcome::Listed { stock_version, shortfall })) => {
                 json!({ "stock_version": stock_version, "shortfall": shortfall })
             }
             (_, Some(Outcome::Returned { first, count, total_cents })) => {
-                json!(BasketReturn::new(first, count, total_cents))
+                bodies::basket_return(first, count, total_cents)
             }
             (_, Some(Outcome::Rejected(rejection))) => error(rejection.into()),
             (_, Some(Outcome::Basket { .. } | Outcome::BasketRejected)) => {
                 unreachable!("a new outcome comes with its lines")
             }
         };
-        let key = operation.key().seen_by(owner(operation.key()).as_ref(), 0).to_string();
-        let mut request = match operation {
-            Operation::Trade(trade) => Some(json!(trade)),
-            Operation::Basket(basket) => Some(json!(basket)),
-            Operation::Return(request) => Some(json!(request)),
-            Operation::OnBasket(_) | Operation::Listing(_) => None,
+        let reference = match operation {
+            Operation::Trade(trade) => json!(trade.reference),
+            Operation::Basket(basket) => json!(basket.reference),
+            _ => Value::Null,
         };
-        request.iter_mut().for_each(|request| request["key"] = json!(key));
-        self.outcomes.insert(key, Decided { index, operation: operation.clone(), request, result });
+        let key = keyless(&reference).unwrap_or_else(|| bodies::key(operation.key()));
+        match self.outcomes.insert(key.clone(), Decided { index, operation: operation.clone(), result }) {
+            Some(first) => bail!("the request {key} was sent once, but entries {} and {index} execute it", first.index),
+            None => Ok(()),
+        }
     }
 
     /// Null if the account has nothing.
@@ -169,17 +161,4 @@ impl Replay {
         }
         later.iter().find(|(_, candidate)| candidate == value).map(|(index, _)| *index)
     }
-}
-
-fn owner(key: &IdempotencyKey) -> Option<KeyScope> {
-    KeyScope::new(key.scope()?).ok()
-}
-
-/// Without `returned`, the only field that changes. The fuzzer checks that one.
-fn order_view(order: &Order) -> Value {
-    json!(OrderView { returned: None, ..OrderView::seen_by(order, owner(&order.key).as_ref()) })
-}
-
-fn basket_view(basket: &Basket) -> Value {
-    json!(BasketView::seen_by(basket.clone(), owner(&basket.key).as_ref()))
 }

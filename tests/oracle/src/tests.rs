@@ -20,7 +20,14 @@ fn read(seconds: [u64; 2], path: &str, body: &Value) -> Exchange {
     let [began, ended] = seconds.map(Duration::from_secs);
     let status = body["error"]["code"].as_u64().unwrap_or(200) as u16;
     let url = format!("http://frontend{path}").parse().unwrap();
-    Exchange { began, ended, url, writes: Vec::new(), response: Some((status, body.to_string().into())) }
+    Exchange {
+        began,
+        ended,
+        url,
+        writes: Vec::new(),
+        response: Some((status, body.to_string().into())),
+        log_index: None,
+    }
 }
 
 fn buy(seconds: [u64; 2], key: &str, body: &Value) -> Exchange {
@@ -96,4 +103,36 @@ fn the_log_has_what_was_acknowledged_and_nothing_that_was_not_sent() {
 fn a_failed_write_may_take_effect_only_if_its_outcome_was_unknown() {
     check(&log(), &[buy([1, 2], "k", &failure(504, "unknown")), lookup([3, 4], 10, 1), lookup([5, 6], 7, 2)]).unwrap();
     assert_violation(&[buy([1, 2], "k", &failure(503, "not_applied"))], "was applied");
+}
+
+#[test]
+fn a_write_without_a_key_is_found_by_its_reference_and_happens_once() {
+    let reference = format!("{KEYLESS}1");
+    let entry = |index: u64| {
+        let key = format!("generated-{index}").parse().unwrap();
+        let trade = Trade::new(key, "A".parse().unwrap(), Side::Buy, Quantity::new(3).unwrap());
+        (index, Command::new(vec![Trade { reference: Some(reference.parse().unwrap()), ..trade }]))
+    };
+    let log = [log().remove(0), entry(2), entry(3)];
+    let verdict = |log, outcome| {
+        check(log, &[buy([1, 2], &reference, &failure(503, outcome))]).map(drop).map_err(|error| format!("{error:#}"))
+    };
+    verdict(&log[..1], "not_applied").unwrap();
+    verdict(&log[..2], "unknown").unwrap();
+    assert!(verdict(&log[..2], "not_applied").unwrap_err().contains("was applied"));
+    assert!(verdict(&log[..3], "unknown").unwrap_err().contains("entries 2 and 3 execute it"));
+}
+
+#[test]
+fn the_log_index_of_a_list_never_goes_back() {
+    let list = |seconds, index| Exchange { log_index: Some(index), ..read(seconds, "/stocks", &json!({ "data": [] })) };
+    check(&[], &[list([1, 4], 2), list([3, 5], 1)]).unwrap();
+    assert_violation(&[list([1, 2], 2), list([3, 5], 1)], "stale X-Log-Index");
+}
+
+#[test]
+fn a_batch_is_one_entry() {
+    let writes = vec![("other".into(), json!({})), ("k".into(), json!({}))];
+    let batch = Exchange { writes, ..read([1, 2], "/orders/batch", &failure(504, "unknown")) };
+    assert_violation(&[batch], "only a part of the batch");
 }

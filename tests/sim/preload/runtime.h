@@ -26,7 +26,7 @@
 #define NEVER INT64_MAX
 
 /* These three types must match src/kernel/wire.rs. */
-enum kind { START, IDLE, LISTEN, CONNECT, CONNECTED, ACCEPTED, DATA, END, CLOSE, FAILED, SIGNAL };
+enum kind { START, IDLE, LISTEN, CONNECT, CONNECTED, ACCEPTED, DATA, ROOM, END, CLOSE, FAILED, SIGNAL };
 
 /* Followed by `length` bytes. */
 struct message {
@@ -35,7 +35,7 @@ struct message {
 
 /* What a process sees of its machine. Each turn begins with it. Times are in nanoseconds. */
 struct machine {
-    int64_t now, boot_time, address, sync_time, stall_max, free_bytes, seed;
+    int64_t now, boot_time, address, sync_time, stall_max, free_bytes, buffer_bytes, seed;
     /* Of the messages that follow. */
     int64_t length;
 };

@@ -1,5 +1,8 @@
 /* TCP over IPv4 and epoll, as far as tokio uses them: all sockets are non-blocking and edge-triggered, and a process
- * has one epoll instance. The send buffer has no limit.
+ * has one epoll instance.
+ *
+ * A connection holds `machine.buffer_bytes` in each direction, in flight or unread. A write that does not fit is cut
+ * short, and the next one fails with EAGAIN until the peer has read enough.
  *
  * Each socket has a real file descriptor, only so that its number is taken. */
 #include "runtime.h"
@@ -26,6 +29,8 @@ struct socket {
     /* Received bytes from `start` to `end`, or the connections that wait to be accepted. */
     char *buffer;
     size_t start, end;
+    /* How many more bytes it can send, and how many it has read without telling its peer. */
+    size_t room, unreported;
     struct socket *first_waiting, *next_waiting, *next;
 };
 
@@ -47,6 +52,7 @@ bool is_socket(int file) { return socket_of(file) != NULL; }
 static struct socket *new_socket(int64_t id) {
     struct socket *socket = calloc(1, sizeof *socket);
     socket->id = id;
+    socket->room = machine.buffer_bytes;
     socket->next = sockets;
     return sockets = socket;
 }
@@ -121,6 +127,7 @@ void deliver(const struct message *message, const char *bytes) {
     case ACCEPTED: add_connection(socket, message->value, bytes); break;
     case CONNECTED: socket->is_connected = true; break;
     case DATA: add_bytes(socket, bytes, message->length); break;
+    case ROOM: socket->room += message->value; break;
     case END: socket->has_ended = true; break;
     case FAILED: socket->error = message->value; break;
     default: abort();
@@ -221,7 +228,14 @@ ssize_t recv(int file, void *bytes, size_t length, int flags) {
     if (available == 0) return socket->has_ended ? 0 : fail(socket->error ? socket->error : EAGAIN);
     if (length > available) length = available;
     memcpy(bytes, socket->buffer + socket->start, length);
-    if (!(flags & MSG_PEEK)) socket->start += length;
+    if (flags & MSG_PEEK) return length;
+    socket->start += length;
+    socket->unreported += length;
+    /* Like TCP, it opens the window in large steps (RFC 1122, section 4.2.3.3). */
+    if (socket->unreported >= machine.buffer_bytes / 2) {
+        tell_kernel(ROOM, socket->id, socket->unreported, NULL, 0);
+        socket->unreported = 0;
+    }
     return length;
 }
 
@@ -231,7 +245,11 @@ ssize_t write_socket(int file, const void *bytes, size_t length) {
     if (socket->is_event) {
         announce(socket);
     } else if (length > 0) {
-        tell_kernel(DATA, socket->id, 0, bytes, length);
+        if (socket->room == 0) return fail(EAGAIN);
+        bool is_partial = length > socket->room;
+        if (is_partial) length = socket->room;
+        socket->room -= length;
+        tell_kernel(DATA, socket->id, is_partial, bytes, length);
     }
     return length;
 }
@@ -244,8 +262,9 @@ ssize_t writev(int file, const struct iovec *parts, int count) {
     if (!is_socket(file)) return REAL(writev)(file, parts, count);
     ssize_t length = 0;
     for (int part = 0; part < count; part++) {
-        if (write_socket(file, parts[part].iov_base, parts[part].iov_len) < 0) return -1;
-        length += parts[part].iov_len;
+        ssize_t written = write_socket(file, parts[part].iov_base, parts[part].iov_len);
+        if (written < 0) return length > 0 ? length : -1;
+        length += written;
     }
     return length;
 }
@@ -259,7 +278,8 @@ ssize_t sendmsg(int file, const struct msghdr *message, int flags) {
 static uint32_t readiness(const struct socket *socket) {
     if (socket->error) return EPOLLIN | EPOLLOUT | EPOLLRDHUP | EPOLLHUP | EPOLLERR;
     bool is_readable = socket->is_event || socket->first_waiting || socket->start < socket->end;
-    return (is_readable ? EPOLLIN : 0) | (socket->is_connected ? EPOLLOUT : 0) | (socket->has_ended ? EPOLLIN | EPOLLRDHUP : 0);
+    bool is_writable = socket->is_connected && socket->room > 0;
+    return (is_readable ? EPOLLIN : 0) | (is_writable ? EPOLLOUT : 0) | (socket->has_ended ? EPOLLIN | EPOLLRDHUP : 0);
 }
 
 int epoll_ctl(int epoll, int operation, int file, struct epoll_event *event) {

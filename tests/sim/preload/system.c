@@ -59,7 +59,9 @@ static bool is_in_data_directory(int file) {
     char link[64], path[4096] = "";
     const char *data = getenv("SHIM_DATA");
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
-    return data && readlink(link, path, sizeof path - 1) > 0 && strncmp(path, data, strlen(data)) == 0;
+    if (!data || readlink(link, path, sizeof path - 1) <= 0) return false;
+    /* The text log "replica-1.log" is beside the folder "replica-1", and must not lose the message of a panic. */
+    return strncmp(path, data, strlen(data)) == 0 && path[strlen(data)] == '/';
 }
 
 /* Files grow by `write`. What `pwrite` overwrites needs no room. */

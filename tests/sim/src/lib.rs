@@ -55,17 +55,16 @@ pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
         arguments: vec!["--drive".into(), serde_json::to_string(options)?],
         variables: Vec::new(),
         output: PathBuf::from(STORY),
+        may_restart: false,
     };
     let ended = Kernel::run(options.seed, folder.path(), &driver);
     let story = fs::read_to_string(folder.path().join(STORY)).unwrap_or_default();
     let failed = || format!("the simulation of seed {} has failed after:\n{story}", options.seed);
     let ended = ended.with_context(failed)?;
     let verdict = fs::read(folder.path().join(driver::VERDICT)).with_context(failed)?;
-    Ok(Run {
-        verdict: serde_json::from_slice(&verdict)?,
-        story,
-        trace: ended.trace,
-        simulated: ended.simulated,
-        folder,
-    })
+    let mut verdict: Result<Summary, String> = serde_json::from_slice(&verdict)?;
+    if let Ok(summary) = &mut verdict {
+        summary.counts.insert("partial writes".into(), ended.partial_writes);
+    }
+    Ok(Run { verdict, story, trace: ended.trace, simulated: ended.simulated, folder })
 }

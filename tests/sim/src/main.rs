@@ -20,7 +20,7 @@ use clap::Parser;
 use parking_lot::Mutex;
 
 /// Runs the real programs under random faults, in virtual time. The same seed repeats a run exactly, as long as the
-/// programs and the other options are the same.
+/// programs and the other options are the same. After a change of the programs, it still draws the same faults.
 #[derive(Debug, Parser)]
 #[command(name = "scripts/simulate")]
 struct Args {

@@ -1,5 +1,6 @@
 //! Tests of the trade rule and of the formats of records, errors and configuration files.
 
+mod balances;
 mod delay_budget;
 mod hashes;
 mod imports;

@@ -8,7 +8,7 @@ use bazaar_domain::{
 };
 use proptest::prelude::*;
 
-fn stock(quantity: u64, max_quantity: Option<u64>) -> Stock {
+pub(crate) fn stock(quantity: u64, max_quantity: Option<u64>) -> Stock {
     let name = StockName::new("S").unwrap();
     let price = Cents::new(1_599).unwrap();
     Stock {
@@ -27,12 +27,12 @@ fn stock(quantity: u64, max_quantity: Option<u64>) -> Stock {
     }
 }
 
-fn trade(side: Side, quantity: u64) -> Trade {
+pub(crate) fn trade(side: Side, quantity: u64) -> Trade {
     let quantity = Quantity::new(quantity).unwrap();
     Trade::new(IdempotencyKey::new("k").unwrap(), StockName::new("S").unwrap(), side, quantity)
 }
 
-fn listing(change: ListingChange) -> Listing {
+pub(crate) fn listing(change: ListingChange) -> Listing {
     Listing { key: IdempotencyKey::new("l").unwrap(), name: StockName::new("S").unwrap(), change, reference: None }
 }
 

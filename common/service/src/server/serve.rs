@@ -64,6 +64,8 @@ cache-control: no-store\r\nconnection: close\r\ncontent-length: 107\r\n\r\n\
 pub struct HttpLimits {
     /// Concurrent connections. One address gets at most seven eighths of them.
     pub connections_max: usize,
+    /// How long a TLS handshake can take.
+    pub handshake_timeout: Duration,
     /// How long a request's header can take to arrive, and how long a connection can be idle. Must be longer than the idle
     /// timeout of load balancers (usually 60 s), or they send requests to a connection that is just being closed.
     pub header_read_timeout: Duration,
@@ -79,6 +81,7 @@ impl Default for HttpLimits {
     fn default() -> Self {
         Self {
             connections_max: open_files::percent(12).min(4_096),
+            handshake_timeout: Duration::from_secs(10),
             header_read_timeout: Duration::from_secs(75),
             header_bytes_max: 64 * 1024,
             write_stall_max: Duration::from_secs(30),
@@ -230,8 +233,9 @@ fn set_ack_timeout(stream: &TcpStream, timeout: Duration) {
 }
 
 async fn serve_tls(stream: TcpStream, acceptor: TlsAcceptor, server: Server) {
+    let handshake = acceptor.accept(stream, server.limits.handshake_timeout);
     // There is no request yet, so the shutdown need not wait for the handshake.
-    let Some(accepted) = server.closing.clone().run_until_cancelled_owned(acceptor.accept(stream)).await else {
+    let Some(accepted) = server.closing.clone().run_until_cancelled_owned(handshake).await else {
         return;
     };
     match accepted {

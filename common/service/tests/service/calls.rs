@@ -16,7 +16,7 @@ use bazaar_service::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     join,
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpSocket, TcpStream},
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
@@ -93,9 +93,11 @@ async fn every_call_opens_a_new_connection() {
 
 #[tokio::test]
 async fn without_a_listener_a_call_is_refused() {
-    let server = Server::start().await;
-    drop(server.listener);
-    let refused = server.caller.post_json::<u64>(&server.url, &(), TIMEOUT).await;
+    // The socket does not listen, but keeps other tests from getting its port.
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let caller = Caller::new();
+    let refused = caller.post_json::<u64>(&caller.url(socket.local_addr().unwrap(), "/"), &(), TIMEOUT).await;
     assert!(matches!(refused, Err(CallError::Refused)), "{refused:?}");
 }
 

@@ -334,17 +334,21 @@ async fn an_address_whose_connections_are_all_busy_is_rejected_and_others_are_se
 async fn a_stopping_listener_refuses_new_connections_while_it_finishes_requests() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let routes = Router::new().route("/large", get(|| async { vec![b'x'; LARGE_BYTES] }));
+    let routes = Router::new().route("/take", post(async |_: Payload<BODY_BYTES_MAX>| "taken"));
     let stop = CancellationToken::new();
     let serving = tokio::spawn(serve(listener, routes, HttpLimits::default(), stop.clone()));
     let mut client = TcpStream::connect(address).await.unwrap();
-    client.write_all(b"GET /large HTTP/1.1\r\nhost: x\r\n\r\n").await.unwrap();
+    let head = b"POST /take HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 1\r\n\r\n";
+    client.write_all(head).await.unwrap();
+    // The response shows that the handler waits for the body.
     client.read_u8().await.unwrap();
 
     stop.cancel();
     let refused = async { while TcpStream::connect(address).await.is_ok() {} };
     timeout(TIMEOUT, refused).await.expect("new connections are refused");
-    assert!(!serving.is_finished(), "the client has not read its response yet");
+    assert!(!serving.is_finished(), "the client has not sent its body yet");
+    client.write_all(b"x").await.unwrap();
+    assert!(rest_of(&mut client).await.ends_with("taken"));
 }
 
 #[tokio::test]

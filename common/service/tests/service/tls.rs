@@ -79,6 +79,10 @@ struct Served {
 }
 
 async fn served(folder: &Folder) -> Served {
+    served_with(folder, HttpLimits::default()).await
+}
+
+async fn served_with(folder: &Folder, limits: HttpLimits) -> Served {
     let tls = Tls::load(Some(&folder.config()), Identity::Catalog).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -87,7 +91,7 @@ async fn served(folder: &Folder) -> Served {
         .route("/look", get(|| async { "seen" }))
         .merge(tls.only(|who| matches!(who, Identity::Replica(_)), replicas_only));
     let stop = CancellationToken::new();
-    tokio::spawn(serve(tls.internal(listener), routes, HttpLimits::default(), stop.clone()));
+    tokio::spawn(serve(tls.internal(listener), routes, limits, stop.clone()));
     Served { tls, address, _stop: stop.drop_guard() }
 }
 
@@ -170,7 +174,8 @@ async fn plain_http_on_a_listener_with_tls_gets_an_error() {
 async fn clients_that_do_not_complete_the_handshake_are_disconnected() {
     let folder = Folder::new();
     folder.sign_catalog();
-    let served = served(&folder).await;
+    let limits = HttpLimits { handshake_timeout: Duration::from_millis(100), ..HttpLimits::default() };
+    let served = served_with(&folder, limits).await;
     let closed = async |start: &[u8]| {
         let mut stream = TcpStream::connect(&served.address).await.unwrap();
         stream.write_all(start).await.unwrap();
@@ -194,7 +199,7 @@ async fn a_public_listener_has_its_own_certificate_and_requests_none() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let listener = tls.public(listener);
-    let accepting = async { listener.acceptor().unwrap().accept(listener.accept().await.unwrap()).await };
+    let accepting = async { listener.acceptor().unwrap().accept(listener.accept().await.unwrap(), TIMEOUT).await };
     let connector = folder.connector(None);
     let (accepted, connected) = tokio::join!(accepting, connector.to_host(stream, "shop.example"));
     assert_eq!(accepted.unwrap().1, None);

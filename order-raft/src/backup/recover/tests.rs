@@ -279,6 +279,12 @@ fn no_damage_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
     // Opening the log again moves its entries from the write-ahead log to tables.
     drop(LogStore::open(&damaged.join(LOG_FOLDER), |_| {}).unwrap());
     fs::remove_dir_all(damaged.join("snapshots")).unwrap();
+    // Creating databases takes most of the time. So the expected rows are computed once, and the new cluster has one replica.
+    disks.recovers(&[&intact], &log);
+    let new_rows = || without_position(&State::open(&disks.path("new/replica-1")).unwrap().flush_db().unwrap());
+    let expected = new_rows();
+    let mut config = config();
+    config.replicas.retain(|replica| replica.id == 1);
     for (path, (bytes, ..)) in files(&damaged) {
         // RocksDB only writes these, and each recovery takes many fsyncs.
         if ["LOG", "OPTIONS"].iter().any(|name| path.file_name().unwrap().to_string_lossy().starts_with(name))
@@ -291,7 +297,9 @@ fn no_damage_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
         for content in [Some(&flipped[..]), Some(&bytes[..bytes.len() * 3 / 4]), None] {
             println!("{}: {:?} of {} bytes", path.display(), content.map(<[u8]>::len), bytes.len());
             content.map_or_else(|| fs::remove_file(&path), |content| fs::write(&path, content)).unwrap();
-            disks.recovers(&[&damaged, &intact], &log);
+            fs::remove_dir_all(disks.path("new")).unwrap();
+            let recovered = recover(&[damaged.clone(), intact.clone()], &disks.path("new"), &config).unwrap();
+            assert!(new_rows() == expected, "{recovered:?}");
         }
         fs::write(path, bytes).unwrap();
     }

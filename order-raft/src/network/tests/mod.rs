@@ -23,7 +23,7 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, TcpSocket, TcpStream},
 };
 
 use self::peer::{CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, eventually, network, network_of, peers};
@@ -81,7 +81,8 @@ async fn a_leader_has_exited_only_if_its_port_and_its_links_are_closed() {
     assert_eq!(follower.peers.liveness(FIRST), Liveness::Unknown);
     let mut leader = follower.client().await;
     leader.append_entries(append(5), option()).await.unwrap();
-    let _connection = network_of(&follower.peers).connect(FIRST, &closed_port().await);
+    let (_socket, member) = closed_port();
+    let _connection = network_of(&follower.peers).connect(FIRST, &member);
     eventually("the port refuses", || follower.peers.failure(FIRST).is_some()).await;
     assert_eq!(follower.peers.liveness(FIRST), Liveness::Heard, "a firewall may refuse one direction");
     drop(leader);
@@ -105,9 +106,12 @@ async fn a_new_leader_learns_what_the_follower_has_promised_to_the_old_one() {
     assert!(new.get(SERVER_ID).state().acknowledged(2).unwrap().earlier_leases > hour);
 }
 
-async fn closed_port() -> Member {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    Member { peers: listener.local_addr().unwrap().to_string(), ..Member::default() }
+/// A member that refuses connections. No other test can get its port until the socket is dropped.
+fn closed_port() -> (TcpSocket, Member) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let member = Member { peers: socket.local_addr().unwrap().to_string(), ..Member::default() };
+    (socket, member)
 }
 
 #[tokio::test]
@@ -159,7 +163,7 @@ async fn a_commit_index_waits_for_the_next_entries_but_not_forever() {
 /// Raft expects a response to each of its requests or a later one.
 #[tokio::test]
 async fn raft_continues_without_answers_to_dropped_appends() {
-    const WRITES: usize = 200;
+    const DROPPED: usize = 100;
     let peer = TestPeer::answering();
     let server = TestServer::start(peer.clone()).await;
     let folder = tempfile::TempDir::new().unwrap();
@@ -177,11 +181,17 @@ async fn raft_continues_without_answers_to_dropped_appends() {
     leader.trigger().elect(false).await.unwrap();
     leader.wait(Some(WAIT_MAX)).leader_with_quorum_acked(None, "the follower votes for it").await.unwrap();
     let nothing = LogCommand::encode(&Command::new(Vec::<bazaar_domain::Operation>::new()));
-    for _ in 0..WRITES {
-        leader.client_write(nothing.clone()).await.unwrap();
-    }
-    let without_entries = peer.started.borrow().iter().filter(|first| **first == 0).count();
-    assert!(without_entries < WRITES / 2, "{without_entries} of {:?}", peer.started.borrow());
+    // Each write causes an append without entries, which is dropped only if the next write follows within milliseconds.
+    // So a busy machine needs more writes.
+    let without_entries = || peer.started.borrow().iter().filter(|first| **first == 0).count();
+    let writing = async {
+        let mut writes = 0;
+        while writes < without_entries() + DROPPED {
+            leader.client_write(nothing.clone()).await.unwrap();
+            writes += 1;
+        }
+    };
+    tokio::time::timeout(WAIT_MAX, writing).await.expect("appends are dropped, and Raft continues");
     leader.shutdown().await.unwrap();
 }
 
@@ -234,7 +244,7 @@ async fn a_connection_to_the_wrong_cluster_replica_or_incarnation_is_rejected() 
 
 #[tokio::test]
 async fn a_peer_with_a_closed_port_is_unreachable() {
-    let member = closed_port().await;
+    let (_socket, member) = closed_port();
     let mut client = network(CLUSTER).new_client(SERVER_ID, &member).await;
     let error = client.append_entries(append(1), option()).await.unwrap_err();
     assert!(matches!(error, RPCError::Unreachable(_)), "{error:?}");
@@ -302,6 +312,7 @@ async fn a_corrupt_snapshot_is_not_sent_and_does_not_stop_raft() {
     let snapshot = Snapshot { meta: meta(), snapshot: dir };
     let check = Arc::new(|path: &std::path::Path| Err(format!("{} is damaged", path.display())));
     let mut network = PeerNetwork::new(peers(FIRST, CLUSTER), Connector::default(), check, Arc::new(|_, _| {}));
+    network.rejected_snapshot_pause = Duration::ZERO;
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
     let sent = client.full_snapshot(Vote::new_committed(3, FIRST), snapshot, future::pending(), option()).await;
     let Err(StreamingError::Unreachable(error)) = sent else { panic!("{sent:?}") };

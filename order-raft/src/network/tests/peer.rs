@@ -31,7 +31,7 @@ use crate::{
     state_machine::{State, audit::Audit},
 };
 
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(10);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
 pub(super) const CLUSTER: &str = "test-cluster";
 pub(super) const SERVER_ID: RaftId = RaftId { replica: 2, incarnation: 0 };
 

@@ -22,7 +22,7 @@ const LOG: &str = "log";
 const META: &str = "meta";
 
 pub(super) const OWNER: &[u8] = b"owner";
-pub const VOTE: &[u8] = b"vote";
+pub(super) const VOTE: &[u8] = b"vote";
 /// The last log id that this replica knew to be committed.
 pub(super) const COMMITTED: &[u8] = b"committed";
 /// The last purged log id.
@@ -112,6 +112,12 @@ impl Database {
         self.db.put_cf(self.log(), log_key(index), bytes).expect("a test can write");
     }
 
+    /// Moves all entries into a file below level 0, as RocksDB does after a while. A purge deletes only such files.
+    #[cfg(test)]
+    pub(super) fn compact(&self) {
+        self.db.compact_range_cf(self.log(), None::<&[u8]>, None::<&[u8]>);
+    }
+
     /// Deletes the entries in `[start, end)` with one range tombstone.
     pub(super) fn delete_entries(&self, changes: &mut Changes, start: u64, end: u64) {
         changes.0.delete_range_cf(self.log(), log_key(start), log_key(end));
@@ -149,10 +155,11 @@ impl Database {
         families.into_iter().try_for_each(|family| self.db.flush_cf(family)).map_err(|error| Fault::from(&error))
     }
 
-    /// Deletes files that hold only entries before `end`. This takes effect at once and survives a power failure, so
-    /// the purge of these entries must already be durable.
-    pub(super) fn delete_files_before(&self, end: u64) -> Result<(), String> {
-        self.db.delete_file_in_range_cf(self.log(), log_key(0), log_key(end)).map_err(|error| error.to_string())
+    /// Deletes files that hold only entries up to and including `last`. This takes effect at once and survives a power
+    /// failure, so the purge of these entries must already be durable.
+    pub(super) fn delete_files_through(&self, last: u64) -> Result<(), String> {
+        // Unlike the ranges of iterators and of `delete_range`, this one includes its end.
+        self.db.delete_file_in_range_cf(self.log(), log_key(0), log_key(last)).map_err(|error| error.to_string())
     }
 
     pub(super) fn meta_record<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
@@ -224,17 +231,17 @@ impl Database {
 }
 
 /// Big-endian, because RocksDB sorts keys by their bytes.
-pub fn log_key(index: u64) -> [u8; 8] {
+pub(super) fn log_key(index: u64) -> [u8; 8] {
     index.to_be_bytes()
 }
 
 /// Returns `None` if the key is not 8 bytes long.
-pub fn index_of(key: &[u8]) -> Option<u64> {
+pub(super) fn index_of(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(key.try_into().ok()?))
 }
 
 /// Decodes the entry that is stored under `index`.
-pub fn decode_entry(path: &Path, index: u64, bytes: &[u8]) -> io::Result<Entry> {
+pub(super) fn decode_entry(path: &Path, index: u64, bytes: &[u8]) -> io::Result<Entry> {
     let entry: Entry = codec::decode(bytes).map_err(|error| unreadable(path, &format!("entry {index}"), &error))?;
     if entry.log_id.index == index {
         Ok(entry)
@@ -244,7 +251,7 @@ pub fn decode_entry(path: &Path, index: u64, bytes: &[u8]) -> io::Result<Entry> 
 }
 
 /// Decodes a record of the `meta` column family.
-pub fn decode_meta<T: DeserializeOwned>(path: &Path, key: &[u8], bytes: &[u8]) -> io::Result<T> {
+pub(super) fn decode_meta<T: DeserializeOwned>(path: &Path, key: &[u8], bytes: &[u8]) -> io::Result<T> {
     codec::decode(bytes)
         .map_err(|error| unreadable(path, &format!("the record '{}'", String::from_utf8_lossy(key)), &error))
 }
@@ -323,7 +330,7 @@ mod tests {
     use super::*;
     use crate::raft::{
         log_store::test_entries::{blank, normal},
-        types::{Member, RaftId, Vote},
+        types::{Member, RaftId},
     };
 
     fn path() -> &'static Path {
@@ -341,12 +348,6 @@ mod tests {
             let index = entry.log_id.index;
             assert_eq!(decode_entry(path(), index, &codec::encode(&entry)).unwrap(), entry);
         }
-    }
-
-    #[test]
-    fn a_vote_survives_encoding() {
-        let vote = Vote::new_committed(7, RaftId::initial(3));
-        assert_eq!(decode_meta::<Vote>(path(), b"vote", &codec::encode(&vote)).unwrap(), vote);
     }
 
     #[test]

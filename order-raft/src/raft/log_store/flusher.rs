@@ -26,12 +26,13 @@ pub(super) type Waiter = Box<dyn FnOnce(io::Result<()>) + Send>;
 pub(super) struct Fatal {
     on_fatal: Box<dyn Fn(Fault) + Send + Sync>,
     failure: OnceLock<Fault>,
+    cause_wait_max: Duration,
 }
 
 impl Fatal {
     /// `on_fatal` is called at most once.
     pub(super) fn new(on_fatal: impl Fn(Fault) + Send + Sync + 'static) -> Self {
-        Self { on_fatal: Box::new(on_fatal), failure: OnceLock::new() }
+        Self { on_fatal: Box::new(on_fatal), failure: OnceLock::new(), cause_wait_max: CAUSE_WAIT_MAX }
     }
 
     /// Records a failure. Returns the first recorded failure, which all later calls get too.
@@ -48,7 +49,7 @@ impl Fatal {
 
     /// The writer and the flusher run into the same failure. The one that knows the cause may report it second.
     fn wait_for_cause(&self) {
-        let deadline = Instant::now() + CAUSE_WAIT_MAX;
+        let deadline = Instant::now() + self.cause_wait_max;
         while self.failure.get().is_none() && Instant::now() < deadline {
             thread::sleep(CAUSE_POLL_INTERVAL);
         }
@@ -142,7 +143,7 @@ mod tests {
 
     use super::*;
 
-    const WAIT_MAX: Duration = Duration::from_secs(10);
+    const WAIT_MAX: Duration = Duration::from_secs(60);
 
     /// A flusher whose syncs wait until the test sends their results.
     struct TestFlusher {
@@ -229,14 +230,14 @@ mod tests {
 
     #[test]
     fn the_failure_that_names_the_cause_is_reported() {
-        let fatal = Arc::new(Fatal::new(|_| {}));
+        let fatal = Arc::new(Fatal { cause_wait_max: WAIT_MAX, ..Fatal::new(|_| {}) });
         let repeated = Arc::clone(&fatal);
         let writer = thread::spawn(move || {
             repeated.report(io::Error::other("IO error: Seen error. Skip writing buffer.").into())
         });
         fatal.report(io::Error::other("input/output error").into());
         assert!(writer.join().unwrap().to_string().starts_with("input/output error"));
-        let alone = Fatal::new(|_| {});
+        let alone = Fatal { cause_wait_max: CAUSE_POLL_INTERVAL, ..Fatal::new(|_| {}) };
         assert!(alone.report(io::Error::other("Seen error").into()).to_string().contains("Seen error"));
     }
 

@@ -4,7 +4,7 @@
 //! acknowledged only after their fsync, and the first failed write, fsync or read ends the process (see
 //! [`LogStore::open`]). A sync mark beside the database shows at the next start whether anything durable is gone.
 
-pub mod database;
+mod database;
 mod file_watch;
 mod flusher;
 mod meeting;
@@ -337,13 +337,13 @@ impl LogStore {
 
     /// Frees disk space once the purge is durable. If files were deleted earlier, a power failure could leave a log
     /// that has lost entries after its stored purged position.
-    fn delete_purged_files(&self, end: u64) {
+    fn delete_purged_files(&self, last: u64) {
         let db = Arc::clone(&self.db);
         self.flusher.submit(Box::new(move |durable| {
             if durable.is_ok()
-                && let Err(error) = db.delete_files_before(end)
+                && let Err(error) = db.delete_files_through(last)
             {
-                tracing::warn!(%error, end, "cannot delete the files of purged log entries; a later compaction will");
+                tracing::warn!(%error, last, "cannot delete the files of purged log entries; a later compaction will");
             }
         }));
     }
@@ -559,7 +559,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         }
         state.positions.assert_consistent();
         drop(state);
-        self.delete_purged_files(purged.index + 1);
+        self.delete_purged_files(purged.index);
         Ok(())
     }
 }

@@ -49,6 +49,22 @@ async fn the_log_survives_a_restart() {
 }
 
 #[tokio::test]
+async fn a_purge_deletes_a_file_only_if_all_its_entries_are_purged() {
+    let folder = TempDir::new().unwrap();
+    let mut log = open(&folder);
+    append(&mut log, (0..10).map(|index| normal(1, index, 100))).await;
+    log.db.compact();
+
+    log.purge(log_id(1, 8)).await.unwrap();
+    log.flushed().await.unwrap();
+    assert!(log.db.entry(9).unwrap().is_some(), "the last entry of the file is lost");
+
+    log.purge(log_id(1, 9)).await.unwrap();
+    log.flushed().await.unwrap();
+    assert_eq!(log.file_bytes().unwrap(), 0);
+}
+
+#[tokio::test]
 async fn the_committed_log_id_is_written_with_the_next_entries() {
     let folder = TempDir::new().unwrap();
     let mut log = open(&folder);

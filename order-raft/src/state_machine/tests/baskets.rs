@@ -1,125 +1,18 @@
 //! Baskets, holds, returns, accounts and the index, on a real database. `tests/fuzz` compares random logs with a model.
 
 use bazaar_domain::{
-    KeyScope, Operation, Sellers,
+    Operation, Sellers,
     basket::{BasketState, RejectedLines},
     limits::{HOLDS_MAX, PRICE_CENTS_MAX, TRADE_QUANTITY_MAX},
-    operation::{Actor, BasketAction, BasketRequest, NewBasket, QuantityChange, Return, Update},
-    query::{BasketById, FindOrders, RejectedLinesOf},
+    operation::{Actor, BasketAction, BasketRequest, QuantityChange, ReturnedLine, Update},
+    query::{FindOrders, RejectedLinesOf},
 };
 
-use super::*;
+use super::{
+    shop::{Shop, YEAR_MS},
+    *,
+};
 use Side::{Buy, Sell};
-
-const YEAR_MS: u64 = 365 * 86_400_000;
-
-/// 100 of A and 50 of B, at most 200 of each. Requests are those of the account `ann`, each with a new key.
-struct Shop {
-    state: Arc<State>,
-    folder: tempfile::TempDir,
-    now_ms: u64,
-    token: &'static str,
-    actor: Actor,
-}
-
-impl Shop {
-    fn new() -> Self {
-        let (folder, state) = open();
-        apply(&state, 1, &listed());
-        Self { state, folder, now_ms: 50 * YEAR_MS, token: "till", actor: Actor::Token }
-    }
-
-    fn restarted(self) -> Self {
-        drop(self.state);
-        Self { state: State::open(self.folder.path()).unwrap(), ..self }
-    }
-
-    fn key(&self) -> IdempotencyKey {
-        key(&self.state.applied_index().to_string()).scoped(KeyScope::new(self.token).ok().as_ref())
-    }
-
-    fn apply(&self, operations: Vec<Operation>) -> Vec<Decision> {
-        let command = Command { time: Timestamp::from_millis(self.now_ms), ..Command::new(operations) };
-        apply(&self.state, self.state.applied_index() + 1, &command)
-    }
-
-    fn run(&self, operation: Operation) -> Result<Outcome, Rejection> {
-        match self.apply(vec![operation])[0].outcome().unwrap() {
-            Outcome::Rejected(rejection) => Err(rejection),
-            outcome => Ok(outcome),
-        }
-    }
-
-    fn basket(&self, lines: &[(&str, Side, u64)], hold_seconds: Option<u32>) -> Result<Outcome, Rejection> {
-        let lines = lines.iter().map(|&(stock, side, quantity)| trade("k", stock, side, quantity).line()).collect();
-        self.run(Operation::Basket(NewBasket {
-            key: self.key(),
-            lines,
-            account: "ann".parse().ok(),
-            is_account_implied: false,
-            reference: None,
-            hold_seconds,
-        }))
-    }
-
-    /// Holds units of A for ten seconds.
-    fn hold(&self, quantity: u64) -> u64 {
-        match self.basket(&[("A", Buy, quantity)], Some(10)) {
-            Ok(Outcome::Basket { id }) => id,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    fn trade(&self, side: Side, quantity: u64) -> Result<Outcome, Rejection> {
-        self.run(Trade { key: self.key(), account: "ann".parse().ok(), ..trade("k", "A", side, quantity) }.into())
-    }
-
-    fn settle(&self, id: u64, action: BasketAction) -> Result<Outcome, Rejection> {
-        self.run(Operation::OnBasket(BasketRequest {
-            key: self.key(),
-            id,
-            action,
-            actor: self.actor.clone(),
-            lines: 1,
-        }))
-    }
-
-    /// The quantity 0 returns the rest.
-    fn give_back(&self, number: u64, quantity: u64) -> Result<Outcome, Rejection> {
-        self.run(Operation::Return(Return {
-            key: self.key(),
-            number,
-            quantity: Quantity::new(quantity).ok(),
-            restock: true,
-            actor: self.actor.clone(),
-        }))
-    }
-
-    fn change(&self, change: ListingChange) -> Result<Outcome, Rejection> {
-        self.run(Listing { key: self.key(), name: name("A"), change, reference: None }.into())
-    }
-
-    fn update(&self, update: Update) -> Result<Outcome, Rejection> {
-        self.change(ListingChange::Update(update))
-    }
-
-    fn read(&self, id: u64) -> Basket {
-        query(&self.state, BasketById(id)).0.unwrap()
-    }
-
-    fn order(&self, number: u64) -> Order {
-        query(&self.state, OrderByNumber(number)).0.unwrap()
-    }
-
-    /// Of A: available, held, and owned by `ann`.
-    fn units(&self) -> (u64, u64, i64) {
-        let stock = self.state.inventory().unwrap().stocks[0];
-        let page = query(&self.state, PositionsOf { account: "ann".parse().unwrap(), after: None, limit: 1 }).0;
-        let position = page.items.first().map(|(_, position)| *position).unwrap_or_default();
-        assert_eq!(position.held, stock.held);
-        (stock.quantity(), stock.held, position.quantity)
-    }
-}
 
 #[test]
 fn a_rejected_basket_names_every_failing_line_and_changes_nothing() {
@@ -261,6 +154,36 @@ fn returns_have_the_original_price_and_never_exceed_the_order() {
     shop.give_back(1, 0).unwrap();
     assert_eq!(shop.give_back(1, 0), Err(Rejection::ReturnLimit { available: 0 }));
     assert_eq!((shop.order(3).price.get(), shop.order(3).returns, shop.units()), (1_599, Some(1), (100, 0, 0)));
+}
+
+#[test]
+fn the_return_of_a_whole_basket_refunds_what_is_left_of_its_buys() {
+    let shop = Shop::new();
+    shop.basket(&[("A", Buy, 5), ("B", Sell, 1), ("B", Buy, 4)], None).unwrap();
+    shop.give_back(1, 2).unwrap();
+    let return_all = || shop.settle(1, BasketAction::Return { lines: None, restock: true });
+    assert_eq!(return_all(), Ok(Outcome::Returned { first: 5, count: 2, total_cents: -7 * 1_599 }));
+    assert_eq!(return_all(), Err(Rejection::ReturnLimit { available: 0 }));
+}
+
+#[test]
+fn a_return_of_lines_cannot_exceed_them_or_reach_the_order_after_the_basket() {
+    let shop = Shop::new();
+    shop.basket(&[("A", Buy, 5), ("B", Buy, 1)], None).unwrap();
+    shop.trade(Buy, 5).unwrap();
+    let lines = (0..3).map(|index| ReturnedLine { index, quantity: Quantity::new(2).unwrap() }).collect();
+    let key = shop.key();
+    assert_eq!(shop.settle(1, BasketAction::Return { lines: Some(lines), restock: true }), Ok(Outcome::BasketRejected));
+    let failed = vec![(1, Rejection::ReturnLimit { available: 1 }), (2, Rejection::OrderNotFound)];
+    assert_eq!(query(&shop.state, RejectedLinesOf(key)).0, Some(RejectedLines(failed)));
+}
+
+#[test]
+fn a_token_that_is_bound_to_an_account_can_return_its_orders() {
+    let mut shop = Shop::new();
+    shop.actor = Actor::Bound("ann".parse().unwrap());
+    shop.trade(Buy, 1).unwrap();
+    shop.give_back(1, 1).unwrap();
 }
 
 #[test]

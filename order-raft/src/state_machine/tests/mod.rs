@@ -3,6 +3,9 @@
 mod audit;
 mod baskets;
 mod costs;
+mod events;
+mod open_holds;
+mod shop;
 mod storage;
 
 use std::{collections::BTreeMap, ops::Bound};

@@ -5,12 +5,12 @@ pub mod stages;
 
 use anyhow::{Result, ensure};
 use bazaar_domain::api::{Data, StockView};
-use bazaar_service::security::auth::tokens;
-use bazaar_tests::{
+use bazaar_harness::{
     Cluster, Name,
     cluster::{LISTED_QUANTITY, REPLICAS},
     wait_until,
 };
+use bazaar_service::security::auth::tokens;
 use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 
@@ -35,7 +35,8 @@ impl Bazaar {
     /// Starts a new cluster with this many stocks, those of the sale and the default settings, and waits until it accepts trades.
     pub async fn start(stocks: usize) -> Result<Self> {
         // The benchmark's own checks read without a token. A token that is sent is always verified.
-        let mut cluster = Cluster::prepare("[auth]\ntokens = \"tokens.toml\"\nanonymous_reads = true\n")?;
+        let mut cluster =
+            Cluster::prepare("[auth]\ntokens = \"tokens.toml\"\nanonymous_reads = true\n")?.with_product_timeouts()?;
         let entry = format!("[[token]]\nname = \"bench\"\nhash = \"{}\"\nscopes = [\"trade\"]\n", tokens::hash(TOKEN));
         std::fs::write(cluster.folder().join("tokens.toml"), entry)?;
         cluster.write_stocks((0..stocks).map(|number| (format!("S{number}"), 15.99, LISTED_QUANTITY)))?;

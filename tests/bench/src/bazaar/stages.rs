@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use bazaar_tests::Name;
+use bazaar_harness::Name;
 
 use super::Bazaar;
 

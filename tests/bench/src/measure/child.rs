@@ -3,7 +3,7 @@
 use std::{ffi::OsStr, path::Path, process::Output, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_tests::process::Process;
+use bazaar_harness::process::Process;
 use tokio::{process::Command, time::timeout};
 
 /// Replaces the shell with the program, in an empty environment so that the user's settings do not change the results.

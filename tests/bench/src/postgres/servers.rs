@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_tests::{ports::Ports, process::Process, wait::POLL_INTERVAL, wait_until};
+use bazaar_harness::{ports::Ports, process::Process, wait::POLL_INTERVAL, wait_until};
 use tempfile::TempDir;
 
 use super::{pgbench, script};

@@ -22,9 +22,10 @@ fn holds(name: &str) {
 }
 
 macro_rules! hold {
-    ($($test:ident: $name:literal,)+) => {
+    ($($(#[$attribute:meta])* $test:ident: $name:literal,)+) => {
         $(
             #[test]
+            $(#[$attribute])*
             fn $test() {
                 holds($name);
             }
@@ -43,6 +44,7 @@ hold! {
     answers_never_go_back_with_misplaced_batches: "misplaced-batches",
     answers_never_go_back_with_late_messages: "late-messages",
     answers_never_go_back_with_two_leaders: "two-leaders",
+    #[cfg_attr(not(feature = "long"), ignore = "takes minutes")]
     answers_never_go_back_with_two_leaders_a_cache_and_a_crash: "leader-and-cache",
     answers_never_go_back_when_the_catalog_crashes: "catalog-crash",
     answers_never_go_back_with_two_leaders_and_crashes_of_the_catalog: "leader-and-crashes",

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use bazaar_domain::api::{Health, Role};
 use bazaar_oracle::CommittedLog;
 use bazaar_service::security::{auth::tokens::hash, tls::Connector};
@@ -26,7 +26,7 @@ use tokio::{
 
 use super::Context;
 use crate::{
-    kernel::call::{Call, Host, Program, Signal},
+    kernel::call::{Call, Exit, Host, Program, Signal},
     shim::Shim,
 };
 
@@ -37,6 +37,8 @@ pub(super) const STOCKS: [(&str, u64); 4] = [("apple", 100_000), ("pear", 100_00
 pub(super) const FULL_CONFIG: &str = "full.toml";
 const CONFIG: &str = "cluster.toml";
 const TOKEN: &str = "secret";
+/// In the output of a Rust program after any of its threads has panicked.
+const PANIC: &str = "panicked at";
 /// The exit code of a replica whose disk has failed.
 const DISK_FAILED: i32 = 70;
 /// As systemd does it.
@@ -93,6 +95,8 @@ struct Supervised {
     running: Mutex<()>,
     /// Until when a fault of its disk explains an exit.
     may_exit_until: Cell<Duration>,
+    /// Whether a fault has told the running process to stop.
+    is_stopping: Cell<bool>,
 }
 
 pub(super) struct Cluster<'a> {
@@ -102,6 +106,8 @@ pub(super) struct Cluster<'a> {
     /// A replica that waits with an empty data directory until it is added.
     pub(super) spare: Node,
     pub(super) kept_entries: u64,
+    /// For how long frontends retry a request.
+    pub(super) deadline: Duration,
     pub(super) shim: Shim,
     /// With the operator's certificate and a token.
     pub(super) client: Client,
@@ -114,15 +120,19 @@ pub(super) struct Cluster<'a> {
 impl<'a> Cluster<'a> {
     /// Writes the configuration and the certificates.
     pub(super) async fn prepare(context: &'a Context) -> Result<Self> {
-        let size = context.pick(&[3, 3, 3, 5]);
-        let kept_entries = context.random(20..60);
+        let dice = context.dice("cluster");
+        let size = dice.pick(&[3, 3, 3, 5]);
+        let kept_entries = dice.random(20..60);
+        // With the default of 10 seconds, few faults last long enough for a request to fail.
+        let deadline_ms = dice.pick(&[4_200, 4_200, 10_000]);
         let settings = [
-            format!("raft.snapshot_every_entries = {}", context.random(5..60)),
+            format!("frontend.trade_deadline_ms = {deadline_ms}"),
+            format!("raft.snapshot_every_entries = {}", dice.random(5..60)),
             format!("raft.log_kept_entries = {kept_entries}"),
-            format!("raft.leader_preference = '{}'", context.pick(&["none", "none", "highest-id"])),
+            format!("raft.leader_preference = '{}'", dice.pick(&["none", "none", "highest-id"])),
             // With the default, a deposed leader stops answering before its successor begins, which hides mistakes.
-            format!("raft.quorum_ack_age_max_ms = {}", context.pick(&[600, 3_000])),
-            format!("frontend.cache_size = {}", context.pick(&[2, 100, 100])),
+            format!("raft.quorum_ack_age_max_ms = {}", dice.pick(&[600, 3_000])),
+            format!("frontend.cache_size = {}", dice.pick(&[2, 100, 100])),
         ];
         context.tell(format_args!("{size} replicas, {}", settings.join(", ")));
         write_files(&settings.join("\n"), size)?;
@@ -138,6 +148,7 @@ impl<'a> Cluster<'a> {
             replicas: (1..=size).map(Node::Replica).collect(),
             spare: Node::Replica(size + 1),
             kept_entries,
+            deadline: Duration::from_millis(deadline_ms),
             shim: Shim::install(Path::new("."))?,
             client: client.default_headers(headers).build()?,
             log: CommittedLog::default(),
@@ -167,16 +178,22 @@ impl<'a> Cluster<'a> {
         let mut is_first = node != self.spare;
         loop {
             let running = supervised.running.lock().await;
-            let code = Call::Run(self.program(node, is_first)?).send().await?;
+            supervised.is_stopping.set(false);
+            let exit = self.program(node, is_first)?.run().await?;
             is_first = false;
             drop(running);
-            if let Some(code) = code.filter(|code| *code != 0) {
-                self.context.tell(format_args!("{node} has exited with code {code}"));
-                let log = fs::read_to_string(format!("{node}.log"))?;
-                let is_explained = self.context.now() < supervised.may_exit_until.get();
-                let last_line = log.lines().last().unwrap_or_default();
-                ensure!(is_explained && matches!(code, 1 | DISK_FAILED), "{node} has exited by itself: {last_line}");
-                sleep(RESTART_PAUSE).await;
+            match exit {
+                Exit::Killed => {}
+                Exit::Code(0) if supervised.is_stopping.get() => {}
+                Exit::Code(1 | DISK_FAILED) if self.context.now() < supervised.may_exit_until.get() => {
+                    self.context.tell(format_args!("{node} {exit}"));
+                    sleep(RESTART_PAUSE).await;
+                }
+                _ => {
+                    let log = fs::read_to_string(format!("{node}.log"))?;
+                    let last_line = log.lines().last().unwrap_or_default();
+                    bail!("{node} {exit}, and no fault explains it; its last line is: {last_line}");
+                }
             }
         }
     }
@@ -197,13 +214,15 @@ impl<'a> Cluster<'a> {
             }
         };
         let mut variables = self.shim.variables(node, &std::env::current_dir()?.join(node.data()))?.to_vec();
-        variables.extend(self.context.options.mutant.iter().map(|mutant| format!("BAZAAR_MUTANT={mutant}")));
+        variables.extend(mutant_variable(self.context));
         Ok(Program {
             host: node.host(),
             path: self.context.options.programs.join(name),
             arguments: words(&format!("--config {config} {arguments}")),
             variables,
             output: format!("{node}.log").into(),
+            // That is how a repair begins, and `causes` checks those.
+            may_restart: matches!(node, Node::Replica(_)),
         })
     }
 
@@ -221,6 +240,7 @@ impl<'a> Cluster<'a> {
                 self.context.count("stops that needed SIGKILL", 1);
                 signal = Signal::Kill;
             }
+            self.supervised[&node].is_stopping.set(true);
             // Repeated, because the process may have been about to start.
             Call::Signal(node.host(), signal).send().await?;
             pause = Duration::from_millis(500);
@@ -263,7 +283,7 @@ impl<'a> Cluster<'a> {
     pub(super) fn check_no_panic(&self) -> Result<()> {
         for node in self.supervised.keys() {
             let log = fs::read_to_string(format!("{node}.log")).unwrap_or_default();
-            if let Some((_, rest)) = log.split_once("panicked at") {
+            if let Some((_, rest)) = log.split_once(PANIC) {
                 bail!("{node} has panicked at{}", rest.lines().take(2).collect::<Vec<_>>().join(" "));
             }
         }
@@ -296,24 +316,35 @@ auth.tokens = 'tokens.toml'
     Ok(fs::write("tokens.toml", token)?)
 }
 
+fn mutant_variable(context: &Context) -> Option<String> {
+    context.options.mutant.as_ref().map(|mutant| format!("BAZAAR_MUTANT={mutant}"))
+}
+
 fn words(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
 /// Runs a program on the operator's machine, and returns its exit code and all its output.
 pub(super) async fn command(context: &Context, program: &str, arguments: &str) -> Result<(i32, String)> {
-    let output = PathBuf::from(format!("output-{:016x}", context.random(0..u64::MAX)));
+    context.commands.update(|commands| commands + 1);
+    let output = PathBuf::from(format!("output-{}", context.commands.get()));
+    let mut variables = vec![format!("BAZAAR_TOKEN={TOKEN}")];
+    variables.extend(mutant_variable(context));
     let program = Program {
         host: Host::DRIVER,
         path: context.options.programs.join(program),
         arguments: words(arguments),
-        variables: vec![format!("BAZAAR_TOKEN={TOKEN}")],
+        variables,
         output: output.clone(),
+        may_restart: false,
     };
-    let code = Call::Run(program).send().await?;
+    let exit = program.run().await?;
     let text = fs::read_to_string(&output)?;
     fs::remove_file(output)?;
-    Ok((code.with_context(|| format!("'{arguments}' has crashed: {text}"))?, text.trim_end().to_owned()))
+    match exit {
+        Exit::Code(code) if !text.contains(PANIC) => Ok((code, text.trim_end().to_owned())),
+        _ => bail!("the command '{arguments}' {exit}: {text}"),
+    }
 }
 
 /// Runs the command `bazaar`. Only `check` must not know the spare replica, because it expects all to respond.

@@ -12,9 +12,9 @@ use anyhow::Result;
 use tokio::time::sleep;
 
 use super::{
-    Context,
     cluster::Node,
-    faults::{Fault, Faults, Resource},
+    dice::Dice,
+    faults::{Fault, Injection, Resource},
 };
 use crate::{kernel::call::Signal, shim::files};
 
@@ -47,22 +47,22 @@ impl Harm {
     }
 }
 
-impl Faults<'_> {
+impl Injection<'_> {
     pub(super) async fn damage(&self, fault: Fault) -> Result<()> {
         let node = self.pick_replica();
-        let Some(_claim) = self.claim(&[node], &[Resource::Process]) else { return Ok(()) };
+        let Some(_claim) = self.faults.claim(&[node], &[Resource::Process]) else { return Ok(()) };
         let to_log = fault == Fault::DamagedLog;
-        if !self.harm.borrow_mut().try_add(&self.cluster.replicas, node, to_log, !to_log) {
+        if !self.faults.harm.borrow_mut().try_add(&self.cluster.replicas, node, to_log, !to_log) {
             return Ok(());
         }
         // A start reads more than a running replica does.
-        let restarts = self.context.one_in(2);
+        let restarts = self.dice.one_in(2);
         let down = if restarts { Some(self.cluster.stop(node, Signal::Kill).await?) } else { None };
         let what = if fault == Fault::LostSnapshot {
             let snapshots = node.data().join("snapshots");
             fs::remove_dir_all(&snapshots).is_ok().then(|| format!("deleted {}", snapshots.display()))
         } else {
-            damage_a_file(self.context, node, if to_log { LOG } else { STATE })?
+            damage_a_file(&self.dice, node, if to_log { LOG } else { STATE })?
         };
         if let Some(what) = what {
             self.note(fault, format_args!("{what}{}", if restarts { ", after SIGKILL" } else { "" }));
@@ -77,13 +77,14 @@ impl Faults<'_> {
     /// The replicas write the files again from their memory. They need a moment for that, in which they must not fail.
     pub(super) async fn delete_logs(&self) -> Result<()> {
         let replicas = &self.cluster.replicas;
-        let Some(_claim) = self.claim(replicas, &[Resource::Process, Resource::Processor, Resource::Disk]) else {
+        let Some(_claim) = self.faults.claim(replicas, &[Resource::Process, Resource::Processor, Resource::Disk])
+        else {
             return Ok(());
         };
         sleep(Duration::from_secs(1)).await;
         for replica in replicas {
             let runs = self.cluster.observe(*replica).await.is_some_and(|health| health.ready);
-            let harm = self.harm.borrow();
+            let harm = self.faults.harm.borrow();
             if !runs || harm.logs.contains(replica) || harm.states.contains(replica) {
                 continue;
             }
@@ -102,22 +103,22 @@ fn has_extension(file: &Path, extension: &str) -> bool {
 }
 
 /// Flips a bit of one file in these parts of a data directory, or truncates or deletes it. Describes what it did.
-pub(super) fn damage_a_file(context: &Context, node: Node, parts: &[&str]) -> Result<Option<String>> {
+pub(super) fn damage_a_file(dice: &Dice, node: Node, parts: &[&str]) -> Result<Option<String>> {
     let data = node.data();
     let mut candidates: Vec<PathBuf> = files(&data).unwrap_or_default();
     candidates.retain(|file| parts.iter().any(|part| file.starts_with(data.join(part))));
     candidates.retain(|file| file.metadata().is_ok_and(|metadata| metadata.len() > 0));
     // Most bytes of a real replica are in such files.
-    if !context.one_in(3) {
+    if !dice.one_in(3) {
         candidates.retain(|file| has_extension(file, "sst") || has_extension(file, "log"));
     }
     if candidates.is_empty() {
         return Ok(None);
     }
-    let path = context.pick(&candidates);
+    let path = dice.pick(&candidates);
     let file = File::options().read(true).write(true).open(&path)?;
-    let offset = (file.metadata()?.len() as f64 * context.random(0.0..1.0)) as u64;
-    Ok(Some(match context.random(0..6) {
+    let offset = (file.metadata()?.len() as f64 * dice.random(0.0..1.0)) as u64;
+    Ok(Some(match dice.random(0..6) {
         0 => {
             fs::remove_file(&path)?;
             format!("deleted {}", path.display())
@@ -129,7 +130,7 @@ pub(super) fn damage_a_file(context: &Context, node: Node, parts: &[&str]) -> Re
         _ => {
             let mut byte = [0];
             file.read_exact_at(&mut byte, offset)?;
-            file.write_all_at(&[byte[0] ^ 1 << context.random(0..8)], offset)?;
+            file.write_all_at(&[byte[0] ^ 1 << dice.random(0..8)], offset)?;
             format!("flipped a bit of {} at {offset}", path.display())
         }
     }))

@@ -18,6 +18,7 @@ use super::{
     clients::Clients,
     cluster::{Cluster, FRONTENDS, Node},
     damage::Harm,
+    dice::Dice,
 };
 use crate::kernel::call::{Call, Impairment, Setting, Signal};
 
@@ -99,10 +100,30 @@ pub(super) struct Faults<'a> {
     pub(super) clients: &'a Clients<'a>,
     pub(super) context: &'a Context,
     pub(super) harm: RefCell<Harm>,
+    /// The faults that have ended or still last.
+    pub(super) periods: RefCell<Vec<Period>>,
     in_use: RefCell<BTreeSet<(Node, Resource)>>,
     link_faults: Cell<u64>,
     /// While this is true, no fault ends.
     are_kept: watch::Sender<bool>,
+}
+
+/// When a fault was injected.
+pub(super) struct Period {
+    pub(super) fault: Fault,
+    pub(super) began: Duration,
+    /// [`Duration::MAX`] while it lasts.
+    pub(super) ended: Duration,
+}
+
+/// One fault, with its own random numbers.
+pub(super) struct Injection<'a> {
+    pub(super) faults: &'a Faults<'a>,
+    pub(super) cluster: &'a Cluster<'a>,
+    pub(super) context: &'a Context,
+    pub(super) dice: Dice,
+    /// Apart from `dice`, from which some faults draw a number for each file that they find.
+    durations: Dice,
 }
 
 /// The resources of a fault that lasts.
@@ -121,6 +142,7 @@ impl<'a> Faults<'a> {
             clients,
             context: cluster.context,
             harm: RefCell::default(),
+            periods: RefCell::default(),
             in_use: RefCell::default(),
             link_faults: Cell::new(0),
             are_kept: watch::Sender::new(false),
@@ -155,6 +177,18 @@ impl<'a> Faults<'a> {
         Some(Claim(self, wanted))
     }
 
+    /// Does nothing if the fault is not possible now, for example because its process is down already.
+    pub(super) async fn inject(&self, fault: Fault, dice: Dice) -> Result<()> {
+        let place = self.periods.borrow().len();
+        self.periods.borrow_mut().push(Period { fault, began: self.context.now(), ended: Duration::MAX });
+        let durations = dice.fork();
+        Injection { faults: self, cluster: self.cluster, context: self.context, dice, durations }.run(fault).await?;
+        self.periods.borrow_mut()[place].ended = self.context.now();
+        Ok(())
+    }
+}
+
+impl Injection<'_> {
     pub(super) fn note(&self, fault: Fault, what: impl fmt::Display) {
         *self.context.summary.borrow_mut().faults.entry(fault).or_default() += 1;
         self.context.tell(format_args!("{fault}: {what}"));
@@ -162,23 +196,23 @@ impl<'a> Faults<'a> {
 
     /// Waits for as long as a fault lasts: shorter than the timeouts of the service, about as long, or longer.
     pub(super) async fn last(&self) {
-        sleep(self.context.millis(0..self.context.pick(&[100, 1_000, 2_000, 4_000]))).await;
-        let _ = self.are_kept.subscribe().wait_for(|are_kept| !are_kept).await;
+        sleep(self.durations.millis(0..self.durations.pick(&[100, 1_000, 2_000, 4_000]))).await;
+        let _ = self.faults.are_kept.subscribe().wait_for(|are_kept| !are_kept).await;
     }
 
     /// Often the leader.
     pub(super) fn pick_replica(&self) -> Node {
-        let leader = self.cluster.leader().filter(|_| self.context.one_in(3));
-        leader.unwrap_or_else(|| self.context.pick(&self.cluster.replicas))
+        // Drawn in any case, so that later numbers do not depend on whether there is a leader.
+        let any = self.dice.pick(&self.cluster.replicas);
+        if self.dice.one_in(3) { self.cluster.leader().unwrap_or(any) } else { any }
     }
 
     fn pick_node(&self) -> Node {
-        if self.context.one_in(3) { self.pick_replica() } else { self.context.pick(&self.cluster.nodes()) }
+        if self.dice.one_in(3) { self.pick_replica() } else { self.dice.pick(&self.cluster.nodes()) }
     }
 
-    /// Does nothing if the fault is not possible now, for example because its process is down already.
-    pub(super) async fn inject(&self, fault: Fault) -> Result<()> {
-        let context = self.context;
+    async fn run(&self, fault: Fault) -> Result<()> {
+        let dice = &self.dice;
         let node = self.pick_node();
         match fault {
             Fault::Kill => self.restart(fault, node, Signal::Kill).await,
@@ -188,26 +222,26 @@ impl<'a> Faults<'a> {
                 self.between(fault, node, Resource::Process, "", calls).await
             }
             Fault::Busy => {
-                let time = context.millis(1..context.pick(&[10, 100, 500]));
+                let time = dice.millis(1..dice.pick(&[10, 100, 500]));
                 let calls = [time, Duration::ZERO].map(|time| Call::Set(node.host(), Setting::StallMax(time)));
                 self.between(fault, node, Resource::Processor, format_args!(" by {time:?}"), calls).await
             }
-            Fault::PowerLoss if context.one_in(4) => self.cut_power(&self.cluster.nodes()).await,
+            Fault::PowerLoss if dice.one_in(4) => self.cut_power(&self.cluster.nodes()).await,
             Fault::PowerLoss => self.cut_power(&[node]).await,
             Fault::Partition => self.partition(node).await,
             Fault::Cut => self.impair_some(fault, node, Impairment::Cut).await,
             Fault::Delay => {
-                let delay = context.millis(1..context.pick(&[20, 200, 1_500]));
+                let delay = dice.millis(1..dice.pick(&[20, 200, 1_500]));
                 self.impair_some(fault, node, Impairment::Delay(delay)).await
             }
-            Fault::Loss => self.impair_some(fault, node, Impairment::Loss(context.pick(&[0.02, 0.2]))).await,
+            Fault::Loss => self.impair_some(fault, node, Impairment::Loss(dice.pick(&[0.02, 0.2]))).await,
             Fault::Reset => {
                 self.note(fault, node);
                 Call::Reset(node.host()).send().await.map(drop)
             }
             Fault::SlowDisk => {
                 let node = self.pick_replica();
-                let time = Duration::from_millis(context.pick(&[10, 50, 300, 8_000]));
+                let time = Duration::from_millis(dice.pick(&[10, 50, 300, 8_000]));
                 let calls = [time, HEALTHY_SYNC].map(|time| Call::Set(node.host(), Setting::SyncTime(time)));
                 self.between(fault, node, Resource::Disk, format_args!(", {time:?} for a sync"), calls).await
             }
@@ -215,14 +249,14 @@ impl<'a> Faults<'a> {
             Fault::FullDisk | Fault::FailingSync => self.break_disk(fault, self.pick_replica()).await,
             Fault::DamagedState | Fault::DamagedLog | Fault::LostSnapshot => self.damage(fault).await,
             Fault::DeletedLogs => self.delete_logs().await,
-            Fault::NewMachine if context.one_in(3) => self.replace_catalog().await,
+            Fault::NewMachine if dice.one_in(3) => self.replace_catalog().await,
             Fault::NewMachine => self.replace_replica().await,
             Fault::Members => self.add_and_remove().await,
             Fault::Transfer => self.transfer().await,
             Fault::Backup => self.back_up().await,
             Fault::ClockDrift => {
                 // Leases allow for 10 % between two machines. So this is no excuse for anything, and it never ends.
-                let percent = context.random(96..=104);
+                let percent = dice.random(96..=104);
                 self.note(fault, format_args!("{node} at {percent} %"));
                 Call::Set(node.host(), Setting::ClockPercent(percent)).send().await.map(drop)
             }
@@ -239,7 +273,7 @@ impl<'a> Faults<'a> {
         details: impl fmt::Display,
         [begin, end]: [Call; 2],
     ) -> Result<()> {
-        let Some(_claim) = self.claim(&[node], &[resource]) else { return Ok(()) };
+        let Some(_claim) = self.faults.claim(&[node], &[resource]) else { return Ok(()) };
         self.note(fault, format_args!("{node}{details}"));
         begin.send().await?;
         self.last().await;
@@ -248,7 +282,7 @@ impl<'a> Faults<'a> {
     }
 
     async fn restart(&self, fault: Fault, node: Node, signal: Signal) -> Result<()> {
-        let Some(_claim) = self.claim(&[node], &[Resource::Process]) else { return Ok(()) };
+        let Some(_claim) = self.faults.claim(&[node], &[Resource::Process]) else { return Ok(()) };
         self.note(fault, node);
         let _down = self.cluster.stop(node, signal).await?;
         self.last().await;
@@ -257,14 +291,14 @@ impl<'a> Faults<'a> {
     }
 
     async fn cut_power(&self, nodes: &[Node]) -> Result<()> {
-        let Some(_claim) = self.claim(nodes, &[Resource::Process]) else { return Ok(()) };
+        let Some(_claim) = self.faults.claim(nodes, &[Resource::Process]) else { return Ok(()) };
         self.note(Fault::PowerLoss, names(nodes));
         let cut = nodes.iter().map(async |node| {
             Call::Set(node.host(), Setting::Power(false)).send().await?;
             let _down = self.cluster.stop(*node, Signal::Kill).await?;
             if node.data().exists() {
-                let with_names = self.context.one_in(2);
-                self.cluster.shim.cut_power(*node, &node.data(), with_names, &mut self.context.rng.borrow_mut())?;
+                let with_names = self.dice.one_in(2);
+                self.cluster.shim.cut_power(*node, &node.data(), with_names, &mut self.dice.fork_rng())?;
             }
             self.last().await;
             self.context.tell(format_args!("  {node} starts"));
@@ -274,12 +308,13 @@ impl<'a> Faults<'a> {
     }
 
     async fn partition(&self, node: Node) -> Result<()> {
-        let rarity = self.context.random(2..8);
+        let rarity = self.dice.random(2..8);
         // With one frontend on each side, clients can see both.
-        let frontend = self.context.one_in(2).then(|| self.context.pick(&FRONTENDS));
-        let (apart, mut others): (Vec<_>, Vec<_>) = self.cluster.nodes().into_iter().partition(|other| {
-            *other == node || frontend.map_or_else(|| self.context.one_in(rarity), |it| it == *other)
-        });
+        let frontend = self.dice.one_in(2).then(|| self.dice.pick(&FRONTENDS));
+        let (apart, mut others): (Vec<_>, Vec<_>) =
+            self.cluster.nodes().into_iter().partition(|other| {
+                *other == node || frontend.map_or_else(|| self.dice.one_in(rarity), |it| it == *other)
+            });
         others.push(self.cluster.spare);
         self.impair(Fault::Partition, &apart, &others, (true, true), Impairment::Cut).await
     }
@@ -287,10 +322,10 @@ impl<'a> Faults<'a> {
     async fn impair_some(&self, fault: Fault, node: Node, impairment: Impairment) -> Result<()> {
         let mut others = self.cluster.nodes();
         others.retain(|other| *other != node);
-        let first = self.context.pick(&others);
-        let rarity = self.context.pick(&[1, 2, 100]);
-        others.retain(|other| *other == first || self.context.one_in(rarity));
-        let directions = self.context.pick(&[(true, true), (true, false), (false, true)]);
+        let first = self.dice.pick(&others);
+        let rarity = self.dice.pick(&[1, 2, 100]);
+        others.retain(|other| *other == first || self.dice.one_in(rarity));
+        let directions = self.dice.pick(&[(true, true), (true, false), (false, true)]);
         self.impair(fault, &[node], &others, directions, impairment).await
     }
 
@@ -303,9 +338,9 @@ impl<'a> Faults<'a> {
         (is_out, is_in): (bool, bool),
         impairment: Impairment,
     ) -> Result<()> {
-        self.link_faults.update(|id| id + 1);
-        let id = self.link_faults.get();
-        let _claim = self.claim(nodes, &[Resource::Links(id)]);
+        self.faults.link_faults.update(|id| id + 1);
+        let id = self.faults.link_faults.get();
+        let _claim = self.faults.claim(nodes, &[Resource::Links(id)]);
         let mut links = Vec::new();
         for (node, other) in nodes.iter().flat_map(|node| others.iter().map(|other| (node.host(), other.host()))) {
             links.extend(is_out.then_some((node, other)));
@@ -322,12 +357,12 @@ impl<'a> Faults<'a> {
     /// No process may exit for this.
     async fn fill_disks(&self) -> Result<()> {
         let first = self.pick_replica();
-        let rarity = self.context.random(1..4);
+        let rarity = self.dice.random(1..4);
         let mut nodes = self.cluster.replicas.clone();
-        nodes.retain(|node| *node == first || self.context.one_in(rarity));
+        nodes.retain(|node| *node == first || self.dice.one_in(rarity));
         let filling = nodes.into_iter().map(|node| {
             // The smaller amount is less than half of the reserve.
-            let megabytes = self.context.pick(&[200, 200, 100]);
+            let megabytes = self.dice.pick(&[200, 200, 100]);
             let calls = [Some(megabytes << 20), None].map(|free| Call::Set(node.host(), Setting::FreeBytes(free)));
             self.between(Fault::LowDisk, node, Resource::Disk, format!(", {megabytes} MiB free"), calls)
         });
@@ -335,7 +370,7 @@ impl<'a> Faults<'a> {
     }
 
     async fn break_disk(&self, fault: Fault, node: Node) -> Result<()> {
-        let Some(_claim) = self.claim(&[node], &[Resource::Disk]) else { return Ok(()) };
+        let Some(_claim) = self.faults.claim(&[node], &[Resource::Disk]) else { return Ok(()) };
         let set = async |is_broken: bool| {
             self.cluster.allow_exit(node, if is_broken { Duration::MAX } else { EXIT_DELAY_MAX });
             match fault {
@@ -354,8 +389,8 @@ impl<'a> Faults<'a> {
     }
 
     async fn jump_clock(&self, node: Node) -> Result<()> {
-        let Some(_claim) = self.claim(&[node], &[Resource::WallClock]) else { return Ok(()) };
-        let seconds = self.context.pick(&[2, 90, 3_600, 300 * 86_400]) * self.context.pick(&[1, -1]);
+        let Some(_claim) = self.faults.claim(&[node], &[Resource::WallClock]) else { return Ok(()) };
+        let seconds = self.dice.pick(&[2, 90, 3_600, 300 * 86_400]) * self.dice.pick(&[1, -1]);
         self.note(Fault::ClockJump, format_args!("{node} by {seconds} s"));
         self.cluster.shim.set_clock(node, seconds)?;
         self.last().await;

@@ -1,39 +1,46 @@
 //! The test that runs inside the simulation. A run has these phases:
 //!
 //! 1. A cluster starts, with TLS and a token. The seed chooses its size and settings, and the kinds of faults.
-//! 2. Clients trade while faults begin and end, several at a time.
+//! 2. Clients trade, at first in peace or through a single failover. Then faults begin and end, several at a time.
 //! 3. The faults of one moment stay, while [`rules`] checks that trades go on if they must, and that the status is true.
 //! 4. All faults end. The cluster must become healthy, and agree with the oracle.
+//!
+//! All the while, whatever goes wrong must have an injected fault as its cause; see [`causes`].
 
+mod causes;
 mod clients;
 mod cluster;
 mod damage;
+mod dice;
 mod faults;
 mod operator;
 mod rules;
 
-use std::{cell::RefCell, collections::BTreeMap, fmt, fs, path::PathBuf, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
+    fmt, fs,
+    path::PathBuf,
+    time::Duration,
+};
 
 use anyhow::Result;
 use bazaar_service::process::output::print_line;
 use clap::ValueEnum;
-use futures::{StreamExt, future::try_join_all, stream::FuturesUnordered};
-use rand::{
-    RngExt, SeedableRng,
-    distr::uniform::{SampleRange, SampleUniform},
-    rngs::StdRng,
-};
+use futures::{StreamExt, stream::FuturesUnordered};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 pub use self::faults::Fault;
-use self::{clients::Clients, cluster::Cluster, faults::Faults};
+use self::{clients::Clients, cluster::Cluster, dice::Dice, faults::Faults};
 
 /// The file in which the driver leaves a `Result<Summary, String>`.
 pub(crate) const VERDICT: &str = "verdict.json";
 /// Phases 2 and 3 are repeated this often.
 const ROUNDS: usize = 2;
 const ROUND: Duration = Duration::from_secs(8);
+/// A time without faults, before the first one and at the end of a run.
+const PEACE: Duration = Duration::from_secs(1);
 
 /// Everything that determines a run, besides the programs themselves.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -75,7 +82,8 @@ impl fmt::Display for Summary {
 struct Context {
     options: Options,
     started: Instant,
-    rng: RefCell<StdRng>,
+    /// How many commands the operator has run.
+    commands: Cell<u64>,
     summary: RefCell<Summary>,
 }
 
@@ -92,20 +100,9 @@ impl Context {
         *self.summary.borrow_mut().counts.entry(what.into()).or_default() += times as u64;
     }
 
-    fn random<T: SampleUniform>(&self, range: impl SampleRange<T>) -> T {
-        self.rng.borrow_mut().random_range(range)
-    }
-
-    fn one_in(&self, times: u32) -> bool {
-        self.random(0..times) == 0
-    }
-
-    fn pick<T: Clone>(&self, choices: &[T]) -> T {
-        choices[self.random(0..choices.len())].clone()
-    }
-
-    fn millis(&self, range: impl SampleRange<u64>) -> Duration {
-        Duration::from_millis(self.random(range))
+    /// The random numbers of this seed for one purpose.
+    fn dice(&self, purpose: &str) -> Dice {
+        Dice::new(self.options.seed, purpose)
     }
 }
 
@@ -113,13 +110,14 @@ impl Context {
 pub fn drive(options: &str) -> Result<()> {
     let options: Options = serde_json::from_str(options)?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let rng = RefCell::new(StdRng::seed_from_u64(options.seed));
-        let context = Context { options, started: Instant::now(), rng, summary: RefCell::default() };
+        let context = Context { options, started: Instant::now(), commands: Cell::new(0), summary: RefCell::default() };
         let cluster = Cluster::prepare(&context).await?;
         let clients = Clients::new(&cluster);
+        let faults = Faults::new(&cluster, &clients);
         let result = tokio::select! {
             result = cluster.keep_running() => result,
-            result = run(&cluster, &clients) => result,
+            result = causes::watch_repairs(&faults) => result,
+            result = run(&cluster, &clients, &faults) => result,
         };
         // A panic is the cause of whatever else went wrong.
         let result = cluster.check_no_panic().and(result);
@@ -130,46 +128,56 @@ pub fn drive(options: &str) -> Result<()> {
     })
 }
 
-async fn run(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
+async fn run(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<()> {
+    let context = cluster.context;
     rules::starts(cluster, clients).await?;
-    let faults = Faults::new(cluster, clients);
-    let (is_healed, ()) = tokio::try_join!(
-        async {
-            let is_healed = disturb(cluster, clients, &faults).await;
-            clients.stop();
-            is_healed
-        },
-        async { try_join_all((0..clients::CLIENTS).map(|_| clients.run_one())).await.map(drop) },
-    )?;
-    if is_healed {
-        rules::replicas_agree(cluster, clients).await
-    } else {
-        rules::oracle_agrees(cluster, clients).await.map(drop)
+    let started = context.now();
+    let phases = async {
+        let healed = disturb(cluster, clients, faults).await?.then(|| context.now());
+        if healed.is_some() {
+            rules::holds_expire(cluster, clients).await?;
+            rules::streams_catch_up(cluster, clients).await?;
+        }
+        clients.stop();
+        Ok(healed)
+    };
+    let (healed, ()) = tokio::try_join!(phases, clients.run())?;
+    // The last requests may still commit after their clients have given up.
+    sleep(PEACE).await;
+    causes::check_errors(faults, started, healed)?;
+    let model = rules::oracle_agrees(cluster, clients).await?;
+    if healed.is_some() {
+        rules::replicas_agree(cluster, clients, &model).await?;
     }
+    Ok(())
 }
 
 /// Returns whether the cluster has healed. If not, the faults have destroyed more than it can repair.
 async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'_>) -> Result<bool> {
     let context = cluster.context;
-    if context.one_in(5) {
+    let dice = context.dice("faults");
+    if dice.one_in(3) {
         rules::fails_over(cluster).await?;
     }
+    sleep(PEACE).await;
     // Leaving kinds out finds more than always using all of them ("Swarm Testing", Groce and others, 2012).
     let mut kinds = context.options.faults.clone();
     while kinds.is_empty() {
-        let rarity = context.random(2..6);
-        kinds.extend(Fault::value_variants().iter().filter(|_| context.one_in(rarity)));
+        let rarity = dice.random(2..6);
+        kinds.extend(Fault::value_variants().iter().filter(|_| dice.one_in(rarity)));
     }
-    let pause_max = context.pick(&[300, 600, 1_200]);
+    let pause_max = dice.pick(&[300, 600, 1_200]);
     context.tell(format_args!("faults: {}", kinds.iter().map(Fault::to_string).collect::<Vec<_>>().join(", ")));
 
-    let (begin, mut begun) = futures::channel::mpsc::unbounded();
+    let (begin, mut begun) = tokio::sync::mpsc::unbounded_channel();
     let phases = async move {
         for _ in 0..ROUNDS {
-            let end = context.now() + ROUND;
-            while context.now() < end {
-                begin.unbounded_send(context.pick(&kinds))?;
-                sleep(context.millis(0..pause_max)).await;
+            let mut elapsed = Duration::ZERO;
+            while elapsed < ROUND {
+                begin.send((dice.pick(&kinds), dice.fork())).expect("the receiver outlives the phases");
+                let pause = dice.millis(0..pause_max);
+                sleep(pause).await;
+                elapsed += pause;
             }
             faults.keep(rules::hold_under_faults(cluster, clients, faults)).await?;
         }
@@ -180,7 +188,7 @@ async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'
         let mut running = FuturesUnordered::new();
         loop {
             tokio::select! {
-                Some(kind) = begun.next() => running.push(faults.inject(kind)),
+                Some((kind, dice)) = begun.recv() => running.push(faults.inject(kind, dice)),
                 Some(result) = running.next() => result?,
                 else => return std::future::pending().await,
             }

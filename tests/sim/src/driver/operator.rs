@@ -8,13 +8,13 @@ use tokio::time::sleep;
 
 use super::{
     cluster::{Node, bazaar},
-    faults::{Fault, Faults, Resource},
+    faults::{Fault, Injection, Resource},
 };
 use crate::kernel::call::Signal;
 
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-impl Faults<'_> {
+impl Injection<'_> {
     /// Repeats a command until it succeeds, as the operations guide allows.
     async fn insist(&self, arguments: &str) -> Result<()> {
         loop {
@@ -29,7 +29,7 @@ impl Faults<'_> {
     }
 
     pub(super) async fn replace_catalog(&self) -> Result<()> {
-        let Some(_claim) = self.claim(&[Node::Catalog], &[Resource::Process]) else { return Ok(()) };
+        let Some(_claim) = self.faults.claim(&[Node::Catalog], &[Resource::Process]) else { return Ok(()) };
         self.note(Fault::NewMachine, Node::Catalog);
         let _down = self.cluster.stop(Node::Catalog, Signal::Kill).await?;
         if Node::Catalog.data().exists() {
@@ -41,8 +41,8 @@ impl Faults<'_> {
 
     pub(super) async fn replace_replica(&self) -> Result<()> {
         let node = self.pick_replica();
-        let Some(_claim) = self.claim(&[node], &[Resource::Process]) else { return Ok(()) };
-        if !self.harm.borrow_mut().try_add(&self.cluster.replicas, node, true, true) {
+        let Some(_claim) = self.faults.claim(&[node], &[Resource::Process]) else { return Ok(()) };
+        if !self.faults.harm.borrow_mut().try_add(&self.cluster.replicas, node, true, true) {
             return Ok(());
         }
         self.note(Fault::NewMachine, node);
@@ -52,7 +52,7 @@ impl Faults<'_> {
         self.last().await;
         drop(down);
         self.insist(&format!("members replace {}", node.host().0)).await?;
-        if self.context.one_in(2) {
+        if self.dice.one_in(2) {
             self.last().await;
             self.note(Fault::NewMachine, format_args!("the old machine of {node} returns"));
             let _down = self.cluster.stop(node, Signal::Kill).await?;
@@ -65,7 +65,7 @@ impl Faults<'_> {
 
     pub(super) async fn add_and_remove(&self) -> Result<()> {
         let spare = self.cluster.spare;
-        let Some(_claim) = self.claim(&[spare], &[Resource::Process]) else { return Ok(()) };
+        let Some(_claim) = self.faults.claim(&[spare], &[Resource::Process]) else { return Ok(()) };
         self.note(Fault::Members, spare);
         let change = async {
             self.insist(&format!("members add {}", spare.host().0)).await?;
@@ -85,7 +85,7 @@ impl Faults<'_> {
     }
 
     pub(super) async fn transfer(&self) -> Result<()> {
-        let to = self.context.pick(&self.cluster.replicas);
+        let to = self.dice.pick(&self.cluster.replicas);
         let Some(leader) = self.cluster.leader().filter(|leader| *leader != to) else { return Ok(()) };
         self.note(Fault::Transfer, format_args!("from {leader} to {to}"));
         let request = self.cluster.client.post(leader.url() + "/admin/transfer").json(&json!({ "to": to.host().0 }));
@@ -97,7 +97,7 @@ impl Faults<'_> {
     /// A backup has every order that was acknowledged before it began, or it fails.
     pub(super) async fn back_up(&self) -> Result<()> {
         let file = format!("{}.backup", self.context.now().as_micros());
-        let acknowledged = self.clients.last_order.get();
+        let acknowledged = self.faults.clients.last_order.get();
         self.note(Fault::Backup, &file);
         let (code, output) = bazaar(self.context, &format!("backup {file} --output json")).await?;
         if code == 0 {

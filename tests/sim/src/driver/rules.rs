@@ -13,6 +13,7 @@ use super::{
     clients::Clients,
     cluster::{Cluster, FRONTENDS, FULL_CONFIG, Node, bazaar, command},
     damage::{self, damage_a_file},
+    dice::Dice,
     faults::Faults,
 };
 use crate::kernel::call::{Call, Impairment, Signal};
@@ -23,6 +24,8 @@ const FAILOVER_MAX: Duration = Duration::from_millis(150);
 /// How long trades may pause although enough machines have no fault.
 const RESUME_MAX: Duration = Duration::from_secs(30);
 const HEAL_MAX: Duration = Duration::from_secs(90);
+/// How long a hold of one second may stay open. Leaders can change, and their clocks differ by up to two seconds.
+const EXPIRY_MAX: Duration = Duration::from_secs(4);
 /// The status may lag behind, but must not contradict the trades so many times in a row.
 const CONTRADICTIONS_MAX: usize = 6;
 
@@ -63,7 +66,7 @@ pub(super) async fn fails_over(cluster: &Cluster<'_>) -> Result<()> {
     };
     let (leader, term) = find_leader().await.context("no leader")?;
     let followers: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
-    let follower = context.pick(&followers);
+    let follower = context.dice("failover").pick(&followers);
     context.tell(format_args!("{follower} does not hear {leader}"));
     Call::Impair(0, vec![(leader.host(), follower.host())], Impairment::Cut).send().await?;
     sleep(POLL_PAUSE).await;
@@ -155,6 +158,30 @@ pub(super) async fn heals(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: 
     }
 }
 
+/// A hold that nobody touches ends soon after its deadline. The oracle checks that the same sweep ends all others that
+/// are due, and none before its time.
+pub(super) async fn holds_expire(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
+    let id = clients.abandon_a_hold().await?;
+    let deadline = cluster.context.now() + EXPIRY_MAX;
+    while clients.read(&format!("/baskets/{id}")).await?.is_none_or(|basket| basket["state"] != "expired") {
+        ensure!(cluster.context.now() < deadline, "hold {id} was made for a second, and has not expired");
+        sleep(POLL_PAUSE / 4).await;
+    }
+    Ok(())
+}
+
+/// The streams deliver all that other clients have seen so far. The oracle checks what they deliver.
+pub(super) async fn streams_catch_up(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
+    let deadline = cluster.context.now() + RESUME_MAX;
+    let order = clients.last_order.get();
+    let event = clients.last_event.get();
+    while clients.streamed_order.get() < order || clients.streamed_event.get() < event {
+        ensure!(cluster.context.now() < deadline, "the streams do not reach order {order} and event {event}");
+        sleep(POLL_PAUSE / 10).await;
+    }
+    Ok(())
+}
+
 /// Checks all responses against the log.
 pub(super) async fn oracle_agrees(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<Model> {
     for replica in &cluster.replicas {
@@ -165,8 +192,8 @@ pub(super) async fn oracle_agrees(cluster: &Cluster<'_>, clients: &Clients<'_>) 
     bazaar_oracle::check(&cluster.log.commands()?, &clients.history())
 }
 
-/// Checks all responses, the orders of each replica, and that a recovery finds them all.
-pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Result<()> {
+/// Checks the orders of each replica, and that a recovery finds them all.
+pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>, model: &Model) -> Result<()> {
     let context = cluster.context;
     // It reads all orders of all replicas, and so may find damage that needs another repair.
     let deadline = context.now() + HEAL_MAX;
@@ -186,7 +213,6 @@ pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>)
             sleep(POLL_PAUSE).await;
         });
     }
-    let model = oracle_agrees(cluster, clients).await?;
     for (replica, DigestView { number, digest, .. }) in digests {
         let expected = model.digest_at(number as usize).map(|digest| digest.to_string());
         ensure!(expected == Some(digest), "the first {number} orders of {replica} differ from those of the model");
@@ -199,20 +225,25 @@ pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>)
         context.count("snapshots installed", log.matches("installed a snapshot").count());
         context.count("repairs", log.matches("has damaged data and does not vote").count());
     }
-    if context.one_in(4) { recovers(cluster, &model).await } else { Ok(()) }
+    let dice = context.dice("recovery");
+    if dice.one_in(4) { recovers(cluster, model, &dice).await } else { Ok(()) }
 }
 
 /// Every order that is intact somewhere can be recovered. This damages all logs but one, and all states but one.
-async fn recovers(cluster: &Cluster<'_>, model: &Model) -> Result<()> {
+async fn recovers(cluster: &Cluster<'_>, model: &Model, dice: &Dice) -> Result<()> {
     let context = cluster.context;
+    let has_crashed = dice.one_in(2);
+    let signal = if has_crashed { Signal::Kill } else { Signal::Terminate };
     let mut stopped = Vec::new();
     for replica in &cluster.replicas {
-        stopped.push(cluster.stop(*replica, Signal::Terminate).await?);
+        stopped.push(cluster.stop(*replica, signal).await?);
     }
-    for part in [damage::LOG, damage::STATE] {
-        let spared = context.pick(&cluster.replicas);
+    let spared_log = dice.pick(&cluster.replicas);
+    // After a crash, the files of a state are older, and only its own log is sure to have all entries since then.
+    let spared_state = if has_crashed { spared_log } else { dice.pick(&cluster.replicas) };
+    for (part, spared) in [(damage::LOG, spared_log), (damage::STATE, spared_state)] {
         for replica in cluster.replicas.iter().filter(|replica| **replica != spared) {
-            damage_a_file(context, *replica, part)?.inspect(|what| context.tell(format_args!("to recover: {what}")));
+            damage_a_file(dice, *replica, part)?.inspect(|what| context.tell(format_args!("to recover: {what}")));
         }
     }
     let directories: Vec<String> = cluster.replicas.iter().map(Node::to_string).collect();
@@ -220,9 +251,8 @@ async fn recovers(cluster: &Cluster<'_>, model: &Model) -> Result<()> {
     let (_, output) = command(context, "bazaar-order-raft", &arguments).await?;
     let report = first_json(&output).unwrap_or_default();
     let orders = model.orders.len();
-    // A trade of a client that has given up can still commit after the log was copied.
-    let is_complete = report["orders"].as_u64() > Some(orders as u64) || report["digest"] == model.digest().to_string();
-    ensure!(is_complete, "a recovery lacks some of the {orders} orders: {output}");
+    let is_exact = report["orders"] == orders && report["digest"] == model.digest().to_string();
+    ensure!(is_exact, "a recovery does not have the {orders} orders of the model: {output}");
     context.count("recoveries", 1);
     Ok(())
 }

@@ -2,12 +2,13 @@
 //! closes the connection when it is done.
 
 use std::{
+    fmt,
     net::{Ipv4Addr, SocketAddrV4},
     path::PathBuf,
     time::Duration,
 };
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -31,7 +32,7 @@ impl Host {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Call {
-    /// Done when the process has ended. The reply is its exit code, unless a signal has ended it.
+    /// Done when the process has ended. The reply says how.
     Run(Program),
     /// For the process of a machine that has only one.
     Signal(Host, Signal),
@@ -52,6 +53,38 @@ pub(crate) struct Program {
     pub(crate) variables: Vec<String>,
     /// The file to which standard output and standard error are appended.
     pub(crate) output: PathBuf,
+    /// Whether the program may start again in its process, by an exec.
+    pub(crate) may_restart: bool,
+}
+
+impl Program {
+    /// Starts it from a simulated process, and waits for its end.
+    pub(crate) async fn run(self) -> Result<Exit> {
+        Call::Run(self).send().await?.context("the kernel has not said how the process has ended")
+    }
+}
+
+/// How a process has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Exit {
+    Code(i32),
+    /// By [`Signal::Kill`].
+    Killed,
+    /// By the signal with this number, such as SIGSEGV.
+    Crashed(i32),
+    /// The kernel has ended it because of [`Program::may_restart`].
+    Restarted,
+}
+
+impl fmt::Display for Exit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Code(code) => write!(f, "has exited with code {code}"),
+            Self::Killed => f.write_str("was killed"),
+            Self::Crashed(signal) => write!(f, "has died of signal {signal}"),
+            Self::Restarted => f.write_str("has restarted itself"),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -86,7 +119,7 @@ pub(crate) enum Impairment {
 
 impl Call {
     /// Sends the call from a simulated process. Only [`Self::Run`] takes time, and has a reply.
-    pub(crate) async fn send(self) -> Result<Option<i32>> {
+    pub(crate) async fn send(self) -> Result<Option<Exit>> {
         let mut stream = TcpStream::connect(KERNEL).await?;
         stream.write_all(&serde_json::to_vec(&self)?).await?;
         let mut reply = Vec::new();

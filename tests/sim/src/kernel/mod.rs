@@ -20,8 +20,8 @@ use anyhow::{Result, ensure};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use self::{
-    call::{Call, Host, KERNEL, Program, Setting, Signal},
-    network::{Network, Socket},
+    call::{Call, Exit, Host, KERNEL, Program, Setting, Signal},
+    network::{Network, Socket, UNLIMITED_ROOM},
     process::{Machine, Process},
     wire::{Kind, Message, append_words},
 };
@@ -33,6 +33,9 @@ type Nanos = i64;
 const RUNTIME: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/runtime.so"));
 /// The driver ends much earlier, because each of its waits has a limit.
 const RUN_MAX: Nanos = 3_600_000_000_000;
+/// What a connection can hold in each direction; the seed chooses one. Messages are small in a simulated run, so only
+/// buffers that are smaller than real ones fill up.
+const BUFFER_BYTES: [i64; 3] = [1 << 10, 8 << 10, 256 << 10];
 /// The index of the first process.
 const DRIVER: usize = 0;
 
@@ -42,11 +45,13 @@ pub(crate) struct Ended {
     pub(crate) simulated: Duration,
     /// A hash over every turn of every process, with its time and all bytes that it has sent.
     pub(crate) trace: String,
+    pub(crate) partial_writes: u64,
 }
 
 pub(crate) struct Kernel {
     now: Nanos,
     rng: StdRng,
+    buffer_bytes: i64,
     folder: PathBuf,
     preload: String,
     machines: BTreeMap<Host, Machine>,
@@ -69,6 +74,7 @@ impl Kernel {
         let mut kernel = Self {
             now: 0,
             network: Network::new(StdRng::from_rng(&mut rng)),
+            buffer_bytes: BUFFER_BYTES[rng.random_range(0..BUFFER_BYTES.len())],
             rng,
             folder: folder.to_owned(),
             // The shim comes first, so that it calls the runtime in place of the C library.
@@ -85,7 +91,11 @@ impl Kernel {
             kernel.step()?;
         }
         let trace = kernel.trace.finalize().to_hex()[..16].to_owned();
-        Ok(Ended { simulated: Duration::from_nanos(kernel.now as u64), trace })
+        Ok(Ended {
+            simulated: Duration::from_nanos(kernel.now as u64),
+            trace,
+            partial_writes: kernel.network.partial_writes,
+        })
     }
 
     /// Handles the next event.
@@ -102,7 +112,7 @@ impl Kernel {
             ensure!(time < RUN_MAX, "the driver waits for ever");
             self.now = time;
             let process = self.processes.get_mut(&index).expect("it was just found");
-            process.begin_turn(time, &self.machines[&process.host], self.rng.random())?;
+            process.begin_turn(time, &self.machines[&process.host], self.buffer_bytes, self.rng.random())?;
             self.finish_turn(index)?;
         }
         for (caller, call) in std::mem::take(&mut self.calls) {
@@ -128,8 +138,8 @@ impl Kernel {
         loop {
             let process = self.processes.get_mut(&index).expect("it has the turn");
             let Some(message) = process.next_message()? else {
-                let exit_code = process.exit_code()?;
-                self.end(index, exit_code);
+                let exit = process.wait()?;
+                self.end(index, exit);
                 break;
             };
             let Message { kind, value, .. } = message;
@@ -140,7 +150,14 @@ impl Kernel {
                 message.append_to(&mut traced);
             }
             match kind {
-                Kind::Start => self.network.close_all(self.now, index),
+                Kind::Start if process.starts_left == 0 => {
+                    self.end(index, Exit::Restarted);
+                    break;
+                }
+                Kind::Start => {
+                    process.starts_left -= 1;
+                    self.network.close_all(self.now, index);
+                }
                 Kind::Idle => {
                     process.deadline = value;
                     break;
@@ -148,6 +165,8 @@ impl Kernel {
                 Kind::Connect if value >> 16 == i64::from(KERNEL.ip().to_bits()) => {
                     self.callers.insert(socket);
                     self.tell(index, &Message::new(Kind::Connected, socket.id, 0));
+                    // A call must arrive in one piece.
+                    self.tell(index, &Message::new(Kind::Room, socket.id, UNLIMITED_ROOM));
                 }
                 Kind::Data if self.callers.remove(&socket) => {
                     self.calls.push((socket, serde_json::from_slice(&message.bytes)?));
@@ -165,18 +184,18 @@ impl Kernel {
         }
     }
 
-    fn reply(&mut self, caller: Socket, exit_code: Option<i32>) {
-        let bytes = serde_json::to_vec(&exit_code).expect("a number or null");
+    fn reply(&mut self, caller: Socket, exit: Option<Exit>) {
+        let bytes = serde_json::to_vec(&exit).expect("an exit can be serialized");
         self.tell(caller.process, &Message { bytes, ..Message::new(Kind::Data, caller.id, 0) });
         self.tell(caller.process, &Message::new(Kind::End, caller.id, 0));
     }
 
     /// Removes a process, and kills it if it still runs.
-    fn end(&mut self, index: usize, exit_code: Option<i32>) {
+    fn end(&mut self, index: usize, exit: Exit) {
         let parent = self.processes.remove(&index).and_then(|process| process.parent);
         self.network.close_all(self.now, index);
         if let Some(parent) = parent {
-            self.reply(parent, exit_code);
+            self.reply(parent, Some(exit));
         }
     }
 
@@ -198,7 +217,7 @@ impl Kernel {
             return;
         };
         match signal {
-            Signal::Kill => self.end(index, None),
+            Signal::Kill => self.end(index, Exit::Killed),
             Signal::Terminate => {
                 let number = rustix::process::Signal::TERM.as_raw();
                 Message::new(Kind::Signal, 0, number.into()).append_to(&mut process.inbox);

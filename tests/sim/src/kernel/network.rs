@@ -21,6 +21,9 @@ const LATENCY: Range<Nanos> = 50_000..500_000;
 const RETRANSMIT_MIN: Nanos = 200_000_000;
 const RETRANSMIT_MAX: Nanos = 120_000_000_000;
 
+/// More than any connection sends, in bytes.
+pub(super) const UNLIMITED_ROOM: i64 = 1 << 40;
+
 /// A socket of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Socket {
@@ -33,6 +36,7 @@ enum Packet {
     Syn { port: u16 },
     SynAck,
     Data(Vec<u8>),
+    Room(i64),
     Fin,
     Reset(Errno),
 }
@@ -60,6 +64,7 @@ pub(super) struct Network {
     pub(super) unpowered: BTreeSet<Host>,
     /// Messages for processes, which the kernel takes.
     pub(super) delivered: Vec<(usize, Message)>,
+    pub(super) partial_writes: u64,
 }
 
 impl Network {
@@ -73,6 +78,7 @@ impl Network {
             impairments: BTreeMap::new(),
             unpowered: BTreeSet::new(),
             delivered: Vec::new(),
+            partial_writes: 0,
         }
     }
 
@@ -90,7 +96,11 @@ impl Network {
                 self.by_socket.insert(socket, end);
                 self.send(now, end, Packet::Syn { port });
             }
-            (Kind::Data, Some(end)) => self.send(now, end, Packet::Data(message.bytes)),
+            (Kind::Data, Some(end)) => {
+                self.partial_writes += message.value as u64;
+                self.send(now, end, Packet::Data(message.bytes));
+            }
+            (Kind::Room, Some(end)) => self.send(now, end, Packet::Room(message.value)),
             (Kind::End, Some(end)) => self.send(now, end, Packet::Fin),
             (Kind::Close, Some(end)) => self.close(now, end),
             (Kind::Close, None) => self.listeners.retain(|_, listener| *listener != socket),
@@ -122,6 +132,8 @@ impl Network {
             self.drop_packets(end);
         } else {
             self.send(now, end, Packet::Fin);
+            // A peer that waits for room must learn that nobody reads. Its next packet is answered with a reset.
+            self.send(now, end, Packet::Room(UNLIMITED_ROOM));
         }
     }
 
@@ -198,6 +210,7 @@ impl Network {
             Packet::SynAck => self.tell(end, Kind::Connected, 0, Vec::new()),
             Packet::Data(_) if self.ends[end].socket.is_none() => self.send(now, end, Packet::Reset(Errno::CONNRESET)),
             Packet::Data(bytes) => self.tell(end, Kind::Data, 0, bytes),
+            Packet::Room(bytes) => self.tell(end, Kind::Room, bytes, Vec::new()),
             Packet::Fin => self.tell(end, Kind::End, 0, Vec::new()),
             Packet::Reset(error) => self.fail(end, error),
         }

@@ -3,7 +3,10 @@
 use std::{
     fs::File,
     io::{BufReader, ErrorKind, Write},
-    os::{fd::OwnedFd, unix::net::UnixStream},
+    os::{
+        fd::OwnedFd,
+        unix::{net::UnixStream, process::ExitStatusExt},
+    },
     path::Path,
     process::{Child, Command},
     time::Duration,
@@ -13,7 +16,7 @@ use anyhow::{Context, Result, bail};
 
 use super::{
     Nanos,
-    call::{Host, Program},
+    call::{Exit, Host, Program},
     network::Socket,
     wire::{Message, append_words},
 };
@@ -67,6 +70,8 @@ pub(super) struct Process {
     pub(super) deadline: Nanos,
     pub(super) inbox: Vec<u8>,
     pub(super) is_paused: bool,
+    /// How often the program may still start in this process.
+    pub(super) starts_left: u32,
     child: Child,
     channel: BufReader<UnixStream>,
 }
@@ -89,16 +94,27 @@ impl Process {
             .spawn()
             .with_context(|| format!("cannot start {}", program.path.display()))?;
         let channel = BufReader::new(channel);
-        Ok(Self { host: program.host, parent, deadline: 0, inbox: Vec::new(), is_paused: false, child, channel })
+        let starts_left = if program.may_restart { u32::MAX } else { 1 };
+        Ok(Self {
+            host: program.host,
+            parent,
+            deadline: 0,
+            inbox: Vec::new(),
+            is_paused: false,
+            starts_left,
+            child,
+            channel,
+        })
     }
 
     /// Hands over the inbox. `seed` counts only in the first turn of a program.
-    pub(super) fn begin_turn(&mut self, now: Nanos, machine: &Machine, seed: i64) -> Result<()> {
+    pub(super) fn begin_turn(&mut self, now: Nanos, machine: &Machine, buffer_bytes: i64, seed: i64) -> Result<()> {
         let Machine { sync_time, stall_max, free_bytes, .. } = *machine;
         let address = self.host.ip().to_bits().into();
         let length = self.inbox.len() as i64;
-        let mut bytes = Vec::with_capacity(64 + self.inbox.len());
-        let words = [machine.clock(now), EPOCH - UPTIME, address, sync_time, stall_max, free_bytes, seed, length];
+        let mut bytes = Vec::with_capacity(72 + self.inbox.len());
+        let words =
+            [machine.clock(now), EPOCH - UPTIME, address, sync_time, stall_max, free_bytes, buffer_bytes, seed, length];
         append_words(&mut bytes, &words);
         bytes.append(&mut self.inbox);
         Ok(self.channel.get_mut().write_all(&bytes)?)
@@ -115,8 +131,9 @@ impl Process {
         }
     }
 
-    pub(super) fn exit_code(&mut self) -> Result<Option<i32>> {
-        Ok(self.child.wait()?.code())
+    pub(super) fn wait(&mut self) -> Result<Exit> {
+        let status = self.child.wait()?;
+        status.code().map(Exit::Code).or(status.signal().map(Exit::Crashed)).context("the process has not ended")
     }
 }
 

@@ -15,7 +15,10 @@ pub(super) enum Kind {
     Connected,
     /// For a listener. The value is the new socket, and the bytes are the address of the peer.
     Accepted,
+    /// From a process, the value is 1 if its write was cut short.
     Data,
+    /// The peer may send as many more bytes as the value says.
+    Room,
     /// The sender sends no more data.
     End,
     Close,
@@ -25,9 +28,9 @@ pub(super) enum Kind {
     Signal,
 }
 
-const KINDS: [Kind; 11] = {
+const KINDS: [Kind; 12] = {
     use Kind::*;
-    [Start, Idle, Listen, Connect, Connected, Accepted, Data, End, Close, Failed, Signal]
+    [Start, Idle, Listen, Connect, Connected, Accepted, Data, Room, End, Close, Failed, Signal]
 };
 
 #[derive(Debug)]

@@ -162,8 +162,13 @@ async fn connect(connector: &Connector, config: &TlsConfig) -> Result<Option<Pee
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let stream = TcpStream::connect(listener.local_addr()?).await?;
     let door = tls.internal(listener);
-    let opening =
-        async { door.acceptor().context("no TLS")?.accept(door.accept().await?).await.map_err(|_| anyhow!("shut")) };
+    let opening = async {
+        door.acceptor()
+            .context("no TLS")?
+            .accept(door.accept().await?, std::time::Duration::MAX)
+            .await
+            .map_err(|_| anyhow!("shut"))
+    };
     let (opened, connected) = tokio::join!(opening, connector.to_process(stream, Identity::Catalog));
     connected?;
     Ok(opened?.1)

@@ -11,7 +11,6 @@ use tokio_rustls::TlsStream;
 
 use super::{Identity, Peer};
 
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The first byte of every TLS connection (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 0x16;
 
@@ -65,9 +64,13 @@ impl From<io::Error> for HandshakeError {
 }
 
 impl TlsAcceptor {
-    pub async fn accept(&self, stream: TcpStream) -> Result<(TlsStream<TcpStream>, Option<Peer>), HandshakeError> {
+    pub async fn accept(
+        &self,
+        stream: TcpStream,
+        time_max: Duration,
+    ) -> Result<(TlsStream<TcpStream>, Option<Peer>), HandshakeError> {
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the TLS handshake timed out");
-        timeout(HANDSHAKE_TIMEOUT, self.handshake(stream)).await.map_err(late)?
+        timeout(time_max, self.handshake(stream)).await.map_err(late)?
     }
 
     async fn handshake(&self, stream: TcpStream) -> Result<(TlsStream<TcpStream>, Option<Peer>), HandshakeError> {

@@ -1,0 +1,124 @@
+//! The feed: what its events say, and how queries filter and page them.
+
+use bazaar_domain::{
+    feed::Progress,
+    operation::{BasketAction, NewBasket, Return},
+    query::FoundEvents,
+};
+
+use super::{shop::Shop, *};
+use Side::{Buy, Sell};
+
+fn all() -> FindEvents {
+    FindEvents { limit: usize::MAX, ..FindEvents::default() }
+}
+
+fn numbers(found: &FoundEvents) -> Vec<u64> {
+    found.events.iter().map(Event::number).collect()
+}
+
+/// The event numbers on one page, and the `after` of the next page.
+fn page(shop: &Shop, find: FindEvents) -> (Vec<u64>, Option<u64>) {
+    let found = query(&shop.state, find).0;
+    (numbers(&found), found.next)
+}
+
+/// Events 1 and 2 list A and B. Then, at the seconds 1, 2 and 3, `ann` holds A (3, 6, 9), a client without an account
+/// buys B (4, 7, 10), and `ann` buys A (5, 8, 11).
+fn shop_with_eleven_events() -> Shop {
+    let mut shop = Shop::new();
+    for second in 1..=3 {
+        shop.now_ms = second * 1_000;
+        shop.hold(1);
+        shop.run(Trade { key: shop.key(), ..trade("k", "B", Buy, 1) }.into()).unwrap();
+        shop.trade(Buy, 1).unwrap();
+    }
+    shop
+}
+
+#[test]
+fn a_page_has_the_next_matching_events_wherever_it_starts() {
+    let shop = shop_with_eleven_events();
+    for (stock, account, matching) in [
+        (None, None, (1..=11).collect()),
+        (Some("B"), None, vec![2, 4, 7, 10]),
+        (None, Some("ann"), vec![3, 5, 6, 8, 9, 11]),
+        (Some("B"), Some("ann"), vec![]),
+    ] {
+        for after in 0..=12 {
+            let account = account.map(|account| account.parse().unwrap());
+            let find = FindEvents { name: stock.map(name), account, after, since: None, limit: 2 };
+            let mut rest = matching.iter().copied().filter(|number| *number > after);
+            let expected: Vec<u64> = rest.by_ref().take(2).collect();
+            let next = rest.next().and(expected.last().copied());
+            assert_eq!(page(&shop, find.clone()), (expected, next), "{find:?}");
+        }
+    }
+}
+
+#[test]
+fn a_search_by_time_starts_at_the_first_event_that_is_not_older() {
+    let shop = shop_with_eleven_events();
+    for (since_ms, first) in [(0, 1), (1_000, 3), (1_001, 6), (2_000, 6), (3_000, 9), (3_001, 12)] {
+        for after in 0..=11 {
+            let find = FindEvents { since: Some(Timestamp::from_millis(since_ms)), after, ..all() };
+            assert_eq!(page(&shop, find.clone()).0, Vec::from_iter(first.max(after + 1)..=11), "{find:?}");
+        }
+    }
+}
+
+#[test]
+fn a_page_leaves_out_the_events_that_are_applied_during_the_read() {
+    let shop = shop_with_eleven_events();
+    let db = shop.state.flush_db().unwrap();
+    let end = Progress { events: 6, orders: 2 };
+    let find = |query| numbers(&feed::find(&db, &shop.state.index, &query, end).unwrap());
+    assert_eq!(find(all()), [1, 2, 3, 4, 5, 6]);
+    assert_eq!(find(FindEvents { name: Some(name("A")), ..all() }), [1, 3, 5, 6]);
+}
+
+#[test]
+fn one_query_reads_a_bounded_part_of_a_long_feed() {
+    let shop = Shop::new();
+    for _ in 0..index::SEARCHED_ORDERS_MAX / 1_000 {
+        shop.basket(&[("A", Buy, 1), ("A", Sell, 1)].repeat(500), None).unwrap();
+    }
+    shop.basket(&[("B", Buy, 1)], None).unwrap();
+    let last = 3 + index::SEARCHED_ORDERS_MAX as u64;
+    assert_eq!(page(&shop, all()).1, Some(BASKET_LINES_MAX as u64));
+    // The index of the stock skips the orders of A. The index of the account has them, so that search stops early.
+    let of_b = FindEvents { name: Some(name("B")), ..all() };
+    assert_eq!(page(&shop, of_b.clone()), (vec![2, last], None));
+    assert_eq!(page(&shop, FindEvents { account: "ann".parse().ok(), ..of_b }), (vec![], Some(last - 1)));
+}
+
+#[test]
+fn a_hold_passes_its_account_and_reference_to_its_events_orders_and_returns() {
+    let shop = Shop::new();
+    let account = "ann".parse().ok();
+    let reference = Reference::new("cart 17").ok();
+    let hold = NewBasket {
+        key: shop.key(),
+        lines: vec![trade("k", "A", Buy, 2).line()],
+        account: account.clone(),
+        is_account_implied: false,
+        reference: reference.clone(),
+        hold_seconds: Some(10),
+    };
+    shop.run(Operation::Basket(hold)).unwrap();
+    shop.settle(1, BasketAction::Confirm).unwrap();
+    let refund = Return { key: shop.key(), number: 1, quantity: None, restock: false, actor: shop.actor.clone() };
+    shop.run(Operation::Return(refund)).unwrap();
+
+    let events = query(&shop.state, FindEvents { after: 2, ..all() }).0.events;
+    let [Event::Other(made), Event::Order(bought), Event::Other(confirmed), Event::Order(returned)] = &events[..]
+    else {
+        panic!("{events:?}")
+    };
+    for event in [made, confirmed] {
+        assert_eq!((&event.account, &event.reference), (&account, &reference));
+        assert_eq!((event.basket, event.expires), (Some(1), shop.read(1).expires));
+    }
+    assert_eq!((&bought.account, &bought.reference, bought.basket), (&account, &reference, Some(1)));
+    assert_eq!((&returned.account, &returned.reference, returned.restock), (&account, &reference, false));
+}

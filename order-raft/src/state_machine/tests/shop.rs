@@ -1,0 +1,120 @@
+//! A small shop on a real database, with a clock that the test sets.
+
+use bazaar_domain::{
+    KeyScope,
+    operation::{Actor, BasketAction, BasketRequest, NewBasket, Return, Update},
+    query::BasketById,
+};
+
+use super::*;
+use Side::Buy;
+
+pub(super) const YEAR_MS: u64 = 365 * 86_400_000;
+
+/// 100 of A and 50 of B, at most 200 of each. Requests are those of the account `ann`, each with a new key.
+pub(super) struct Shop {
+    pub(super) state: Arc<State>,
+    folder: tempfile::TempDir,
+    pub(super) now_ms: u64,
+    pub(super) token: &'static str,
+    pub(super) actor: Actor,
+}
+
+impl Shop {
+    pub(super) fn new() -> Self {
+        let (folder, state) = open();
+        apply(&state, 1, &listed());
+        Self { state, folder, now_ms: 50 * YEAR_MS, token: "till", actor: Actor::Token }
+    }
+
+    pub(super) fn restarted(self) -> Self {
+        drop(self.state);
+        Self { state: State::open(self.folder.path()).unwrap(), ..self }
+    }
+
+    pub(super) fn key(&self) -> IdempotencyKey {
+        key(&self.state.applied_index().to_string()).scoped(KeyScope::new(self.token).ok().as_ref())
+    }
+
+    pub(super) fn apply(&self, operations: Vec<Operation>) -> Vec<Decision> {
+        let command = Command { time: Timestamp::from_millis(self.now_ms), ..Command::new(operations) };
+        apply(&self.state, self.state.applied_index() + 1, &command)
+    }
+
+    pub(super) fn run(&self, operation: Operation) -> Result<Outcome, Rejection> {
+        match self.apply(vec![operation])[0].outcome().unwrap() {
+            Outcome::Rejected(rejection) => Err(rejection),
+            outcome => Ok(outcome),
+        }
+    }
+
+    pub(super) fn basket(&self, lines: &[(&str, Side, u64)], hold_seconds: Option<u32>) -> Result<Outcome, Rejection> {
+        let lines = lines.iter().map(|&(stock, side, quantity)| trade("k", stock, side, quantity).line()).collect();
+        self.run(Operation::Basket(NewBasket {
+            key: self.key(),
+            lines,
+            account: "ann".parse().ok(),
+            is_account_implied: false,
+            reference: None,
+            hold_seconds,
+        }))
+    }
+
+    /// Holds units of A for ten seconds.
+    pub(super) fn hold(&self, quantity: u64) -> u64 {
+        match self.basket(&[("A", Buy, quantity)], Some(10)) {
+            Ok(Outcome::Basket { id }) => id,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub(super) fn trade(&self, side: Side, quantity: u64) -> Result<Outcome, Rejection> {
+        self.run(Trade { key: self.key(), account: "ann".parse().ok(), ..trade("k", "A", side, quantity) }.into())
+    }
+
+    pub(super) fn settle(&self, id: u64, action: BasketAction) -> Result<Outcome, Rejection> {
+        self.run(Operation::OnBasket(BasketRequest {
+            key: self.key(),
+            id,
+            action,
+            actor: self.actor.clone(),
+            lines: BASKET_LINES_MAX as u16,
+        }))
+    }
+
+    /// The quantity 0 returns the rest.
+    pub(super) fn give_back(&self, number: u64, quantity: u64) -> Result<Outcome, Rejection> {
+        self.run(Operation::Return(Return {
+            key: self.key(),
+            number,
+            quantity: Quantity::new(quantity).ok(),
+            restock: true,
+            actor: self.actor.clone(),
+        }))
+    }
+
+    pub(super) fn change(&self, change: ListingChange) -> Result<Outcome, Rejection> {
+        self.run(Listing { key: self.key(), name: name("A"), change, reference: None }.into())
+    }
+
+    pub(super) fn update(&self, update: Update) -> Result<Outcome, Rejection> {
+        self.change(ListingChange::Update(update))
+    }
+
+    pub(super) fn read(&self, id: u64) -> Basket {
+        query(&self.state, BasketById(id)).0.unwrap()
+    }
+
+    pub(super) fn order(&self, number: u64) -> Order {
+        query(&self.state, OrderByNumber(number)).0.unwrap()
+    }
+
+    /// Of A: available, held, and owned by `ann`.
+    pub(super) fn units(&self) -> (u64, u64, i64) {
+        let stock = self.state.inventory().unwrap().stocks[0];
+        let page = query(&self.state, PositionsOf { account: "ann".parse().unwrap(), after: None, limit: 1 }).0;
+        let position = page.items.first().map(|(_, position)| *position).unwrap_or_default();
+        assert_eq!(position.held, stock.held);
+        (stock.quantity(), stock.held, position.quantity)
+    }
+}

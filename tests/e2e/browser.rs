@@ -1,0 +1,211 @@
+//! A headless Chromium, for tests of the dashboard.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{
+    process::{Process, program, send_signal},
+    wait_until,
+};
+use fantoccini::{Client, ClientBuilder, Locator, elements::Element};
+use hyper_util::client::legacy::connect::HttpConnector;
+use serde_json::{Map, Value, json};
+
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+const SCREENSHOT_HEIGHT_MAX: u64 = 4_000;
+
+/// A browser with one page. Dropping it closes the browser.
+#[derive(Debug)]
+pub(crate) struct Browser {
+    page: Client,
+    /// URL of the WebDriver session, for commands that `fantoccini` lacks.
+    session: String,
+    http: reqwest::Client,
+    /// Identifies the browser's processes.
+    profile: PathBuf,
+    driver: Process,
+}
+
+impl Browser {
+    /// Starts a browser with its files in `folder`.
+    pub(crate) async fn open(folder: &Path) -> Result<Self> {
+        let browser = program("chromium").context("chromium not found (Debian: chromium)")?;
+        let driver_path = program("chromedriver").context("chromedriver not found (Debian: chromium-driver)")?;
+        let driver = Process::start(&driver_path.to_string_lossy(), ["--port=0"], &folder.join("chromedriver.log"))?;
+        let port = wait_until("chromedriver prints its port", || async { port(&driver.output()) }).await?;
+        let url = format!("http://127.0.0.1:{port}");
+        let profile = folder.join("chromium");
+        let mut builder = ClientBuilder::new(HttpConnector::new());
+        let page = builder.capabilities(capabilities(&browser, &profile)).connect(&url).await?;
+        let id = page.session_id().await?.context("the session has no id")?;
+        let http = bazaar_service::security::tls::http_client().timeout(COMMAND_TIMEOUT).build()?;
+        Ok(Self { page, session: format!("{url}/session/{id}"), http, profile, driver })
+    }
+
+    pub(crate) async fn go(&self, url: &str) -> Result<()> {
+        Ok(self.page.goto(url).await?)
+    }
+
+    /// Evaluates a JavaScript expression in the page.
+    pub(crate) async fn eval(&self, expression: &str) -> Result<Value> {
+        let script = format!("return ({expression});");
+        self.page.execute(&script, vec![]).await.with_context(|| expression.to_owned())
+    }
+
+    /// Waits until a JavaScript expression is true in the page. The error contains the text of the page.
+    pub(crate) async fn wait_for(&self, what: &str, expression: &str) -> Result<()> {
+        let waited = wait_until(what, || async { self.eval(expression).await.ok().filter(|value| *value == true) });
+        let Err(error) = waited.await else { return Ok(()) };
+        let shown = self.eval("document.body.innerText").await?;
+        Err(error.context(format!("the page contains:\n{}", shown.as_str().unwrap_or_default())))
+    }
+
+    /// Waits until an element shows a text. All white space counts as one space.
+    pub(crate) async fn wait_for_text(&self, css: &str, text: &str) -> Result<()> {
+        let shown = format!(r"document.querySelector({css:?}).innerText.replace(/\s+/g, ' ').includes({text:?})");
+        self.wait_for(&format!("{css} shows '{text}'"), &shown).await
+    }
+
+    async fn wait_visible(&self, css: &str) -> Result<Element> {
+        self.wait_for(&format!("{css} is visible"), &format!("document.querySelector({css:?}).checkVisibility()"))
+            .await?;
+        Ok(self.page.find(Locator::Css(css)).await?)
+    }
+
+    /// Selects the text of an input with Control and A, and types over it.
+    pub(crate) async fn replace_text(&self, css: &str, text: &str) -> Result<()> {
+        self.send_keys(css, &format!("\u{e009}a\u{e000}{text}")).await
+    }
+
+    /// Types into an element.
+    pub(crate) async fn send_keys(&self, css: &str, keys: &str) -> Result<()> {
+        Ok(self.wait_visible(css).await?.send_keys(keys).await?)
+    }
+
+    pub(crate) async fn click(&self, css: &str) -> Result<()> {
+        Ok(self.wait_visible(css).await?.click().await?)
+    }
+
+    /// Sets the width of the window and the colour scheme of the page (`light` or `dark`).
+    pub(crate) async fn set_appearance(&self, width: u64, scheme: &str) -> Result<()> {
+        let window = json!({ "width": width, "height": 1000, "deviceScaleFactor": 1, "mobile": false });
+        self.devtools("Emulation.setDeviceMetricsOverride", window).await?;
+        let features = json!([
+            { "name": "prefers-color-scheme", "value": scheme },
+            { "name": "prefers-reduced-motion", "value": "reduce" },
+        ]);
+        self.devtools("Emulation.setEmulatedMedia", json!({ "features": features })).await.map(drop)
+    }
+
+    /// Saves a PNG of the whole page.
+    pub(crate) async fn screenshot(&self, width: u64, file: &Path) -> Result<()> {
+        let height =
+            self.eval("document.documentElement.scrollHeight").await?.as_u64().context("the page has no height")?;
+        let clip = json!({ "x": 0, "y": 0, "width": width, "height": height.min(SCREENSHOT_HEIGHT_MAX), "scale": 1 });
+        let wanted = json!({ "format": "png", "captureBeyondViewport": true, "clip": clip });
+        let picture = self.devtools("Page.captureScreenshot", wanted).await?;
+        let picture = picture["data"].as_str().context("the browser returned no picture")?;
+        fs::write(file, decode_base64(picture)?).with_context(|| format!("cannot write {}", file.display()))
+    }
+
+    /// Errors in the browser's console, such as exceptions and violations of the content security policy, but not failed
+    /// requests.
+    pub(crate) async fn console_errors(&self) -> Result<Vec<String>> {
+        let log = self.command("se/log", json!({ "type": "browser" })).await?;
+        let log = log.as_array().context("the browser returned no log")?;
+        let severe = log.iter().filter(|line| line["level"] == "SEVERE" && line["source"] != "network");
+        Ok(severe.map(|line| line["message"].to_string()).collect())
+    }
+
+    async fn devtools(&self, command: &str, params: Value) -> Result<Value> {
+        self.command("goog/cdp/execute", json!({ "cmd": command, "params": params })).await
+    }
+
+    async fn command(&self, path: &str, body: Value) -> Result<Value> {
+        let answer = self.http.post(format!("{}/{path}", self.session)).json(&body).send().await?;
+        let status = answer.status();
+        let mut body = answer.json::<Value>().await?;
+        ensure!(status.is_success(), "{path}: {status} {body}");
+        Ok(body["value"].take())
+    }
+}
+
+impl Drop for Browser {
+    fn drop(&mut self) {
+        // The browser keeps running after its driver is killed.
+        self.driver.kill();
+        for process in processes_with(&self.profile) {
+            let _ = send_signal(process, "KILL");
+        }
+    }
+}
+
+/// Ids of the processes that have this path in an argument.
+fn processes_with(path: &Path) -> Vec<u32> {
+    let wanted = path.to_string_lossy();
+    let names = |argument: &[u8]| String::from_utf8_lossy(argument).ends_with(&*wanted);
+    let has_it = |id: &u32| {
+        let arguments = fs::read(format!("/proc/{id}/cmdline")).unwrap_or_default();
+        arguments.split(|byte| *byte == 0).any(names)
+    };
+    let all = fs::read_dir("/proc").into_iter().flatten();
+    let ids = all.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
+    ids.filter(has_it).collect()
+}
+
+/// Parses `ChromeDriver was started successfully on port 4711.`
+fn port(output: &str) -> Option<u16> {
+    let (_, rest) = output.split_once("successfully on port ")?;
+    rest.split_once('.')?.0.parse().ok()
+}
+
+fn capabilities(browser: &Path, profile: &Path) -> Map<String, Value> {
+    let profile = format!("--user-data-dir={}", profile.display());
+    // The sandbox does not work for root, nor in most containers. The browser only opens our own page.
+    let arguments = json!(["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", profile]);
+    let mut wanted = Map::new();
+    wanted.insert("goog:chromeOptions".into(), json!({ "binary": browser, "args": arguments }));
+    wanted.insert("goog:loggingPrefs".into(), json!({ "browser": "ALL" }));
+    // The browser does not know the authority of a test cluster.
+    wanted.insert("acceptInsecureCerts".into(), true.into());
+    wanted
+}
+
+fn decode_base64(text: &str) -> Result<Vec<u8>> {
+    const DIGITS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+    let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
+    let mut held = 0_u32;
+    let mut bits = 0;
+    for digit in text.trim_end_matches('=').bytes() {
+        let value = DIGITS.iter().position(|known| *known == digit).context("invalid base64")?;
+        held = (held << 6) | u32::try_from(value)?;
+        bits += 6;
+        if bits >= 8 {
+            bits -= 8;
+            bytes.push(u8::try_from(held >> bits & 0xff)?);
+        }
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pictures_are_decoded_whatever_their_length() {
+        let texts = ["", "TQ==", "TWE=", "TWFu", "TWFueQ=="].map(|text| decode_base64(text).unwrap());
+        assert_eq!(texts, [&b""[..], b"M", b"Ma", b"Man", b"Many"]);
+        assert!(decode_base64("T*").is_err());
+    }
+
+    #[test]
+    fn the_driver_names_its_port() {
+        assert_eq!(port("...\nChromeDriver was started successfully on port 4711.\n"), Some(4_711));
+        assert_eq!(port("Starting ChromeDriver 150.0 on port 0\n"), None);
+    }
+}

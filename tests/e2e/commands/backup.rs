@@ -1,0 +1,302 @@
+//! `bazaar backup`, `bazaar restore` and `bazaar recover`.
+
+use std::{fs, path::Path, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{
+    Cluster, Name,
+    cluster::{LISTED_QUANTITY, REPLICAS, wait_success},
+    command::run,
+    faults::{network::Direction, shaper::LinkFault},
+    process::binary,
+    project,
+    tokens::tokens_file,
+    wait_until,
+};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::api::stream::Followed;
+
+/// Runs a client command that must fail; returns its one error message.
+fn refusal(cluster: &Cluster, arguments: &[&str]) -> Result<String> {
+    let output = Command::new(binary("bazaar")).arg("--config").arg(cluster.config()).args(arguments).output()?;
+    let error = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.code().is_some_and(|code| code != 0), "{arguments:?} exited with {}: {error}", output.status);
+    ensure!(
+        error.starts_with("error: ") && error.trim_end().lines().count() == 1,
+        "expected one error message, got: {error}"
+    );
+    Ok(error)
+}
+
+fn text(path: &Path) -> Result<&str> {
+    path.to_str().context("the path is not UTF-8")
+}
+
+/// Trades one unit of S1 for each key.
+async fn trade(cluster: &Cluster, side: &str, keys: &[&str]) -> Result<()> {
+    for key in keys {
+        let (status, answer) = cluster.trade(key, "S1", side, 1).await?;
+        ensure!(status == 200, "{key}: {status} {answer}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn open_streams_and_caches_start_over_after_a_restore() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let orders = format!("{}/orders", cluster.url());
+    let client = bazaar_service::security::tls::http_client().build()?;
+    let mut open = Followed::of(client.get(format!("{orders}/stream?after=0"))).await?;
+    let shown = cluster.start_bazaar("shown", &["orders", "--follow", "--after", "0", "--output", "json"])?;
+    trade(&cluster, "buy", &["kept-1", "kept-2"]).await?;
+    let file = cluster.folder().join("orders.backup");
+    cluster.run_json("backup", &["backup", text(&file)?]).await?;
+    trade(&cluster, "buy", &["lost-1", "lost-2", "lost-3"]).await?;
+    open.until("lost-3").await?;
+    wait_until("the last order is shown", || async { shown.output().contains("lost-3").then_some(()) }).await?;
+    let version = cluster.stock("S1").await?["version"].as_u64().context("the stock has no version")?;
+
+    let lookup = format!("{}/stocks/S1", cluster.url());
+    let etag = client.get(&lookup).send().await?.headers()["etag"].clone();
+
+    // The frontend keeps running, and the catalog keeps its data.
+    cluster.kill(Name::Catalog);
+    for id in REPLICAS.map(Name::Replica) {
+        cluster.kill(id);
+        fs::remove_dir_all(cluster.data(id))?;
+    }
+    let restored = cluster.restore(&file).await?;
+    for name in REPLICAS.map(Name::Replica).into_iter().chain([Name::Catalog]) {
+        cluster.launch(name, false)?;
+    }
+    cluster.wait_all_ready().await?;
+    trade(&cluster, "sell", &["new-1", "new-2", "new-3"]).await?;
+
+    ensure!(open.until("new-3").await.is_err(), "a stream of the old cluster has continued");
+    // The new cluster has an order with this number too.
+    let again = client.get(format!("{orders}/stream")).header("Last-Event-ID", "5@test-cluster");
+    let keys = Followed::of(again).await?.until("new-3").await?;
+    ensure!(keys == ["reset", "kept-1", "kept-2", "new-1", "new-2", "new-3"], "{keys:?}");
+    wait_until("all orders are shown", || async { shown.output().contains("new-3").then_some(()) }).await?;
+    shown.signal("INT")?;
+    wait_success(shown).await?;
+    let page = client.get(format!("{orders}?after=5")).send().await?;
+    let named = page.headers().get("x-cluster-id").context("the header X-Cluster-Id is missing")?;
+    ensure!(restored["cluster_id"] == named.to_str()?, "{named:?}");
+
+    // The version is the same as before the restore, but the quantity differs.
+    let stock = cluster.stock("S1").await?;
+    ensure!(stock["version"] == version && stock["quantity"] == LISTED_QUANTITY + 1, "{stock}");
+    let known = client.get(&lookup).header("If-None-Match", &etag);
+    ensure!(known.send().await?.status() == 200, "an ETag from before the restore is still accepted");
+    let at_leader = format!("{}/orders", cluster.url_of(Name::Replica(cluster.leader().await?)));
+    let new_etag = client.get(&lookup).send().await?.headers()["etag"].clone();
+    for (url, tag, status) in [(&orders, &etag, 412), (&at_leader, &etag, 421), (&orders, &new_etag, 200)] {
+        let buy = client.post(url).header("If-Match", tag).header("Idempotency-Key", format!("expects-{status}"));
+        let answer = buy.body(r#"{"name":"S1","type":"buy","quantity":1}"#).send().await?;
+        ensure!(answer.status() == status, "{url} with {tag:?}: {}", answer.text().await?);
+    }
+
+    for arguments in [&["order", "5@test-cluster"][..], &["orders", "--after", "5@test-cluster"]] {
+        let error = refusal(&cluster, &[arguments, &["--url", &cluster.url()]].concat())?;
+        ensure!(error.contains("belongs to cluster test-cluster"), "{error}");
+    }
+    let resumed =
+        cluster.run_bazaar("resumed", &["orders", "--follow", "--after", "5@test-cluster", "--limit", "1"]).await?;
+    ensure!(resumed.contains("kept-1") && resumed.contains("--after 1@restored-"), "{resumed}");
+    cluster.check(None).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_restored_cluster_sends_its_snapshot_to_a_new_member() -> Result<()> {
+    let old = Cluster::start().await?;
+    ensure!(old.trade("before-the-backup", "S1", "buy", 3).await?.0 == 200);
+    let file = old.folder().join("orders.backup");
+    old.run_json("backup", &["backup", text(&file)?, "--replica", "2"]).await?;
+    let (mut new, _) = Cluster::start_restored(&file).await?;
+    let lost = if new.leader().await? == 1 { 2 } else { 1 };
+    new.replace(lost).await?;
+    let stock = new.stock("S1").await?;
+    ensure!(stock["quantity"] == LISTED_QUANTITY - 3, "{stock}");
+    new.check(None).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn backup_overwrites_no_file_and_restore_rejects_damaged_backups() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    ensure!(cluster.trade("before-the-backup", "S1", "buy", 3).await?.0 == 200);
+    let file = cluster.folder().join("orders.backup");
+    let backup = text(&file)?;
+    cluster.run_bazaar("backup", &["backup", backup]).await?;
+    let whole = fs::read(&file)?;
+
+    let error = refusal(&cluster, &["backup", backup])?;
+    ensure!(error.contains("already exists") && fs::read(&file)? == whole, "{error}");
+    let elsewhere = cluster.folder().join("elsewhere");
+    let error = refusal(&cluster, &["backup", text(&elsewhere)?, "--replica", "9"])?;
+    ensure!(error.contains("unknown replica 9"), "{error}");
+
+    cluster.kill(Name::Replica(1));
+    let error = refusal(&cluster, &["backup", text(&elsewhere)?, "--replica", "1"])?;
+    ensure!(error.contains("cannot get a backup from replica 1: "), "{error}");
+    ensure!(!elsewhere.exists() && !elsewhere.with_extension("partial").exists(), "a failed backup left a file");
+
+    let data = cluster.folder().join("restored");
+    let mut flipped = whole.clone();
+    flipped[whole.len() / 2] ^= 0x10;
+    for (bytes, word) in [(&flipped[..], "damaged"), (&whole[..whole.len() / 2], "truncated")] {
+        fs::write(&elsewhere, bytes)?;
+        for arguments in
+            [&["backup", "inspect", text(&elsewhere)?][..], &["restore", text(&elsewhere)?, "--data", text(&data)?]]
+        {
+            let error = refusal(&cluster, arguments)?;
+            ensure!(error.contains(word) && error.contains("elsewhere"), "{error}");
+        }
+        ensure!(!data.exists() && !data.with_extension("partial").exists(), "a failed restore left a folder");
+    }
+
+    let error = refusal(&cluster, &["restore", backup, "--data", text(cluster.folder())?])?;
+    ensure!(error.contains("is not empty"), "{error}");
+    Ok(())
+}
+
+/// Checks that a replica refuses a backup, if it is asked directly and with `--replica`.
+async fn refuses_backup(cluster: &Cluster, id: u64) -> Result<()> {
+    let status = cluster.client().get(format!("{}/admin/backup", cluster.admin_url(id))).send().await?.status();
+    ensure!(matches!(status.as_u16(), 429 | 503), "replica {id} answered {status}");
+    refusal(cluster, &["backup", "-", "--replica", &id.to_string()]).map(drop)
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+async fn a_follower_that_hears_its_leader_but_gets_no_entries_gives_no_backup() -> Result<()> {
+    let mut cluster = Cluster::start_on_network(1, "").await?;
+    let stale = cluster.follower().await?;
+    cluster.stop(Name::Replica(stale)).await?;
+    let buy = |number| json!({ "key": format!("key-{number}"), "name": "S1", "type": "buy", "quantity": 1 });
+    let batch = json!({ "orders": (0..500).map(buy).collect::<Vec<_>>() });
+    cluster.client().post(format!("{}/orders/batch", cluster.url())).json(&batch).send().await?.error_for_status()?;
+    cluster.network()?.disturb_all(Name::Replica(stale), Direction::In, LinkFault::SmallMtu { bytes: 1_000 })?;
+    cluster.launch(Name::Replica(stale), false)?;
+    cluster.wait_role(stale, "follower").await?;
+    refuses_backup(&cluster, stale).await?;
+    let taken = cluster.run_json("backup", &["backup", text(&cluster.folder().join("orders.backup"))?]).await?;
+    ensure!(taken["orders"] == 500, "{taken}");
+    Ok(())
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+async fn a_deposed_leader_and_replicas_without_a_quorum_give_no_backup() -> Result<()> {
+    let mut cluster = Cluster::start_on_network(1, "").await?;
+    let deposed = cluster.leader().await?;
+    cluster.network()?.isolate(Name::Replica(deposed))?;
+    trade(&cluster, "buy", &["under-the-new-leader"]).await?;
+    refuses_backup(&cluster, deposed).await?;
+    let taken = cluster.run_json("backup", &["backup", text(&cluster.folder().join("orders.backup"))?]).await?;
+    ensure!(taken["orders"] == 1, "{taken}");
+
+    let killed = deposed % 3 + 1;
+    let alone = (deposed + 1) % 3 + 1;
+    cluster.kill(Name::Replica(killed));
+    refuses_backup(&cluster, alone).await
+}
+
+#[tokio::test]
+async fn a_backup_goes_through_a_pipe_and_fails_if_it_cannot_be_written() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    trade(&cluster, "buy", &["first", "second"]).await?;
+    let shell = |line: &str| {
+        let mut shell = Command::new("bash");
+        shell.args(["-o", "pipefail", "-c", line]).arg(binary("bazaar"));
+        shell.env("BAZAAR_CONFIG", cluster.config()).current_dir(cluster.folder());
+        run(shell)
+    };
+    let piped = shell(r#""$0" backup - | "$0" restore - --data restored"#)?;
+    ensure!(piped.status.success() && piped.out.contains("restored 2 orders"), "{piped:?}");
+    for line in [r#""$0" backup - >/dev/full"#, r#"exec > >(:); wait $!; "$0" backup -"#] {
+        let failed = shell(line)?;
+        ensure!(failed.status.code() == Some(1) && failed.err.contains("cannot write the backup"), "{failed:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn the_backup_service_keeps_the_newest_backups_with_tls_and_tokens() -> Result<()> {
+    let folder = TempDir::new()?;
+    let mut cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let unit = fs::read_to_string(project().join("deploy/systemd/bazaar-backup.service"))?
+        .replace("/etc/bazaar", text(cluster.folder())?)
+        .replace("/var/lib/bazaar", text(folder.path())?);
+    let values = |name: &'static str| unit.lines().filter_map(move |line| line.strip_prefix(name));
+    // A follower, so that its request to the leader is covered.
+    let follower = cluster.follower().await?;
+    let start = || {
+        let mut service = Command::new(binary("bazaar"));
+        service.args(values("ExecStart=/usr/local/bin/bazaar ").flat_map(str::split_whitespace));
+        service.envs(values("Environment=").filter_map(|variable| variable.split_once('=')));
+        service.env("BAZAAR_BACKUP_REPLICA", follower.to_string());
+        run(service)
+    };
+    let kept = || fs::read_dir(folder.path().join("backups")).map(Iterator::count);
+    for count in 1..=9 {
+        let done = start()?;
+        ensure!(done.status.success() && kept()? == count.min(7), "{done:?}");
+    }
+    cluster.kill(Name::Replica(follower));
+    ensure!(!start()?.status.success() && kept()? == 7, "a failed backup changed the directory");
+    Ok(())
+}
+
+#[tokio::test]
+async fn after_a_recovery_at_other_addresses_every_request_gets_its_first_answer() -> Result<()> {
+    let folder = TempDir::new()?;
+    let tokens = tokens_file(&folder)?;
+    let mut old = Cluster::start_with_tls(1, &tokens).await?;
+    old.kill(Name::Replica(old.follower().await?));
+    old.run_bazaar("reprice", &["stocks", "reprice", "S1", "2.00", "--token", "boss"]).await?;
+    old.run_bazaar("remove", &["stocks", "remove", "S2", "--token", "boss"]).await?;
+    let answers = async |cluster: &Cluster| -> Result<Vec<Value>> {
+        let mut requests = Vec::new();
+        // Both tokens use the same keys, for different trades.
+        for (token, quantity) in [("till", 1), ("shop", 2)] {
+            let batch = json!({ "orders": [
+                { "key": "dear", "name": "S1", "type": "buy", "quantity": quantity, "limit_price": 1.5 },
+                { "key": "changed", "name": "S1", "type": "buy", "quantity": quantity, "stock_version": 1 },
+                { "key": "made", "name": "S1", "type": "buy", "quantity": quantity, "reference": token },
+            ] });
+            requests.push(cluster.client().post(cluster.url() + "/orders/batch").bearer_auth(token).json(&batch));
+        }
+        for path in ["/orders/1", "/orders/2", "/stocks"] {
+            requests.push(cluster.client().get(cluster.url() + path).bearer_auth("till"));
+        }
+        let mut answers = Vec::new();
+        for request in requests {
+            answers.push(request.send().await?.error_for_status()?.json::<Value>().await?["data"].take());
+        }
+        Ok(answers)
+    };
+    let before = answers(&old).await?;
+    old.kill_all()?;
+
+    let mut new = Cluster::start_with_tls(1, &tokens).await?;
+    new.kill_all()?;
+    let [one, two, _] = REPLICAS.map(|id| old.data(Name::Replica(id)));
+    let data = new.folder().join("restored");
+    let said = new.run_bazaar("recover", &["recover", text(&one)?, text(&two)?, "--data", text(&data)?]).await?;
+    ensure!(said.contains("recovered 2 orders") && said.contains("nothing is missing"), "{said}");
+    for name in REPLICAS.map(Name::Replica) {
+        fs::remove_dir_all(new.data(name))?;
+        fs::rename(data.join(name.folder()), new.data(name))?;
+    }
+    for name in new.names() {
+        new.launch(name, false)?;
+    }
+    new.wait_all_ready().await?;
+    let after = answers(&new).await?;
+    ensure!(before == after, "{before:?} became {after:?}");
+    Ok(())
+}

@@ -1,0 +1,141 @@
+//! The commands of the guides work as they are written.
+
+use std::fs;
+
+use anyhow::{Context, Result, bail, ensure};
+use bazaar_harness::{
+    checkout::{Checkout, sections},
+    process::program,
+    project,
+};
+use regex::Regex;
+
+/// For sections of the operations guide: the heading, commands that create the situation which the section assumes, and
+/// commands that check its result.
+const SITUATIONS: [(&str, &str, &str); 5] = [
+    (
+        "Start and stop",
+        "leader() { curl -s http://127.0.0.1:8080/leader | jq .data.leader; }
+         while [ \"$(leader)\" = 2 ]; do bazaar cluster restart 2; done",
+        "until [ \"$(leader)\" = 2 ]; do sleep 0.1; done",
+    ),
+    ("Stocks", "printf 'name,price,quantity,max_quantity\\nCsvCo,1.50,10,20\\n' >stocks.csv", "bazaar query CsvCo"),
+    // The text, not a block, says to delete the removed replica from the configuration.
+    ("Members", "", "head -n -5 config/cluster.toml >shorter; mv shorter config/cluster.toml"),
+    (
+        "One survivor of three",
+        "bazaar check; for id in 1 2 3; do bazaar cluster kill $id; done; rm -r data/replica-[23]",
+        "",
+    ),
+    ("All addresses changed", "sed -i 's/127.0.0.1:/127.0.0.2:/' config/cluster.toml", ""),
+];
+
+#[test]
+#[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
+fn the_shop_guide_prints_what_it_shows() -> Result<()> {
+    program("jq").context("jq not found (Debian: jq)")?;
+    let text = fs::read_to_string(project().join("docs/guides/shop.md"))?;
+    let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
+    // The guide shows a rejection, so curl must accept any status. The comments have the expected responses.
+    let output = Checkout::new()?.run(&format!("rm .curlrc\n{commands}"))?;
+    let mut printed = output.lines();
+    for shown in commands.lines().filter_map(|line| line.strip_prefix("# ")) {
+        ensure!(printed.any(|line| line == shown), "{shown} is missing in:\n{output}");
+    }
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
+fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
+    program("jq").context("jq not found (Debian: jq)")?;
+    let text = fs::read_to_string(project().join("docs/guides/lab.md"))?;
+    let mut written: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
+    for (old, new) in [
+        // The configuration of a checkout already ends with the table that the lab appends.
+        (r"[raft]\n", ""),
+        // The lab's workload can end before the crash on a fast machine, and miss its time limit on a busy one.
+        ("--requests 10000 ", "--requests 100000000 "),
+        ("sleep 1; crash 3;", "trade_more; crash 3; trade_more; kill $!;"),
+    ] {
+        ensure!(written.contains(old), "the lab does not contain '{old}'");
+        written = written.replace(old, new);
+    }
+    let trade_more = "trade_more() {
+        touch data/lab/acknowledged
+        local wanted=$(($(wc -l <data/lab/acknowledged) + 100))
+        until [ $(wc -l <data/lab/acknowledged) -ge $wanted ]; do sleep 0.1; done
+    }";
+    // A background job in place of each terminal.
+    let commands = Regex::new(r"(?m)^(bazaar-.*?) +# terminal \d$")?.replace_all(&written, "$1 >>terminals.log 2>&1 &");
+    // Each of the loops in the lab sleeps, so this ends them all, and no process is left.
+    let bounded = "trap 'kill -9 $(jobs -p) || :' EXIT; sleep() { [ $SECONDS -lt 240 ] && command sleep $1; }";
+    let output = Checkout::new()?.run(&format!("{bounded}\n{trade_more}\n{commands}"))?;
+    let mut printed = output.lines();
+    let cache = ["x-cache: miss", "x-cache: hit", "x-cache: miss"];
+    for shown in cache.into_iter().chain(["mismatches: 0", "\"snapshot\":null", "installed a snapshot"]) {
+        ensure!(printed.any(|line| line.contains(shown)), "{shown} is missing in:\n{output}");
+    }
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
+fn the_commands_of_the_operations_guide_work_and_lose_no_order() -> Result<()> {
+    program("jq").context("jq not found (Debian: jq)")?;
+    let text = fs::read_to_string(project().join("docs/guides/operations.md"))?;
+    let sections = sections(&text)?;
+    for (heading, ..) in SITUATIONS {
+        ensure!(sections.iter().any(|(found, _)| *found == heading), "no commands under '{heading}'");
+    }
+    let [("", introduction), sections @ ..] = &sections[..] else { bail!("the introduction does not set the path") };
+    for (heading, commands) in sections {
+        let (_, before, after) = SITUATIONS.into_iter().find(|(known, ..)| known == heading).unwrap_or_default();
+        let script = format!(
+            "{introduction}bazaar cluster start\nbazaar workload --requests 60\n\
+             bazaar orders --limit 60 --output json | jq 'del(.cluster_id)' >orders.json\n\
+             {before}\n{commands}{after}\n\
+             bazaar orders --limit 100 --output json | jq 'del(.cluster_id, (.orders[] | select(.account)))' | diff orders.json -\n\
+             bazaar trade sell GameStart 1\nbazaar check"
+        );
+        Checkout::new()?.run(&script).with_context(|| format!("in the section '{heading}'"))?;
+    }
+    Ok(())
+}
+
+/// Buys with a new connection each time, so that every certificate is used, and repeats each trade.
+const TRADER: &str = r#"
+trade() {
+  bazaar buy GameStart 1 --key "load-$1" --token "$(cat client.token)" --output json | jq --exit-status ".number == $1 + 1"
+}
+(set +x; n=0; until [ -e stop ]; do n=$((n + 1)); trade $n >/dev/null; trade $n >/dev/null; sleep 0.1; done; echo $n >trades) &
+"#;
+
+#[test]
+#[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
+fn tokens_certificates_and_the_authority_are_replaced_while_a_client_trades() -> Result<()> {
+    program("jq").context("jq not found (Debian: jq)")?;
+    let text = fs::read_to_string(project().join("docs/guides/security.md"))?;
+    let [("TLS", tls), ("Tokens", tokens), ("Replace credentials", rotation)] = &sections(&text)?[..] else {
+        bail!("the guide has other sections than this test knows");
+    };
+    let output = Checkout::new()?.run(&format!(
+        r#"export PATH=$PWD/target/release:$PATH; bazaar cluster start
+        ({tls})
+        {tokens}
+        cp -r config/certs old; old=$(cat client.token)
+        {TRADER}
+        trap 'touch stop' EXIT
+        {rotation}
+        touch stop; wait $!
+        echo "trades: $(cat trades)"
+        if bazaar stocks --token "$old"; then exit 1; fi
+        if bazaar members list --certificate old/operator.pem --certificate-key old/operator.key; then exit 1; fi
+        bazaar cluster restart 3
+        bazaar check --token "$(cat client.token)"
+        echo 'mistake' >>config/tokens.toml
+        until bazaar status --output json | jq --exit-status '.warnings[] | contains("tokens.toml")'; do sleep 0.2; done"#
+    ))?;
+    println!("{}", output.lines().find(|line| line.starts_with("trades: ")).context("the trader has not ended")?);
+    Ok(())
+}

@@ -1,0 +1,330 @@
+//! `bazaar cluster`, also with simultaneous commands and a wrong configuration.
+
+use std::{
+    fs::{self, File},
+    net::TcpListener,
+    os::unix::{
+        fs::{PermissionsExt, symlink},
+        process::CommandExt,
+    },
+    path::{Path, PathBuf},
+    process::Command,
+    thread::sleep,
+    time::Instant,
+};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{
+    Cluster, Name,
+    command::{Running, run},
+    process::binary,
+    wait::{POLL_INTERVAL, WAIT_MAX},
+    wait_until,
+};
+use serde_json::Value;
+
+/// Three replicas, the catalog and a frontend.
+const PROCESSES: usize = 5;
+/// User id of `nobody`.
+const UNPRIVILEGED: u32 = 65_534;
+
+/// A cluster of `bazaar cluster`. Dropping it stops the processes.
+pub(crate) struct Local {
+    /// Provides the folder, ports and configuration.
+    pub(crate) prepared: Cluster,
+}
+
+impl Local {
+    pub(crate) fn prepare() -> Result<Self> {
+        Ok(Self { prepared: Cluster::prepare("")? })
+    }
+
+    pub(crate) fn start() -> Result<Self> {
+        let this = Self::prepare()?;
+        this.succeeds(&["start"])?;
+        Ok(this)
+    }
+
+    pub(crate) fn data(&self) -> PathBuf {
+        self.prepared.folder().join("data")
+    }
+
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(binary("bazaar"));
+        command
+            .arg("cluster")
+            .args(arguments)
+            .arg("--data")
+            .arg(self.data())
+            .arg("--config")
+            .arg(self.prepared.config());
+        command
+    }
+
+    pub(crate) fn succeeds(&self, arguments: &[&str]) -> Result<String> {
+        let done = run(self.command(arguments))?;
+        ensure!(done.status.success(), "{arguments:?}: {done:?}");
+        Ok(done.out)
+    }
+
+    /// Runs a command that must fail; returns its error output.
+    fn fails(&self, arguments: &[&str]) -> Result<String> {
+        fails(self.command(arguments))
+    }
+
+    /// Waits until `bazaar cluster status` reports a healthy cluster. On a busy machine, a link or a lease can be late for
+    /// a moment.
+    pub(crate) fn wait_healthy(&self) -> Result<()> {
+        let deadline = Instant::now() + WAIT_MAX;
+        loop {
+            let shown = run(self.command(&["status"]))?;
+            if shown.status.success() && shown.out.contains("\nHealthy: ") {
+                return Ok(());
+            }
+            ensure!(Instant::now() < deadline, "the cluster did not become healthy: {shown:?}");
+            sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// The processes of this cluster, found by their environment.
+    pub(crate) fn pids(&self) -> Result<Vec<u32>> {
+        let mark = format!("BAZAAR_CLUSTER={}", self.data().display()).into_bytes();
+        let pids = fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let is_ours = |pid: &u32| {
+            let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+            variables.split(|byte| *byte == 0).any(|variable| variable == mark)
+        };
+        Ok(pids.filter(is_ours).collect())
+    }
+
+    fn pid(&self, name: &str) -> Result<u32> {
+        // Scripts read this file: it must hold nothing else.
+        Ok(fs::read_to_string(self.data().join(format!("run/{name}.pid")))?.trim().parse()?)
+    }
+}
+
+impl Drop for Local {
+    fn drop(&mut self) {
+        // Nothing can be done if this fails.
+        let _ = run(self.command(&["stop"]));
+    }
+}
+
+fn fails(command: Command) -> Result<String> {
+    let done = run(command)?;
+    ensure!(!done.status.success(), "the command should have failed: {done:?}");
+    Ok(done.err)
+}
+
+#[test]
+fn simultaneous_starts_or_restarts_leave_one_process_of_each_kind() -> Result<()> {
+    let cluster = Local::prepare()?;
+    // With a byte order mark, CRLF and other quotes, as an editor on another system may write it. `bazaar cluster` must read
+    // the file like the processes do.
+    let config =
+        fs::read_to_string(cluster.prepared.config())?.replace('"', "'").replace(" = ", "=").replace('\n', "\r\n");
+    fs::write(cluster.prepared.config(), format!("\u{feff}{}", config.trim_start()))?;
+    let at_once = |arguments: &[&str]| -> Result<()> {
+        let both = [Running::start(&mut cluster.command(arguments))?, Running::start(&mut cluster.command(arguments))?];
+        for one in both {
+            let done = one.finish()?;
+            ensure!(done.status.success(), "{arguments:?}: {done:?}");
+        }
+        ensure!(
+            cluster.pids()?.len() == PROCESSES,
+            "expected {PROCESSES} processes after {arguments:?}, got {:?}",
+            cluster.pids()?
+        );
+        Ok(())
+    };
+    at_once(&["start"])?;
+    at_once(&["restart", "catalog"])?;
+    cluster.wait_healthy()?;
+    ensure!(
+        cluster.succeeds(&["stop"])?.trim() == "stopped" && cluster.pids()?.is_empty(),
+        "processes are left after 'stop'"
+    );
+    let again = cluster.succeeds(&["stop"])?;
+    ensure!(again.starts_with("no cluster is running in "), "{again}");
+    Ok(())
+}
+
+#[test]
+fn commands_that_cannot_succeed_stop_no_process() -> Result<()> {
+    let cluster = Local::start()?;
+    let pids = cluster.pids()?;
+    let config = cluster.prepared.config();
+    let mut variable = cluster.command(&["restart", "frontend"]);
+    variable.env("BAZAAR_FRONTEND_CACHE_SIZE", "many");
+    let error = fails(variable)?;
+    ensure!(error.contains("frontend cannot start") && error.contains("many"), "{error}");
+    let good = fs::read_to_string(&config)?;
+    fs::write(&config, good.replace("[frontend]", "[frontend]\ntrade_deadline_ms = \"5s\""))?;
+    for arguments in [&["restart", "3"][..], &["replace", "3"], &["start"]] {
+        let error = cluster.fails(arguments)?;
+        let place = "frontend.trade_deadline_ms: expected milliseconds as a whole number, got \"5s\"";
+        ensure!(
+            error.contains("cluster.toml") && error.contains("line ") && error.contains(place),
+            "{arguments:?}: {error}"
+        );
+    }
+    fs::write(&config, &good)?;
+    cluster.succeeds(&["pause", "1"])?;
+    let error = cluster.fails(&["start"])?;
+    ensure!(error.contains("replica-1 is paused; resume it with: bazaar cluster resume 1"), "{error}");
+    // Without replica 2, only one replica would be left.
+    let error = cluster.fails(&["replace", "2"])?;
+    ensure!(error.contains("only 1 of 3 replicas would remain"), "{error}");
+    cluster.succeeds(&["resume", "1"])?;
+    ensure!(cluster.pids()? == pids, "the processes have changed");
+    // Stopping needs no valid configuration.
+    fs::write(&config, "replica = 3")?;
+    cluster.succeeds(&["stop"])?;
+    ensure!(cluster.pids()?.is_empty(), "processes are left after 'stop'");
+    Ok(())
+}
+
+#[tokio::test]
+async fn two_replacements_at_once_leave_a_majority() -> Result<()> {
+    let cluster = Local::start()?;
+    // Both commands get as far as they can without the lock.
+    let lock = File::open(cluster.data().join("run/lock"))?;
+    lock.lock()?;
+    let start = |id| Running::start(&mut cluster.command(&["replace", id]));
+    let commands = [start("1")?, start("2")?];
+    let waits = |command: &Running| command.output("err").contains("waiting for another command");
+    wait_until("both commands wait", || async { commands.iter().all(waits).then_some(()) }).await?;
+    drop(lock);
+    for command in commands {
+        let done = command.finish()?;
+        ensure!(done.status.success() || done.err.contains("not a majority"), "{done:?}");
+    }
+    cluster.wait_healthy()
+}
+
+#[test]
+fn clusters_are_found_through_symlinks_and_old_pid_files() -> Result<()> {
+    let cluster = Local::prepare()?;
+    let address = format!("127.0.0.1:{}", TcpListener::bind("127.0.0.1:0")?.local_addr()?.port());
+    let mut start = cluster.command(&["start"]);
+    let done = run({
+        start.env("BAZAAR_FRONTEND_PUBLIC", &address);
+        start
+    })?;
+    ensure!(done.status.success() && done.out.contains(&format!("frontend:      http://{address}\n")), "{done:?}");
+    ensure!(done.out.contains(&format!("dashboard:     http://{address}/ui")), "{done:?}");
+    cluster.wait_healthy().context("'status' does not know the address from the environment of 'start'")?;
+
+    let link = cluster.prepared.folder().join("link");
+    symlink(cluster.data(), &link)?;
+    let mut linked = Command::new(binary("bazaar"));
+    linked
+        .args(["--output", "json", "cluster", "status", "--data"])
+        .arg(&link)
+        .arg("--config")
+        .arg(cluster.prepared.config());
+    let shown: Value = serde_json::from_str(&run(linked)?.out)?;
+    let processes = shown["processes"].as_array().context("no processes in the status")?;
+    let running = processes.iter().filter(|process| process["state"] == "running").count();
+    ensure!(running == PROCESSES, "{shown}");
+
+    let record = cluster.data().join("run/replica-1.process");
+    let pid = cluster.pid("replica-1")?;
+    let killed = cluster.succeeds(&["kill", "1"])?;
+    ensure!(killed.trim() == format!("killed replica-1 (pid {pid})"), "{killed}");
+    // Now the record names the process of this test.
+    let kept = fs::read_to_string(cluster.data().join("run/replica-2.process"))?;
+    let stale = kept.replacen(&cluster.pid("replica-2")?.to_string(), &std::process::id().to_string(), 1);
+    fs::write(&record, stale)?;
+    ensure!(cluster.fails(&["kill", "1"])?.contains("replica-1 is not running"), "'kill' trusted the process id alone");
+    cluster.succeeds(&["restart", "1"])?;
+    ensure!(cluster.pids()?.len() == PROCESSES, "a process is missing");
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn another_user_cannot_control_a_cluster() -> Result<()> {
+    let cluster = Local::start()?;
+    // Only the test's user can open its folder, but other clusters may be in a shared one.
+    fs::set_permissions(cluster.prepared.folder(), fs::Permissions::from_mode(0o755))?;
+    // The other user may have no access to the checkout.
+    let program = cluster.prepared.folder().join("bazaar");
+    let copied = Command::new("install").arg(binary("bazaar")).arg(&program).status()?;
+    ensure!(copied.success(), "cannot copy the program");
+    for arguments in [&["status"][..], &["stop"], &["kill", "1"]] {
+        let mut stranger = Command::new(&program);
+        stranger.args(cluster.command(arguments).get_args()).uid(UNPRIVILEGED).gid(UNPRIVILEGED);
+        let error = fails(stranger)?;
+        ensure!(error.contains("run this as the user who"), "{arguments:?}: {error}");
+    }
+    ensure!(cluster.pids()?.len() == PROCESSES, "another user stopped a process");
+    Ok(())
+}
+
+#[test]
+fn a_failed_start_names_the_reason_and_leaves_no_process() -> Result<()> {
+    let cluster = Local::prepare()?;
+    let url = cluster.prepared.url_of(Name::Frontend(1));
+    let address = url.trim_start_matches("http://");
+    let port = address.rsplit(':').next().context("the address has no port")?;
+    let taken = TcpListener::bind(address)?;
+    let error = cluster.fails(&["start"])?;
+    ensure!(error.contains(&format!("port {port} is already in use, but frontend needs it")), "{error}");
+    drop(taken);
+    // A valid format marker, but no database: only the catalog itself can notice that.
+    let catalog = cluster.data().join("catalog");
+    fs::create_dir_all(&catalog)?;
+    fs::write(catalog.join("BAZAAR"), "catalog format 4\n")?;
+    fs::write(catalog.join("copy"), "")?;
+    let error = cluster.fails(&["start"])?;
+    ensure!(error.contains("catalog did not start: ") && error.contains("copy"), "{error}");
+    ensure!(cluster.pids()?.is_empty(), "the other processes are still running");
+    fs::remove_dir_all(&catalog)?;
+    cluster.succeeds(&["start"])?;
+    Ok(())
+}
+
+#[test]
+fn restart_leader_restarts_the_leader_that_was_killed() -> Result<()> {
+    let cluster = Local::start()?;
+    let killed = cluster.succeeds(&["kill", "leader"])?;
+    let killed = killed.split(' ').nth(1).context("no name")?;
+    let restarted = cluster.succeeds(&["restart", "leader"])?;
+    ensure!(restarted.trim() == format!("restarted {killed}"), "killed {killed}, but {restarted}");
+    ensure!(cluster.pids()?.len() == PROCESSES, "a process is missing");
+    Ok(())
+}
+
+#[test]
+fn restart_without_a_majority_says_how_to_start_the_others() -> Result<()> {
+    let cluster = Local::start()?;
+    for replica in ["1", "2", "3"] {
+        cluster.succeeds(&["kill", replica])?;
+    }
+    for name in ["catalog", "1"] {
+        let done = run(cluster.command(&["restart", name]))?;
+        ensure!(done.status.success() && done.err.contains("start it with: bazaar cluster start"), "{done:?}");
+    }
+    cluster.succeeds(&["stop", "catalog"])?;
+    let copy = cluster.data().join("catalog/copy");
+    fs::remove_dir_all(&copy)?;
+    fs::write(&copy, "")?;
+    ensure!(cluster.fails(&["restart", "catalog"])?.contains("catalog did not start: "), "the damage was not noticed");
+    fs::remove_file(&copy)?;
+    cluster.succeeds(&["restart", "3"])?;
+    cluster.succeeds(&["start"])?;
+    cluster.wait_healthy()?;
+    Ok(())
+}
+
+#[test]
+fn replace_keeps_the_old_data_folder() -> Result<()> {
+    let cluster = Local::start()?;
+    let done = run(cluster.command(&["replace", "2"]))?;
+    ensure!(done.status.success() && done.out.contains("replaced replica 2"), "{done:?}");
+    let aside: &Path = &cluster.data().join("replica-2.replaced-1");
+    ensure!(done.err.contains(&aside.display().to_string()) && aside.join("BAZAAR").exists(), "{done:?}");
+    cluster.wait_healthy()?;
+    Ok(())
+}

@@ -1,0 +1,137 @@
+//! `bazaar stocks`: stocks are imported, traded, removed and added again.
+
+use std::{
+    fs::{self, File},
+    io::Write,
+    process::Command,
+};
+
+use anyhow::{Result, ensure};
+use bazaar_harness::{
+    Cluster, Name,
+    command::{Finished, run},
+    process::binary,
+    wait_until,
+};
+use serde_json::Value;
+
+use crate::commands::local_cluster::Local;
+
+fn bazaar(cluster: &Local, line: &str) -> Result<Finished> {
+    let mut command = Command::new(binary("bazaar"));
+    command.args(line.split(' ')).args(["--url", &cluster.prepared.url()]).arg("--config");
+    run({
+        command.arg(cluster.prepared.config()).current_dir(cluster.prepared.folder());
+        command
+    })
+}
+
+/// Runs a command that must succeed; returns its output.
+fn succeeds(cluster: &Local, line: &str) -> Result<String> {
+    let done = bazaar(cluster, line)?;
+    ensure!(done.status.success(), "{line}: {done:?}");
+    Ok(done.out)
+}
+
+/// Runs a command that must be rejected.
+fn is_rejected(cluster: &Local, line: &str) -> Result<()> {
+    let done = bazaar(cluster, line)?;
+    ensure!(done.status.code() == Some(5), "{line}: {done:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_removed_stock_stays_removed_after_a_restart_and_continues_when_it_is_added_again() -> Result<()> {
+    let cluster = Local::start()?;
+    let file = |name: &str| cluster.prepared.folder().join(name);
+    fs::write(file("stocks.csv"), "name,price,quantity,max_quantity\nNewCo,9.99,500,1000\nS1,20,5,\n")?;
+    let imported = succeeds(&cluster, "stocks import stocks.csv")?;
+    ensure!(
+        imported.starts_with("added 1 stock (NewCo)\nalready listed and not changed: 1 stock (S1)\n"),
+        "{imported}"
+    );
+    ensure!(imported.contains("S1 costs 15.99, but 20.00 in the file"), "{imported}");
+    let again = succeeds(&cluster, "stocks import stocks.csv")?;
+    ensure!(again.starts_with("already listed and not changed: 2 stocks (NewCo, S1)\n"), "{again}");
+
+    // Clients sell more than was listed.
+    succeeds(&cluster, "trade sell NewCo 400")?;
+    let remove = "stocks remove NewCo --key gone";
+    ensure!(succeeds(&cluster, remove)? == "removed NewCo\n", "the answer differs");
+    let repeated = succeeds(&cluster, remove)?;
+    ensure!(repeated.contains("this key was used before; nothing changed now"), "{repeated}");
+    is_rejected(&cluster, "stocks remove NewCo")?;
+
+    ensure!(run(cluster.command(&["stop"]))?.status.success(), "cannot stop the cluster");
+    let mut stocks = File::options().append(true).open(file("stocks.toml"))?;
+    for name in ["NewCo", "Later"] {
+        writeln!(stocks, "[[stock]]\nname = \"{name}\"\nprice = 5\nquantity = 7")?;
+    }
+    let started = run(cluster.command(&["start"]))?;
+    let add = "bazaar stocks add Later --price 5.00 --quantity 7";
+    ensure!(started.out.contains(add), "{started:?}");
+    let log = cluster.data().join("log/catalog.log");
+    wait_until("the catalog warns", || async { fs::read_to_string(&log).ok()?.contains(add).then_some(()) }).await?;
+    ensure!(!started.out.contains("stocks add NewCo"), "a removed stock is suggested: {started:?}");
+
+    for line in ["query NewCo", "trade buy NewCo 1", "stocks reprice NewCo 1"] {
+        is_rejected(&cluster, line)?;
+    }
+    ensure!(!succeeds(&cluster, "stocks")?.contains("NewCo"), "a removed stock is listed");
+    succeeds(&cluster, "check")?;
+    let added = succeeds(&cluster, "stocks add NewCo --price 5 --quantity 7 --output json")?;
+    // The import, the sale and the removal had the versions 1 to 3.
+    ensure!(serde_json::from_str::<Value>(&added)?["stock_version"] == 4, "{added}");
+    succeeds(&cluster, "trade buy NewCo 7")?;
+    succeeds(&cluster, "stocks restock NewCo 3")?;
+    succeeds(&cluster, "check")?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_trade_with_the_key_of_an_initial_listing_does_not_prevent_it() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    for name in cluster.names().filter(|name| *name != Name::Catalog) {
+        cluster.launch(name, true)?;
+    }
+    wait_until("the key has an outcome", || async {
+        cluster.trade("initial-listing:S1", "S1", "buy", 1).await.ok().filter(|(status, _)| *status == 404)
+    })
+    .await?;
+    cluster.restart(Name::Catalog).await?;
+    cluster.stock("S1").await.map(drop)
+}
+
+#[tokio::test]
+async fn updates_change_only_the_given_values_and_a_dry_run_changes_nothing() -> Result<()> {
+    let cluster = Local::start()?;
+    let shows = |expected: &str| {
+        let table = succeeds(&cluster, "stocks list --prefix T")?;
+        ensure!(table.lines().skip(1).flat_map(str::split_whitespace).eq(expected.split(' ')), "{table}");
+        Ok(())
+    };
+    succeeds(&cluster, "stocks add T --price 5 --quantity 9 --sellers owners --max-per-account 2 --max-quantity 9")?;
+    succeeds(&cluster, "stocks lower T 2 --if-version 1")?;
+    for line in ["lower T 8", "set T --quantity 1 --if-version 1", "set T --quantity 1 --if-version 2@other"] {
+        is_rejected(&cluster, &format!("stocks {line}"))?;
+    }
+    succeeds(&cluster, "stocks set T --max-quantity none --quantity 20 --if-version 2 --key count")?;
+    // After a restore, a retry names another cluster than the current one.
+    let retry = succeeds(&cluster, "stocks set T --max-quantity none --quantity 20 --if-version 2@other --key count")?;
+    ensure!(retry.contains("this key was used before"), "{retry}");
+
+    let file = cluster.prepared.folder().join("new.csv");
+    for wrong in ["T,,,19", "Unknown,1,,", "..,1,1,"] {
+        fs::write(&file, format!("name,price,quantity,max_quantity\nTee,1,1,\n{wrong}"))?;
+        ensure!(bazaar(&cluster, "stocks import new.csv --update")?.status.code() == Some(2), "{wrong}");
+    }
+    fs::write(&file, "name,price,quantity,sellers\nT,,4,nobody\nTee,1,1,\n")?;
+    let plan = succeeds(&cluster, "stocks import new.csv --update --dry-run")?;
+    ensure!(plan.starts_with("T: on_hand 20 -> 4, sellers owners -> nobody\nwould add 1 stock (Tee)\n"), "{plan}");
+    shows("T 5.00 20 0 3 0 20 sellers=owners max_per_account=2")?;
+    for _ in 0..2 {
+        succeeds(&cluster, "stocks import new.csv --update")?;
+        shows("T 5.00 4 0 4 0 4 sellers=nobody max_per_account=2 Tee 1.00 1 0 1 0 1")?;
+    }
+    succeeds(&cluster, "check").map(drop)
+}

@@ -1,0 +1,184 @@
+//! `bazaar tour` and `bazaar failover`.
+
+use std::{
+    fs::{self, File},
+    io::Write,
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{
+    Cluster, Name,
+    command::{Finished, Running, run},
+    process::{binary, send_signal},
+    wait::POLL_INTERVAL,
+    wait_until,
+};
+use serde_json::Value;
+
+use crate::commands::local_cluster::Local;
+
+fn bazaar(cluster: &Local, arguments: &[&str]) -> Command {
+    let mut command = Command::new(binary("bazaar"));
+    command.args(arguments).arg("--data").arg(cluster.data());
+    command.arg("--config").arg(cluster.prepared.config()).args(["--url", &cluster.prepared.url()]);
+    command
+}
+
+/// No stock was traded, and the experiment's own one is gone.
+fn stocks_are_untouched(cluster: &Local) -> Result<()> {
+    let mut command = Command::new(binary("bazaar"));
+    command.args(["stocks", "--output", "json", "--url", &cluster.prepared.url()]);
+    let list: Value = serde_json::from_str(&run(command)?.out)?;
+    ensure!(list["stocks"].as_array().context("no stocks")?.iter().all(|stock| stock["version"] == 1), "{list}");
+    Ok(())
+}
+
+fn interrupt(command: &Running) -> Result<()> {
+    send_signal(command.child.id(), "INT")
+}
+
+#[test]
+fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result<()> {
+    let cluster = Local::start()?;
+    let Finished { status, out, err: progress } = run(bazaar(&cluster, &["tour", "--yes", "--output", "json"]))?;
+    ensure!(status.success(), "{status}\n{progress}\n{out}");
+    let report: Value = serde_json::from_str(&out)?;
+    let promises = report["promises"].as_array().context("no promises in the report")?;
+    ensure!(report["ok"] == true && promises.len() == 8, "{report}");
+    ensure!(promises.iter().all(|promise| promise["passed"] == true), "{report}");
+    for expected in [
+        "1 of 6",
+        "6 of 6",
+        "killed replica-",
+        "restarted replica-",
+        "$ bazaar buy",
+        "(used before; this is the order from then)",
+        "acknowledged orders",
+    ] {
+        ensure!(progress.contains(expected), "'{expected}' is missing in:\n{progress}");
+    }
+    cluster.wait_healthy()?;
+    stocks_are_untouched(&cluster)
+}
+
+/// `script` gives the tour a terminal, so that it asks its user.
+#[tokio::test]
+async fn in_another_kind_of_cluster_the_user_kills_and_starts_the_replicas() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let skipped = cluster.run_bazaar("skipped", &["tour", "--yes"]).await?;
+    ensure!(skipped.contains("== 3 to 5 of 6: skipped") && !skipped.contains("FAIL"), "{skipped}");
+
+    let program = binary("bazaar");
+    let config = cluster.config();
+    let line = format!("'{}' tour --url {} --config '{}'", program.display(), cluster.url(), config.display());
+    let mut script = Command::new("script");
+    script.args(["--quiet", "--return", "--flush", "--command", &line, "/dev/null"]).current_dir(cluster.folder());
+    let mut tour = Running::start_with(&mut script, Stdio::piped())?;
+    let mut terminal = tour.child.stdin.take().context("the tour has no standard input")?;
+    // Enter, before each of the six chapters.
+    terminal.write_all(&[b'\n'; 6])?;
+    let mut done = 0;
+    while tour.child.try_wait()?.is_none() {
+        let output = tour.output("out");
+        let mut asked = output.lines().filter_map(|line| line.strip_prefix("Now ")?.split_once(" replica "));
+        if let Some((verb, rest)) = asked.nth(done) {
+            let replica = Name::Replica(rest.split(' ').next().context("no replica is named")?.parse()?);
+            match verb {
+                "kill" => cluster.kill(replica),
+                _ => cluster.launch(replica, false)?,
+            }
+            done += 1;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let Finished { status, out, err } = tour.finish()?;
+    ensure!(status.success() && !out.contains("FAIL"), "{status}\n{out}\n{err}");
+    // The leader, and then a majority.
+    ensure!(done == 6, "{done} requests:\n{out}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_interrupted_tour_restarts_the_replica_it_killed() -> Result<()> {
+    let cluster = Local::start()?;
+    // 'kill' works without this lock, 'restart' does not. So the replica stays down until the lock is released.
+    let lock = File::open(cluster.data().join("run/lock"))?;
+    lock.lock()?;
+    let tour = Running::start(&mut bazaar(&cluster, &["tour", "--yes"]))?;
+    wait_until("a replica is killed", || async { tour.output("out").contains("killed replica-").then_some(()) })
+        .await?;
+    interrupt(&tour)?;
+    wait_until("the tour restarts the replica", || async {
+        tour.output("err").contains("restoring replica").then_some(())
+    })
+    .await?;
+    drop(lock);
+    let Finished { status, err: error, .. } = tour.finish()?;
+    ensure!(status.code() == Some(130), "{status}: {error}");
+    ensure!(error.contains("interrupted"), "{error}");
+    cluster.wait_healthy()?;
+    stocks_are_untouched(&cluster)
+}
+
+#[test]
+fn without_a_cluster_the_tour_explains_how_to_start_one() -> Result<()> {
+    let cluster = Local::prepare()?;
+    let Finished { status, err: error, .. } = run(bazaar(&cluster, &["tour", "--yes"]))?;
+    ensure!(status.code() == Some(3), "{status}: {error}");
+    ensure!(error.contains("bazaar cluster start --data"), "{error}");
+    Ok(())
+}
+
+#[test]
+fn the_crash_of_a_leader_or_follower_causes_no_errors() -> Result<()> {
+    let cluster = Local::start()?;
+    for victim in ["leader", "follower", "random"] {
+        let arguments = ["failover", "--victim", victim, "--clients", "2", "--output", "json"];
+        let Finished { status, out, err } = run(bazaar(&cluster, &arguments))?;
+        ensure!(status.success(), "{victim}: {status}\n{err}\n{out}");
+        let report: Value = serde_json::from_str(&out)?;
+        ensure!(report["rounds"].as_array().is_some_and(|rounds| rounds.len() == 1), "{report}");
+        let round = &report["rounds"][0];
+        ensure!(report["ok"] == true && (round["victim"] == round["leader"]) == (victim != "follower"), "{report}");
+    }
+    cluster.wait_healthy()?;
+    stocks_are_untouched(&cluster)
+}
+
+#[tokio::test]
+async fn an_interrupted_failover_resumes_the_paused_leader() -> Result<()> {
+    let cluster = Local::start()?;
+    let has_paused_process = || {
+        let is_paused = |pid| fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(") T "));
+        cluster.pids().is_ok_and(|pids| pids.into_iter().any(is_paused))
+    };
+    let failover = Running::start(&mut bazaar(&cluster, &["failover", "--how", "pause"]))?;
+    wait_until("the leader is paused", || async { has_paused_process().then_some(()) }).await?;
+    interrupt(&failover)?;
+    let Finished { status, err, .. } = failover.finish()?;
+    ensure!(status.code() == Some(130), "{status}: {err}");
+    ensure!(!has_paused_process(), "the leader is still paused");
+    Ok(())
+}
+
+#[tokio::test]
+async fn failover_explains_how_to_restart_a_leader_that_it_cannot_restart() -> Result<()> {
+    let cluster = Local::start()?;
+    let processes = cluster.pids()?.len();
+    // 'restart' needs this lock, so it cannot succeed before the configuration is broken.
+    let lock = File::open(cluster.data().join("run/lock"))?;
+    lock.lock()?;
+    let failover = Running::start(&mut bazaar(&cluster, &["failover"]))?;
+    wait_until("the leader is killed", || async {
+        cluster.pids().is_ok_and(|pids| pids.len() < processes).then_some(())
+    })
+    .await?;
+    // 'restart' reads the configuration, and fails.
+    fs::write(cluster.prepared.config(), "replica = 3")?;
+    drop(lock);
+    let Finished { status, err, .. } = failover.finish()?;
+    ensure!(status.code() == Some(1), "{status}: {err}");
+    ensure!(err.contains("cannot restore replica") && err.contains("bazaar cluster restart"), "{err}");
+    Ok(())
+}

@@ -1,0 +1,128 @@
+//! Parses the parts of `compose.yaml` and the `Dockerfile` that matter for the start of a container.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::project;
+use serde::Deserialize;
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct Compose {
+    pub(crate) services: BTreeMap<String, Service>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Service {
+    /// With any, `up` does not start the service.
+    #[serde(default)]
+    pub(crate) profiles: Vec<String>,
+    pub(crate) command: Vec<String>,
+    /// In addition to the image's environment.
+    #[serde(default)]
+    pub(crate) environment: BTreeMap<String, String>,
+    /// `SOURCE:TARGET[:ro]`.
+    #[serde(default)]
+    pub(crate) volumes: Vec<String>,
+    /// `ADDRESS:PORT:CONTAINER_PORT`.
+    #[serde(default)]
+    pub(crate) ports: Vec<String>,
+    /// Overrides the image's user.
+    pub(crate) user: Option<String>,
+    /// Containers have no other capabilities.
+    #[serde(default)]
+    pub(crate) cap_add: Vec<String>,
+    #[serde(default)]
+    pub(crate) depends_on: BTreeMap<String, Dependency>,
+    pub(crate) healthcheck: Option<HealthCheck>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct Dependency {
+    /// `service_started` or `service_completed_successfully`.
+    pub(crate) condition: String,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub(crate) struct HealthCheck {
+    /// `CMD`, the program, its arguments.
+    pub(crate) test: Vec<String>,
+}
+
+impl Compose {
+    /// Reads `compose.yaml` with the settings of `.env`. `overrides` replace some of these.
+    pub(crate) fn load(overrides: &[(&str, &str)]) -> Result<Self> {
+        let text = fs::read_to_string(project().join("compose.yaml")).context("cannot read compose.yaml")?;
+        let settings = fs::read_to_string(project().join(".env")).context("cannot read .env")?;
+        let lines = settings.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='));
+        let settings: BTreeMap<&str, &str> = lines.chain(overrides.iter().copied()).collect();
+        serde_saphyr::from_str(&interpolate(&text, &settings)?).context("cannot parse compose.yaml")
+    }
+
+    /// The services, each after its dependencies.
+    pub(crate) fn in_order(&self) -> Result<Vec<&str>> {
+        let mut order: Vec<&str> = vec![];
+        while order.len() < self.services.len() {
+            let started: BTreeSet<&str> = order.iter().copied().collect();
+            let next = self.services.iter().find(|(name, service)| {
+                !started.contains(name.as_str())
+                    && service.depends_on.keys().all(|other| started.contains(other.as_str()))
+            });
+            order.push(next.context("the services have a circular or missing dependency")?.0);
+        }
+        order.retain(|name| self.services[*name].profiles.is_empty());
+        Ok(order)
+    }
+
+    /// Whether another service waits until this one has exited.
+    pub(crate) fn is_one_shot(&self, name: &str) -> bool {
+        self.services.values().any(|service| {
+            service.depends_on.get(name).is_some_and(|other| other.condition == "service_completed_successfully")
+        })
+    }
+}
+
+/// Replaces `${NAME:-default}` with a setting or its default.
+fn interpolate(text: &str, settings: &BTreeMap<&str, &str>) -> Result<String> {
+    let mut parts = text.split("${");
+    let mut whole = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (variable, rest) = part.split_once('}').context("a variable has no closing brace")?;
+        let (name, default) = variable.split_once(":-").context("a variable has no default")?;
+        whole += settings.get(name).copied().unwrap_or(default);
+        whole += rest;
+    }
+    Ok(whole)
+}
+
+/// What the last stage of the `Dockerfile` defines for every container.
+#[derive(Debug)]
+pub(crate) struct Image {
+    pub(crate) environment: BTreeMap<String, String>,
+    /// `UID:GID`.
+    pub(crate) user: String,
+    /// The working directory.
+    pub(crate) folder: String,
+}
+
+impl Image {
+    pub(crate) fn load() -> Result<Self> {
+        let text = fs::read_to_string(project().join("Dockerfile")).context("cannot read the Dockerfile")?;
+        let text = text.replace("\\\n", " ");
+        let last = text.rsplit("\nFROM ").next().context("the Dockerfile has no stage")?;
+        let line = |word: &str| {
+            let found = last.lines().find_map(|line| line.strip_prefix(word)?.strip_prefix(' '));
+            found.map(str::to_owned).with_context(|| format!("the Dockerfile has no {word}"))
+        };
+        let variables = line("ENV")?;
+        let environment: BTreeMap<String, String> = variables
+            .split_whitespace()
+            .filter_map(|pair| pair.split_once('='))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        ensure!(!environment.is_empty(), "the Dockerfile sets no environment");
+        Ok(Self { environment, user: line("USER")?, folder: line("WORKDIR")? })
+    }
+}

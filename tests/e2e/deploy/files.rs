@@ -1,0 +1,71 @@
+//! Checks of `compose.yaml`. Those of the other deployment files need no YAML parser, and are in `tests/smoke`.
+
+use std::{collections::BTreeSet, fs};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_domain::config::ClusterConfig;
+use bazaar_harness::project;
+
+use super::compose::Compose;
+
+#[test]
+fn only_the_frontend_is_published_and_only_on_this_machine() -> Result<()> {
+    let compose = Compose::load(&[])?;
+    for (name, service) in &compose.services {
+        ensure!((name == "frontend") != service.ports.is_empty(), "{name} publishes {:?}", service.ports);
+        ensure!(service.ports.iter().all(|port| port.starts_with("127.0.0.1:")), "{name}: {:?}", service.ports);
+    }
+    Ok(())
+}
+
+#[test]
+fn services_have_health_checks_and_separate_data_folders() -> Result<()> {
+    let compose = Compose::load(&[])?;
+    let mut folders = BTreeSet::new();
+    for (name, service) in &compose.services {
+        ensure!(
+            (compose.is_one_shot(name) || service.profiles == ["tools"]) != service.healthcheck.is_some(),
+            "{name}: every service needs a health check, except those that run once"
+        );
+        let own = service.volumes.iter().filter(|volume| volume.ends_with(":/var/lib/bazaar"));
+        for folder in own {
+            ensure!(folders.insert(folder.clone()), "{name} shares the folder {folder} with another service");
+        }
+    }
+    ensure!(folders.len() == 5, "expected folders for three replicas, the catalog and the operator, got {folders:?}");
+    Ok(())
+}
+
+#[test]
+fn configured_addresses_are_services_of_compose() -> Result<()> {
+    let compose = Compose::load(&[])?;
+    let config = ClusterConfig::parse(&fs::read_to_string(project().join("deploy/compose/cluster.toml"))?)?;
+    let replicas = config.replicas.iter().flat_map(|replica| [&replica.service, &replica.peers, &replica.admin]);
+    for address in replicas.chain([&config.catalog.service]) {
+        ensure!(compose.services.contains_key(address.host()), "{address} is not a service");
+    }
+    for replica in &config.replicas {
+        let service = &compose.services[replica.service.host()];
+        ensure!(
+            service.environment["BAZAAR_ORDER_ID"] == replica.id.to_string(),
+            "BAZAAR_ORDER_ID of replica {} is wrong",
+            replica.id
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn the_image_contains_all_programs_of_compose() -> Result<()> {
+    // The image installs the Debian package, which contains the programs that the scripts build.
+    let scripts = fs::read_to_string(project().join("scripts/lib.sh"))?;
+    let packed = scripts.lines().find_map(|line| line.strip_prefix("programs=(")?.strip_suffix(')'));
+    let packed = packed.context("scripts/lib.sh has no list of programs")?;
+    let compose = Compose::load(&[])?;
+    let programs: BTreeSet<&str> =
+        compose.services.values().filter_map(|service| Some(service.command.first()?.as_str())).collect();
+    for program in programs.into_iter().filter(|program| program.starts_with("bazaar")) {
+        ensure!(packed.split(' ').any(|word| word == program), "the image has no {program}");
+    }
+    Ok(())
+}

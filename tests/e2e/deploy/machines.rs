@@ -1,0 +1,156 @@
+//! Runs the `sh` blocks under "Three machines" in `docs/guides/deploy.md` as they are written, in network namespaces with the
+//! guide's addresses. The bundles, the firewall, and the commands, users and variables of the systemd units are real;
+//! `machines.sh` stands in for ssh, apt and systemd.
+
+use std::{fs, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{
+    faults::network::{Host, Network},
+    process::binary,
+    project,
+};
+use tempfile::TempDir;
+
+/// The three hosts, a spare one that is a stranger at first, and the operator's machine.
+const MACHINES: [Host; 5] = [Host(1), Host(2), Host(3), Host(4), Host(9)];
+
+/// Prepares the machines, and runs its argument on that of the operator, which has no IPv6 address.
+const PREPARE: &str = r#"
+umask 022; chmod 755 .; mkdir tools programs links
+for tool in ssh scp sudo apt apt-get systemctl; do ln -s "$STAND_IN" tools/$tool; done
+# The user of the services may have no access to the checkout.
+mount -n --bind "$PROGRAMS" programs
+ln -s "$PWD"/programs/bazaar{,-catalog,-frontend,-order-raft} links
+export PATH=$PWD/tools:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+for n in 1 2 3 4 9; do ssh 10.0.0.$n ip address add 10.0.0.$n/24 dev eth0; done
+ssh 10.0.0.9 "touch bazaar_1_all.deb; $1"
+"#;
+
+const HELPERS: &str = r#"
+says() { local text; text=$("${@:2}" 2>&1 || true); grep -q "$1" <<<"$text"; }
+fails() { if "$@"; then return 1; fi; }
+stranger_reaches() { ssh 10.0.0.4 "timeout $3 bash -c ': </dev/tcp/$1/$2'"; }
+set -x
+"#;
+
+/// Checks the firewall at the address `$first`, and what each machine may do.
+const ACCESS: &str = r#"
+stranger_reaches $first 8080 10
+for port in 8087 16006 16016 16026; do fails stranger_reaches $first $port 0.2; done
+for command in status 'config check' 'members list' log 'backup all.backup' 'stocks restock GameStart 1' check; do
+  bazaar $command
+done
+ssh 10.0.0.2 'bazaar config check; bazaar ready --wait-s 60'
+says 'Permission denied' ssh 10.0.0.2 setpriv --reuid=1000 --regid=1000 --clear-groups cat /etc/bazaar/certs/replica-2.key
+"#;
+
+const NOT_PERMITTED: &str = r#"
+denied() { local text code=0; text=$(bazaar "$@" 2>&1) || code=$?; [[ $code = 5 && $text = *'not permitted'* ]]; }
+bazaar setup a b c --dir other
+cp -r bundles/operator keyless; rm keyless/certs/operator.key
+foreign=other/operator/certs/operator catalog=bundles/host-1/certs/catalog
+for command in init check log 'log --follow' 'members list' 'members replace 2' 'backup b' 'stocks remove X' 'tour --yes'; do
+  denied $command --config keyless/cluster.toml
+  for own in $foreign $catalog; do denied $command --certificate $own.pem --certificate-key $own.key; done
+done
+for command in check stocks 'buy GameStart 1' 'orders --follow' 'members remove 2' 'stocks remove X' workload; do
+  denied $command --token wrong
+done
+says unencrypted bazaar stocks --url http://10.0.0.1:8080
+says 'on this machine' bazaar cluster start
+scp -r other/host-3 10.0.0.2:
+says 'another host or cluster' ssh 10.0.0.2 host-3/install
+"#;
+
+/// The blocks for the installation, for the operator's shell, for an update, two for a new authority, and for a lost machine.
+fn guide() -> Result<[String; 6]> {
+    let text = fs::read_to_string(project().join("docs/guides/deploy.md"))?;
+    let (_, section) = text.split_once("\n## Three machines\n").context("the section is missing")?;
+    let (section, _) = section.split_once("\n### On AWS\n").context("the end of the section is missing")?;
+    let blocks = section.split("```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("```")?.0.to_owned()));
+    blocks.collect::<Vec<_>>().try_into().ok().context("the guide has other blocks than this test knows")
+}
+
+/// Runs commands on the operator's machine, in one shell in which each must succeed.
+fn as_operator(commands: &str) -> Result<()> {
+    let network = Network::create(&MACHINES)?;
+    let folder = TempDir::new()?;
+    for host in MACHINES {
+        let machine = folder.path().join(host.0.to_string());
+        fs::create_dir(&machine)?;
+        fs::write(machine.join("enter"), network.command_prefix(host).join(" "))?;
+    }
+    // All processes end with the first one of their PID namespace.
+    let output = Command::new("unshare")
+        .args(["--pid", "--kill-child", "--mount-proc", "timeout", "300", "bash", "-euc", PREPARE, "bash"])
+        .arg(format!("exec 2>&1; trap 'tail -n 8 $MACHINES/*/*.log' ERR; set -E; {HELPERS}{commands}"))
+        .current_dir(&folder)
+        .env_clear()
+        .env("PATH", std::env::var("PATH")?)
+        .env("MACHINES", folder.path())
+        .env("PROGRAMS", binary(""))
+        .env("UNITS", project().join("deploy/systemd"))
+        .env("STAND_IN", project().join("tests/e2e/deploy/machines.sh"))
+        .output()?;
+    let text = [output.stdout, output.stderr].concat();
+    ensure!(output.status.success(), "a command failed:\n{}", String::from_utf8_lossy(&text));
+    Ok(())
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -> Result<()> {
+    let [install, shell, update, trust, retire, replace] = guide()?;
+    ensure!(install.lines().count() <= 10 && !install.contains([';', '&', '|']), "more than ten commands:\n{install}");
+    as_operator(&format!(
+        r#"first=10.0.0.1
+        {install}{shell}{ACCESS}{NOT_PERMITTED}
+        # New tokens and certificates need no restart, and the scope admin is enough for a check.
+        bazaar tokens new auditor --scope admin >token
+        sed -n '/^\[\[/,$p' token >>bundles/operator/tokens.toml
+        cat $MACHINES/*/*.pid >pids; cp bundles/host-2/certs/replica-2.pem old.pem
+        {update}
+        cat $MACHINES/*/*.pid | cmp pids
+        fails cmp old.pem $MACHINES/2/etc/bazaar/certs/replica-2.pem
+        until bazaar check --token $(head -1 token); do sleep 0.2; done
+        until says 'lacks the scope' bazaar workload --token $(head -1 token); do sleep 0.2; done
+        denied workload --token $(head -1 token)
+
+        bazaar workload --requests 10 --clients 1 --all-stocks --records acknowledged
+        cp -r bundles/operator stale
+        {trust}
+        {retire}
+        cat $MACHINES/*/*.pid | cmp pids
+        fails bazaar members list --config stale/cluster.toml
+        leader=$(bazaar members list | awk '$3 == "leader" {{ print $1 }}')
+        ssh 10.0.0.$leader systemctl kill bazaar-order-raft@$leader
+        bazaar buy GameStart 1
+        ssh 10.0.0.$leader systemctl start bazaar-order-raft@$leader
+
+        # The first machine has the catalog and the first frontend of the operator's bundle.
+        ssh 10.0.0.1 'ip link set eth0 down; systemctl kill bazaar-order-raft@1 bazaar-catalog bazaar-frontend'
+        bazaar buy GameStart 1
+        {replace}
+        bazaar ready --wait-s 60
+        bazaar check --records acknowledged"#
+    ))
+}
+
+#[test]
+#[cfg_attr(not(all(feature = "root", feature = "ipv6")), ignore = "needs root and IPv6")]
+fn bundles_work_with_ipv6_public_addresses_and_names_that_resolve_to_loopback() -> Result<()> {
+    ensure!(fs::exists("/proc/net/if_inet6")?, "this machine has no IPv6");
+    let [install, shell, ..] = guide()?;
+    let install = install.replace("setup 10.0.0.1 10.0.0.2 10.0.0.3", "setup host1 fd00::2=10.0.0.2 host3");
+    as_operator(&format!(
+        "first=fd00::1
+        for n in 1 2 3 4; do ssh 10.0.0.$n ip address add fd00::$n/64 dev eth0 nodad; done
+        echo fd00::1 host1 | tee -a $MACHINES/[23]/etc/hosts
+        echo fd00::3 host3 | tee -a $MACHINES/[12]/etc/hosts
+        {install}{shell}{ACCESS}
+        fails grep -e loopback -e 'private key' $MACHINES/*/*.log
+        ssh 10.0.0.3 'rm /etc/bazaar/listen.environment; systemctl restart bazaar-order-raft@3'
+        until grep 'host3 resolves to the loopback address 127.0.1.1' $MACHINES/3/*.log; do sleep 0.1; done"
+    ))
+}

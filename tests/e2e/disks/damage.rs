@@ -1,0 +1,210 @@
+//! Repairs and their limits, damage that is found while a replica runs, and replicas whose orders differ.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use bazaar_domain::{Cents, status::events::EventDetails};
+use bazaar_harness::{Cluster, Name, faults::disk::copy_folder};
+use bazaar_order_raft::state_machine::{
+    apply::Changes,
+    snapshot::current_generation,
+    store::{Faults, StateDb},
+};
+
+use super::{SMALL_SNAPSHOTS, check_the_rest, damage_old_orders, flip, largest, repaired, trade};
+
+async fn metrics(cluster: &Cluster, id: u64) -> Result<String> {
+    Ok(cluster.client().get(cluster.metrics_url(Name::Replica(id))).send().await?.text().await?)
+}
+
+#[tokio::test]
+async fn without_a_quorum_a_damaged_replica_says_why_it_waits_and_keeps_its_files() -> Result<()> {
+    let mut cluster = Cluster::start_with(SMALL_SNAPSHOTS).await?;
+    let records = trade(&cluster, "100").await?;
+    cluster.transfer(3).await?;
+    // The leader runs on, but cannot confirm its quorum.
+    cluster.kill(Name::Replica(1));
+    cluster.kill(Name::Replica(2));
+    let data = cluster.data(Name::Replica(2));
+    let file = largest(&data.join("raft"), "0", ".log")?;
+    flip(&file, |bytes| bytes / 2)?;
+    let damaged = fs::read(&file)?;
+    let shown = cluster.run_bazaar("log", &["log", "--data", data.to_str().context("the path is not UTF-8")?]).await;
+    ensure!(shown.is_err_and(|error| format!("{error:#}").contains("was synced up to")), "the damage is not named");
+    cluster.launch(Name::Replica(2), false)?;
+    cluster.wait_status("Unavailable").await?;
+    let status = cluster.wait_status("the repair waits until the other replicas have a leader and a quorum").await?;
+    ensure!(status.contains("Unavailable") && status.contains("replica 2 has damaged data"), "{status}");
+    ensure!(metrics(&cluster, 2).await?.contains("bazaar_order_damaged 1") && fs::read(&file)? == damaged);
+    cluster.restart(Name::Replica(1)).await?;
+    repaired(&cluster, 2, 1).await?;
+    ensure!(fs::read(data.join("damaged-1").join(file.strip_prefix(&data)?))? == damaged, "the old log was changed");
+    ensure!(cluster.events(2).await?.iter().any(|event| matches!(event, EventDetails::SetAside { .. })));
+    cluster.wait_status("replica 2 was repaired; check its disk").await?;
+    ensure!(metrics(&cluster, 2).await?.contains("bazaar_order_damaged_copies 1"));
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn after_three_repairs_a_replica_waits_for_the_operator() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let records = trade(&cluster, "20").await?;
+    let data = cluster.data(Name::Replica(1));
+    for number in 1..=4 {
+        cluster.kill(Name::Replica(1));
+        fs::remove_dir_all(data.join("raft"))?;
+        cluster.launch(Name::Replica(1), false)?;
+        if number < 4 {
+            repaired(&cluster, 1, number).await?;
+        }
+    }
+    cluster.wait_status("it was repaired 3 times already").await?;
+    fs::rename(data.join("damaged-2"), cluster.folder().join("archived"))?;
+    repaired(&cluster, 1, 2).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+/// Kills a replica and starts it with the copy of its directory that has the extension `old`.
+fn go_back(cluster: &mut Cluster, name: Name) -> Result<()> {
+    cluster.kill(name);
+    let data = cluster.data(name);
+    fs::remove_dir_all(&data)?;
+    copy_folder(&data.with_extension("old"), &data)?;
+    cluster.launch(name, false)
+}
+
+async fn keep_copy(cluster: &mut Cluster, name: Name) -> Result<()> {
+    cluster.stop(name).await?;
+    copy_folder(&cluster.data(name), &cluster.data(name).with_extension("old"))?;
+    cluster.restart(name).await
+}
+
+#[tokio::test]
+async fn an_old_copy_of_a_whole_directory_is_noticed_and_repaired() -> Result<()> {
+    // Only the leader to which the follower acknowledged the entries knows of them, so the leader must stay.
+    let mut cluster = Cluster::start().await?;
+    let id = cluster.follower().await?;
+    keep_copy(&mut cluster, Name::Replica(id)).await?;
+    let records = trade(&cluster, "50").await?;
+    cluster.check(Some(&records)).await?;
+    for expected in ["which it has acknowledged", "from before it was replaced"] {
+        go_back(&mut cluster, Name::Replica(id))?;
+        let reason = repaired(&cluster, id, 1).await?;
+        ensure!(reason.contains(expected), "{reason}");
+    }
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_leader_that_reads_a_damaged_order_is_repaired_and_no_client_notices() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let records = trade(&cluster, "400").await?;
+    damage_old_orders(&mut cluster, &[1], 1).await?;
+    for order in fs::read_to_string(&records)?.lines() {
+        let order: serde_json::Value = serde_json::from_str(order)?;
+        // This reads the outcome and the order, either of which may be damaged.
+        let key = order["key"].as_str().context("the order has no key")?;
+        let (status, found) = cluster.get(&format!("{}/orders/by-key/{key}", cluster.url())).await?;
+        ensure!(status == 200 && found["data"]["number"] == order["number"], "{order}: {status} {found}");
+    }
+    let reason = repaired(&cluster, 1, 1).await?;
+    ensure!(reason.contains("Corruption"), "{reason}");
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_damaged_old_order_does_not_take_the_last_vote_of_the_quorum() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    trade(&cluster, "400").await?;
+    cluster.kill(Name::Replica(3));
+    damage_old_orders(&mut cluster, &[1], 1).await?;
+    let (status, _) = cluster.get(&format!("{}/orders?limit=1000", cluster.url_of(Name::Replica(1)))).await?;
+    ensure!(status == 500, "it returned damaged orders");
+    cluster.wait_status("replica 1 has damaged data, and votes until").await?;
+    cluster.wait_status("replica 2 leads").await?;
+    ensure!(cluster.get(&format!("{}/orders?limit=1000", cluster.url())).await?.0 == 200);
+    let records = trade(&cluster, "20").await?;
+    cluster.restart(Name::Replica(3)).await?;
+    repaired(&cluster, 1, 1).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_log_that_is_deleted_under_a_running_replica_is_noticed() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let records = trade(&cluster, "20").await?;
+    let data = cluster.data(Name::Replica(3));
+    fs::rename(data.join("raft"), cluster.folder().join("gone"))?;
+    repaired(&cluster, 3, 1).await?;
+    cluster.check(Some(&records)).await?;
+    fs::rename(&data, data.with_extension("gone"))?;
+    super::exit_error(&mut cluster, 3, &[70]).await.map(drop)
+}
+
+#[tokio::test]
+async fn damage_that_nobody_reads_is_found_by_the_scrub() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let records = trade(&cluster, "400").await?;
+    for (id, folder) in [(1, "state"), (2, "raft")] {
+        let name = Name::Replica(id);
+        cluster.stop(name).await?;
+        cluster.restart(name).await?;
+        cluster.kill(name);
+        flip(&largest(&cluster.data(name).join(folder), "0", ".sst")?, |bytes| bytes / 3)?;
+        cluster.launch(name, false)?;
+        let reason = repaired(&cluster, id, 1).await?;
+        ensure!(reason.contains("Corruption"), "{reason}");
+    }
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let name = Name::Replica(1);
+    cluster.check(None).await?;
+    cluster.stop(name).await?;
+    // A wrong price with correct checksums, as after a bug or a fault in memory.
+    let db = StateDb::open(&current_generation(&cluster.data(name).join("state"))?, Faults::new(None))?;
+    let mut state = db.load()?;
+    let names: Vec<_> = state.stocks.range(..).map(|stock| stock.name).collect();
+    for name in &names {
+        state.stocks.get_mut(name).unwrap().price = Cents::new(1)?;
+    }
+    db.commit(&Changes { stocks: names, ..Changes::default() }, &state, &db.position()?)?;
+    drop(db);
+    let records = trade(&cluster, "20").await?;
+    // A restart does not make it forget.
+    for _ in 0..2 {
+        cluster.kill(name);
+        cluster.launch(name, false)?;
+        cluster.wait_status("bazaar cluster replace 1").await?;
+        cluster.wait_status("cannot lose another replica; replica 1 has different orders than the majority").await?;
+    }
+    ensure!(metrics(&cluster, 1).await?.contains("bazaar_order_diverged 1"));
+    ensure!(cluster.process(name)?.output().contains("ERROR replica 1 has different orders"));
+    ensure!(cluster.get(&format!("{}/orders/1", cluster.url_of(name))).await?.0 == 503);
+    check_the_rest(&cluster, &records).await?;
+    cluster.replace(1).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+/// No replica can tell that a whole directory went back in time if the only witness is down. When the witness returns,
+/// it must keep the orders and raise the alarm.
+#[tokio::test]
+async fn a_replica_keeps_orders_that_the_majority_has_forgotten() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let [behind, forgetful, witness] = [1, 2, 3].map(Name::Replica);
+    keep_copy(&mut cluster, forgetful).await?;
+    cluster.transfer(3).await?;
+    cluster.kill(behind);
+    let orders = fs::read_to_string(trade(&cluster, "20").await?)?.lines().count();
+    cluster.stop(witness).await?;
+    go_back(&mut cluster, forgetful)?;
+    cluster.restart(behind).await?;
+    cluster.leader().await?;
+    cluster.launch(witness, false)?;
+    cluster.wait_status(&format!("it has {orders} orders; keep")).await?;
+    ensure!(!cluster.data(witness).join("damaged-1").exists());
+    Ok(())
+}

@@ -1,0 +1,216 @@
+//! Data directories that are incomplete, missing, old or of another cluster.
+
+use std::{fs, path::PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{Cluster, Name, cluster::REPLICAS, faults::disk::copy_folder, wait_until};
+
+use super::{SMALL_SNAPSHOTS, check_the_rest, purged, refusal, refusal_of, repaired, trade};
+
+#[tokio::test]
+async fn a_lost_state_or_checkpoint_is_restored_and_losing_both_needs_a_repair() -> Result<()> {
+    let mut cluster = Cluster::start_with(SMALL_SNAPSHOTS).await?;
+    let id = cluster.follower().await?;
+    let data = cluster.data(Name::Replica(id));
+    let mut records = PathBuf::new();
+    // The state is restored from the checkpoint and the log. The checkpoint is not needed while there is a state.
+    for lost in ["state", "snapshots"] {
+        records = trade(&cluster, "150").await?;
+        purged(&cluster, id).await?;
+        cluster.kill(Name::Replica(id));
+        fs::remove_dir_all(data.join(lost))?;
+        cluster.restart(Name::Replica(id)).await?;
+        cluster.check(Some(&records)).await.with_context(|| format!("after {lost}/ was deleted"))?;
+    }
+    trade(&cluster, "150").await?;
+    cluster.kill(Name::Replica(id));
+    for lost in ["state", "snapshots"] {
+        fs::remove_dir_all(data.join(lost))?;
+    }
+    cluster.launch(Name::Replica(id), false)?;
+    let reason = repaired(&cluster, id, 1).await?;
+    ensure!(reason.contains("ends at log index 0, but the log starts after index"), "{reason}");
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_lost_state_is_restored_from_a_complete_log() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let id = cluster.follower().await?;
+    let records = trade(&cluster, "200").await?;
+    cluster.kill(Name::Replica(id));
+    fs::remove_dir_all(cluster.data(Name::Replica(id)).join("state"))?;
+    cluster.restart(Name::Replica(id)).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn an_identity_that_is_lost_or_contradicts_the_log_needs_a_repair() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let records = trade(&cluster, "20").await?;
+    let file = cluster.data(Name::Replica(2)).join("identity.json");
+    let changes = [Some(("\"replica_id\": 2", "\"replica_id\": 3")), Some(("\"test-cluster\"", "null")), None];
+    for (number, change) in (1..).zip(changes) {
+        cluster.kill(Name::Replica(2));
+        match change {
+            Some((from, to)) => fs::write(&file, fs::read_to_string(&file)?.replace(from, to))?,
+            None => fs::remove_file(&file)?,
+        }
+        cluster.launch(Name::Replica(2), false)?;
+        let reason = repaired(&cluster, 2, number).await?;
+        ensure!(reason.contains("identity.json"), "{reason}");
+    }
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn the_directory_of_another_cluster_is_refused() -> Result<()> {
+    let mut one = Cluster::start().await?;
+    let mut other = Cluster::prepare("")?;
+    for name in one.names() {
+        let named: &[&str] = match name {
+            Name::Replica(_) => &["env", "BAZAAR_ORDER_BOOTSTRAP=other-cluster"],
+            _ => &[],
+        };
+        other.launch_wrapped(named, name, false)?;
+    }
+    other.wait_all_ready().await?;
+    let ours = trade(&one, "50").await?;
+    let theirs = trade(&other, "50").await?;
+    let id = one.follower().await?;
+    let name = Name::Replica(id);
+    one.kill(name);
+    other.kill(name);
+    let here = one.data(name);
+    let there = other.data(name);
+    let aside = one.folder().join("aside");
+    for (from, to) in [(&here, &aside), (&there, &here), (&aside, &there)] {
+        copy_folder(from, to)?;
+        fs::remove_dir_all(from)?;
+    }
+    let error = refusal(&mut one, id).await?;
+    ensure!(error.contains("belongs to cluster other-cluster"), "{error}");
+    ensure!(error.contains("use that cluster's configuration or another data directory"), "{error}");
+    let error = refusal(&mut other, id).await?;
+    ensure!(error.contains("belongs to cluster test-cluster"), "{error}");
+    let error = refusal_of(&mut one, id, true).await?;
+    ensure!(error.contains("cannot be bootstrapped into test-cluster"), "{error}");
+    for (from, to) in [(&here, &aside), (&there, &here), (&aside, &there)] {
+        copy_folder(from, to)?;
+        fs::remove_dir_all(from)?;
+    }
+    one.restart(name).await?;
+    other.restart(name).await?;
+    one.check(Some(&ours)).await?;
+    other.check(Some(&theirs)).await.map(drop)
+}
+
+/// A cluster was bootstrapped again with the same addresses. Its members reject a replica with data of the old one.
+#[tokio::test]
+async fn a_replica_with_data_of_an_earlier_cluster_is_rejected() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    trade(&cluster, "50").await?;
+    let id = 1;
+    let name = Name::Replica(id);
+    let before = cluster.folder().join("before");
+    cluster.kill_all()?;
+    copy_folder(&cluster.data(name), &before)?;
+    for name in cluster.names().filter(|name| !matches!(name, Name::Frontend(_))) {
+        fs::remove_dir_all(cluster.data(name))?;
+    }
+    fs::remove_file(cluster.folder().join("acknowledged"))?;
+    for name in cluster.names() {
+        cluster.launch_wrapped(&["env", "BAZAAR_ORDER_BOOTSTRAP=begun-anew"], name, false)?;
+    }
+    cluster.wait_all_ready().await?;
+    cluster.kill(name);
+    let new = cluster.folder().join("new");
+    fs::rename(cluster.data(name), &new)?;
+    fs::rename(&before, cluster.data(name))?;
+    fs::write(cluster.data(name).with_extension("log"), "")?;
+    cluster.launch(name, false)?;
+    let health = format!("{}/health", cluster.url_of(name));
+    wait_until("the replica answers", || async { cluster.get(&health).await.ok() }).await?;
+    trade(&cluster, "100").await?;
+    let (_, found) = cluster.get(&health).await?;
+    ensure!(found["data"]["role"] != "leader" && found["data"]["cluster_id"] == "test-cluster", "{found}");
+    wait_until("the other replicas reject it", || async {
+        let log = cluster.process(name).ok()?.output();
+        log.contains("belongs to cluster begun-anew, not to test-cluster").then_some(())
+    })
+    .await?;
+    cluster.kill(name);
+    fs::remove_dir_all(cluster.data(name))?;
+    fs::rename(&new, cluster.data(name))?;
+    cluster.restart(name).await?;
+    cluster.check(Some(&cluster.folder().join("acknowledged"))).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_directory_of_a_newer_format_is_refused() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let id = cluster.follower().await?;
+    let marker = cluster.data(Name::Replica(id)).join("BAZAAR");
+    cluster.kill(Name::Replica(id));
+    let found = fs::read_to_string(&marker)?;
+    fs::write(&marker, "order-replica format 9999\n")?;
+    let error = refusal(&mut cluster, id).await?;
+    ensure!(error.contains("newer version (order-replica format 9999"), "{error}");
+    let records = trade(&cluster, "50").await?;
+    check_the_rest(&cluster, &records).await?;
+    fs::write(&marker, found)?;
+    cluster.restart(Name::Replica(id)).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+/// Without replica S, the leader L and the follower F acknowledge an order. Then both crash, and F loses its data. Now S and F
+/// are two of three replicas, but neither has the order. If F could still vote, they would elect S and lose the order. So F
+/// must wait until a leader adds it again, and no trade may be accepted. When L is back, L and S have a majority and the order.
+#[tokio::test]
+async fn a_wiped_voter_cannot_lose_an_acknowledged_order() -> Result<()> {
+    const REFUSED_TRADES: usize = 5;
+    let mut cluster = Cluster::prepare("")?.with_product_timeouts()?;
+    cluster.launch_all().await?;
+    let leader = cluster.leader().await?;
+    let mut followers = REPLICAS.into_iter().filter(|id| *id != leader);
+    let wiped = followers.next().context("there is no follower")?;
+    let without = followers.next().context("there is only one follower")?;
+    cluster.kill(Name::Replica(without));
+    let (status, order) = cluster.trade("acknowledged", "S1", "buy", 7).await?;
+    ensure!(status == 200, "two replicas are a quorum, but rejected a trade: {order}");
+    cluster.kill(Name::Replica(leader));
+    cluster.kill(Name::Replica(wiped));
+    fs::remove_dir_all(cluster.data(Name::Replica(wiped)))?;
+    cluster.launch(Name::Replica(wiped), false)?;
+    cluster.launch(Name::Replica(without), false)?;
+    // Only the trades that must fail get a short deadline.
+    let frontend = Name::Frontend(1);
+    cluster.kill(frontend);
+    cluster.launch_wrapped(&["env", "BAZAAR_FRONTEND_TRADE_DEADLINE_MS=1000"], frontend, false)?;
+    cluster.wait_alive(frontend).await?;
+    let health = |id| format!("{}/health", cluster.url_of(Name::Replica(id)));
+    for id in [wiped, without] {
+        wait_until("the replica answers", || async { cluster.get(&health(id)).await.ok() }).await?;
+    }
+    let before = cluster.get(&health(without)).await?.1["data"]["last_log_index"].clone();
+    // The frontend retries each trade for a second, which is several times as long as an election.
+    for attempt in 0..REFUSED_TRADES {
+        let (status, body) = cluster.trade(&format!("refused-{attempt}"), "S1", "buy", 1).await?;
+        ensure!(status == 503, "{status} {body}");
+        let (_, found) = cluster.get(&health(wiped)).await?;
+        ensure!(found["data"]["role"] == "joining", "{found}");
+        let (_, found) = cluster.get(&health(without)).await?;
+        ensure!(found["data"]["role"] != "leader" && found["data"]["last_log_index"] == before, "{found}");
+    }
+    cluster.restart(Name::Replica(leader)).await?;
+    cluster.wait_ready(Name::Replica(without)).await?;
+    cluster.kill(frontend);
+    cluster.restart(frontend).await?;
+    let (status, again) = cluster.trade("acknowledged", "S1", "buy", 7).await?;
+    let number = |answer: &serde_json::Value| answer["data"]["transaction_number"].as_u64();
+    ensure!(status == 200 && number(&again).is_some() && number(&again) == number(&order), "{order} became {again}");
+    let (status, body) = cluster.trade("after", "S1", "buy", 1).await?;
+    ensure!(status == 200, "{body}");
+    cluster.replace(wiped).await?;
+    cluster.check(None).await.map(drop)
+}

@@ -1,0 +1,269 @@
+//! Every kind of file in a replica's data directory × every kind of damage × the state of the other replicas, with TLS.
+//!
+//! The kinds of files are read from a real directory, so a new file gets its cells without a change here. In each cell,
+//! all acknowledged orders must survive, and the cluster must become healthy without an operator.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{
+    Cluster, Name,
+    faults::disk::{copy_folder, files},
+    wait_until,
+};
+use regex::Regex;
+use tokio::time::timeout;
+
+use super::{has_checkpoint, trade};
+
+const VICTIM: u64 = 2;
+/// It lacks the newest orders.
+const BEHIND: u64 = 1;
+/// Apart from the victim, only it has the newest orders.
+const LEADER: u64 = 3;
+/// The sample takes one of so many cells. The number is prime, so that it meets all kinds of damage.
+const SAMPLE_EVERY: usize = 17;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Damage {
+    HeaderBit,
+    LengthBit,
+    BodyBit,
+    LastRecordBit,
+    Truncated,
+    Zeroed,
+    Deleted,
+    OlderCopy,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Others {
+    Healthy,
+    BehindAndLeaderDown,
+}
+
+#[derive(Debug)]
+struct Cell {
+    /// A file or folder, relative to the data directory.
+    path: PathBuf,
+    damage: Damage,
+    others: Others,
+}
+
+/// A stopped cluster, with copies of its directories from which each cell starts.
+struct Table {
+    cluster: Cluster,
+    acknowledged: PathBuf,
+    /// Earlier copies of the victim's directory, newest first.
+    older: [PathBuf; 2],
+}
+
+impl Table {
+    async fn prepare() -> Result<Self> {
+        // Each cell waits for an election timeout, and none needs a leader that stays.
+        let mut cluster = Cluster::prepare("")?.with_product_timeouts()?;
+        cluster.enable_tls()?;
+        cluster.launch_all().await?;
+        let victim = Name::Replica(VICTIM);
+        let data = cluster.data(Name::Replica(VICTIM));
+        let older = ["same-run", "earlier-run"].map(|name| data.with_extension(name));
+        cluster.transfer(LEADER).await?;
+        trade(&cluster, "100").await?;
+        // Create a checkpoint and .sst files; a restart writes those of the log.
+        let snapshot = format!("{}/admin/snapshot", cluster.admin_url(VICTIM));
+        cluster.client().post(snapshot).send().await?.error_for_status()?;
+        has_checkpoint(&data).await?;
+        cluster.stop(victim).await?;
+        copy_folder(&data, &older[1])?;
+        cluster.restart(victim).await?;
+        trade(&cluster, "2").await?;
+        cluster.kill(Name::Replica(BEHIND));
+        // Otherwise a compaction could delete a file during the copy.
+        cluster.signal(victim, "STOP")?;
+        copy_folder(&data, &older[0])?;
+        cluster.signal(victim, "CONT")?;
+        let acknowledged = trade(&cluster, "20").await?;
+        cluster.kill_all()?;
+        for data in directories(&cluster) {
+            copy_folder(&data, &data.with_extension("intact"))?;
+        }
+        Ok(Self { cluster, acknowledged, older })
+    }
+
+    fn intact(&self) -> PathBuf {
+        self.cluster.data(Name::Replica(VICTIM)).with_extension("intact")
+    }
+
+    /// Leaves out damage that would change nothing, such as an older copy of a file that is never modified.
+    fn cells(&self) -> Result<Vec<Cell>> {
+        use Damage::*;
+        let intact = self.intact();
+        let numbers = Regex::new("[0-9]+")?;
+        let mut all = files(&intact)?;
+        // The largest file of each kind is inserted last.
+        all.sort_by_key(|file| file.metadata().map_or(0, |file| file.len()));
+        let mut kinds = BTreeMap::new();
+        for file in &all {
+            for path in file.strip_prefix(&intact)?.ancestors().filter(|path| path.parent().is_some()) {
+                kinds.insert(numbers.replace_all(&path.to_string_lossy(), "N").into_owned(), path);
+            }
+        }
+        let mut cells = Vec::new();
+        for path in kinds.values() {
+            for damage in [HeaderBit, LengthBit, BodyBit, LastRecordBit, Truncated, Zeroed, Deleted, OlderCopy] {
+                let applies = match damage {
+                    Deleted => true,
+                    OlderCopy => self.older_copy(path).is_some(),
+                    _ => fs::read(intact.join(path)).is_ok_and(|bytes| !bytes.is_empty()),
+                };
+                if applies {
+                    let both = [Others::Healthy, Others::BehindAndLeaderDown];
+                    cells.extend(both.map(|others| Cell { path: path.to_path_buf(), damage, others }));
+                }
+            }
+        }
+        println!("{} cells for {} kinds of files and folders: {:?}", cells.len(), kinds.len(), kinds.keys());
+        Ok(cells)
+    }
+
+    fn older_copy(&self, path: &Path) -> Option<PathBuf> {
+        let content = |path: &Path| -> Vec<_> {
+            files(path).unwrap_or_else(|_| vec![path.to_owned()]).iter().map(|file| fs::read(file).ok()).collect()
+        };
+        let mut copies = self.older.iter().map(|older| older.join(path));
+        copies.find(|copy| copy.exists() && content(copy) != content(&self.intact().join(path)))
+    }
+
+    fn damage(&self, Cell { path, damage, .. }: &Cell) -> Result<()> {
+        let target = self.cluster.data(Name::Replica(VICTIM)).join(path);
+        let remove = || if target.is_dir() { fs::remove_dir_all(&target) } else { fs::remove_file(&target) };
+        let mut bytes = fs::read(&target).unwrap_or_default();
+        let record = middle_record(path, &bytes);
+        let length = bytes.len();
+        match damage {
+            Damage::HeaderBit => bytes[record] ^= 1,
+            // The record then seems to extend beyond the end of the file, like a torn write.
+            Damage::LengthBit => bytes[record + 5] ^= 0x40,
+            Damage::BodyBit => bytes[length / 3] ^= 1,
+            Damage::LastRecordBit => bytes[length - 3] ^= 1,
+            Damage::Truncated => bytes.truncate(length / 2),
+            Damage::Zeroed => bytes.fill(0),
+            Damage::Deleted => return Ok(remove()?),
+            Damage::OlderCopy => {
+                remove()?;
+                return copy_folder(&self.older_copy(path).context("there is no older copy")?, &target);
+            }
+        }
+        Ok(fs::write(&target, bytes)?)
+    }
+
+    /// Returns whether the victim needed a repair.
+    async fn run(&mut self, cell: &Cell) -> Result<bool> {
+        self.cluster.kill_all()?;
+        for data in directories(&self.cluster) {
+            fs::remove_dir_all(&data)?;
+            copy_folder(&data.with_extension("intact"), &data)?;
+        }
+        self.damage(cell)?;
+        let cluster = &mut self.cluster;
+        let set_aside = cluster.data(Name::Replica(VICTIM)).join("damaged-1");
+        let last = Name::Replica(if cell.others == Others::Healthy { VICTIM } else { LEADER });
+        for name in cluster.names().filter(|name| *name != last) {
+            cluster.launch(name, false)?;
+        }
+        // If the victim helps to elect a leader that lacks orders, this trade takes the number of one of them.
+        let traded = wait_until("the cluster trades, or the victim reports its damage", || async {
+            if cluster.health(VICTIM).await.is_ok_and(|health| health.is_damaged()) {
+                return Some(None);
+            }
+            let (_, answer) =
+                timeout(Duration::from_secs(1), cluster.trade("next", "S1", "buy", 1)).await.ok()?.ok()?;
+            answer["data"]["transaction_number"].as_u64().map(Some)
+        });
+        let traded = traded.await?;
+        ensure!(!set_aside.join("identity.json").exists(), "the victim gave up its log without a quorum");
+        cluster.launch(last, false)?;
+        cluster.wait_scrubbed(VICTIM).await?;
+        cluster.wait_status("Healthy").await?;
+        // The leader answers the reads, so this checks the victim's own copy.
+        cluster.transfer(VICTIM).await?;
+        let (status, answer) = cluster.trade("next", "S1", "buy", 1).await?;
+        ensure!(
+            status == 200 && traded.is_none_or(|number| answer["data"]["transaction_number"] == number),
+            "{answer}"
+        );
+        cluster.check(Some(&self.acknowledged)).await?;
+        ensure!(!set_aside.with_file_name("damaged-2").exists(), "the victim was repaired twice");
+        Ok(set_aside.exists())
+    }
+}
+
+fn directories(cluster: &Cluster) -> Vec<PathBuf> {
+    cluster.names().map(|name| cluster.data(name)).filter(|data| data.exists()).collect()
+}
+
+/// The offset of a record near the middle of a file in RocksDB's log format; 0 for other files. A record has a checksum
+/// of four bytes, a length of two, a type of one, and its data.
+fn middle_record(path: &Path, bytes: &[u8]) -> usize {
+    let name = path.to_string_lossy();
+    let mut record = 0;
+    let mut next = 0;
+    while (name.ends_with(".log") || name.contains("MANIFEST")) && next < bytes.len() / 2 {
+        record = next;
+        next += 7 + usize::from(u16::from_le_bytes([bytes[record + 4], bytes[record + 5]]));
+    }
+    record
+}
+
+async fn run_cells(is_chosen: impl Fn(usize, &Cell) -> bool) -> Result<()> {
+    let mut table = Table::prepare().await?;
+    let mut counts = BTreeMap::new();
+    let mut failures = Vec::new();
+    for (number, cell) in table.cells()?.iter().enumerate() {
+        if !is_chosen(number, cell) {
+            continue;
+        }
+        let result = match table.run(cell).await {
+            Ok(true) => "repaired",
+            Ok(false) => "needed no repair",
+            Err(error) => {
+                let log = table.cluster.process(Name::Replica(VICTIM)).map(|process| process.output());
+                failures.push(format!("{cell:?}: {error:#}\n{}", log.unwrap_or_default()));
+                "FAILED"
+            }
+        };
+        println!("{} {:?} {:?}: {result}", cell.path.display(), cell.damage, cell.others);
+        *counts.entry((cell.others, result)).or_insert(0) += 1;
+    }
+    println!("{counts:?}");
+    ensure!(!counts.is_empty() && failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_replica_with_any_damage_to_its_newest_log_file_elects_no_stale_leader() -> Result<()> {
+    let is_log = |path: &Path| path.starts_with("raft") && path.extension().is_some_and(|extension| extension == "log");
+    run_cells(|_, cell| is_log(&cell.path) && cell.others == Others::BehindAndLeaderDown).await
+}
+
+#[tokio::test]
+async fn acknowledged_orders_survive_a_sample_of_all_damage() -> Result<()> {
+    run_cells(|number, _| number.is_multiple_of(SAMPLE_EVERY)).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "long"), ignore = "needs --long")]
+async fn acknowledged_orders_survive_all_damage_while_the_others_are_healthy() -> Result<()> {
+    run_cells(|_, cell| cell.others == Others::Healthy).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "long"), ignore = "needs --long")]
+async fn acknowledged_orders_survive_all_damage_while_one_is_behind_and_the_leader_is_down() -> Result<()> {
+    run_cells(|_, cell| cell.others == Others::BehindAndLeaderDown).await
+}

@@ -1,0 +1,166 @@
+//! Full disks, failing syncs, and systems on which snapshots need a workaround.
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{Cluster, Name, cluster::REPLICAS, faults::disk::SmallDisk, wait_until};
+
+use super::{SMALL_SNAPSHOTS, check_the_rest, trade, trade_until_exit};
+
+/// Limits the size of files that a replica may write, which causes an error like a full disk.
+async fn limit_file_size(leads: bool) -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let id = cluster.follower().await?;
+    cluster.stop(Name::Replica(id)).await?;
+    // The unit is 512 or 1,024 bytes. If the signal is ignored, the write returns an error.
+    let limited = ["sh", "-c", "trap '' XFSZ; ulimit -f 200; exec \"$@\"", "sh"];
+    cluster.launch_wrapped(&limited, Name::Replica(id), false)?;
+    cluster.wait_ready(Name::Replica(id)).await?;
+    if leads {
+        cluster.transfer(id).await?;
+    }
+    let (error, records) = trade_until_exit(&mut cluster, id, &[1, 70]).await?;
+    let data = cluster.data(Name::Replica(id)).display().to_string();
+    ensure!(error.contains(&data) && error.contains("make room on the disk and start the replica again"), "{error}");
+    check_the_rest(&cluster, &records).await?;
+    cluster.restart(Name::Replica(id)).await?;
+    trade(&cluster, "50").await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_follower_that_cannot_write_exits_and_can_be_restarted() -> Result<()> {
+    limit_file_size(false).await
+}
+
+#[tokio::test]
+async fn a_leader_that_cannot_write_exits_and_can_be_restarted() -> Result<()> {
+    limit_file_size(true).await
+}
+
+/// Starts a cluster whose first `count` replicas have small disks. Drop these before the cluster.
+async fn start_on_small_disks(count: usize) -> Result<(Cluster, Vec<SmallDisk>)> {
+    let mut cluster = Cluster::prepare("")?;
+    let mounted = REPLICAS[..count].iter().map(|id| SmallDisk::mount(&cluster.data(Name::Replica(*id)), 64));
+    let disks = mounted.collect::<Result<_>>()?;
+    cluster.launch_all().await?;
+    Ok((cluster, disks))
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+async fn a_leader_with_a_full_disk_hands_over_and_stays_up() -> Result<()> {
+    let (mut cluster, disks) = start_on_small_disks(1).await?;
+    cluster.transfer(1).await?;
+    let ballast = disks[0].fill()?;
+    cluster.wait_role(1, "follower").await?;
+    let records = trade(&cluster, "50").await?;
+    cluster.wait_status("Warning from replica 1: only").await?;
+    let status = cluster.wait_status("the disk of replica 1 is full").await?;
+    ensure!(status.contains("Degraded"), "{status}");
+    drop(ballast);
+    cluster.wait_status("Healthy").await?;
+    ensure!(!cluster.has_exited(Name::Replica(1))?);
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+async fn with_all_disks_full_only_new_writes_fail_until_there_is_room() -> Result<()> {
+    let (mut cluster, disks) = start_on_small_disks(3).await?;
+    let first = cluster.trade("first", "S0", "buy", 1).await?;
+    cluster.run_bazaar("hold", &["basket", "new", "buy", "S0", "2", "--hold-seconds", "600"]).await?;
+    let ballast = disks.iter().map(SmallDisk::fill).collect::<Result<Vec<_>>>()?;
+    cluster.wait_status("too few replicas have space").await?;
+    // A restart needs room too.
+    let follower = Name::Replica(cluster.follower().await?);
+    cluster.kill(follower);
+    cluster.restart(follower).await?;
+    let (status, body) = cluster.trade("second", "S0", "buy", 1).await?;
+    ensure!(status == 507 && body["error"]["kind"] == "no_space", "{status} {body}");
+    ensure!(cluster.trade("first", "S0", "buy", 1).await? == first);
+    ensure!(cluster.trade("first", "S0", "buy", 2).await?.0 == 422);
+    ensure!(cluster.get(&format!("{}/readyz", cluster.url())).await?.0 == 503);
+    cluster.run_bazaar("confirm", &["basket", "confirm", "1"]).await?;
+    cluster.run_bazaar("read", &["order", "2"]).await?;
+    cluster.run_bazaar("backup", &["backup", &cluster.folder().join("orders.backup").to_string_lossy()]).await?;
+    drop(ballast);
+    cluster.wait_status("Healthy").await?;
+    ensure!(cluster.trade("second", "S0", "buy", 1).await?.1["data"]["number"] == 3);
+    cluster.check(None).await.map(drop)
+}
+
+async fn fail_syncs(leads: bool) -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    cluster.load_shim()?;
+    cluster.launch_all().await?;
+    let id = cluster.follower().await?;
+    let name = Name::Replica(id);
+    if leads {
+        cluster.transfer(id).await?;
+    }
+    trade(&cluster, "50").await?;
+    cluster.shim()?.fail_syncs(name, true)?;
+    let (error, records) = trade_until_exit(&mut cluster, id, &[70]).await?;
+    let folder = cluster.data(name).join("raft");
+    ensure!(error.contains(&format!("cannot sync the Raft log in {}", folder.display())), "{error}");
+    ensure!(error.contains("check the disk and start the replica again"), "{error}");
+    check_the_rest(&cluster, &records).await?;
+    cluster.shim()?.fail_syncs(name, false)?;
+    cluster.restart(name).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+async fn a_follower_that_cannot_sync_its_log_exits_and_can_be_restarted() -> Result<()> {
+    fail_syncs(false).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+async fn a_leader_that_cannot_sync_its_log_exits_and_can_be_restarted() -> Result<()> {
+    fail_syncs(true).await
+}
+
+/// Waits until a replica has a snapshot beyond this log index.
+async fn snapshot_beyond(cluster: &Cluster, id: u64, index: u64) -> Result<()> {
+    wait_until("there is a newer snapshot", || async {
+        (cluster.raft(id).await.ok()?.snapshot?.index > index).then_some(())
+    })
+    .await
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+async fn snapshots_are_copied_if_hard_links_are_not_supported() -> Result<()> {
+    let mut cluster = Cluster::prepare(SMALL_SNAPSHOTS)?;
+    cluster.load_shim()?;
+    cluster.launch_all().await?;
+    for id in REPLICAS {
+        cluster.shim()?.refuse_links(Name::Replica(id))?;
+    }
+    let records = trade(&cluster, "200").await?;
+    for id in REPLICAS {
+        snapshot_beyond(&cluster, id, 0).await?;
+        let log = cluster.process(Name::Replica(id))?.output();
+        ensure!(log.matches("has no hard links").count() == 1, "{log}");
+    }
+    let backup = cluster.folder().join("orders.backup");
+    cluster.run_bazaar("backup", &["backup", backup.to_str().context("the path is not UTF-8")?]).await?;
+    // The log is short, so the new member gets such a snapshot.
+    cluster.replace(cluster.follower().await?).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+async fn snapshots_work_without_additional_threads() -> Result<()> {
+    let mut cluster = Cluster::prepare(SMALL_SNAPSHOTS)?;
+    cluster.load_shim()?;
+    cluster.launch_all().await?;
+    let id = cluster.follower().await?;
+    cluster.shim()?.refuse_threads(Name::Replica(id))?;
+    let last = cluster.raft(id).await?.log.last.context("it has a log")?;
+    let records = trade(&cluster, "200").await?;
+    snapshot_beyond(&cluster, id, last).await?;
+    cluster.check(Some(&records)).await.map(drop)
+}

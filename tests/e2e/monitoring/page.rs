@@ -1,0 +1,396 @@
+//! The dashboard `/ui` in a real browser.
+
+use std::{env, fs, path::PathBuf, process::Command};
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{
+    Cluster, Name, cluster::REPLICAS, command::Running, process::binary, project, tokens::tokens_file,
+};
+use tempfile::TempDir;
+
+use crate::{browser::Browser, commands::local_cluster::Local};
+
+/// If set, screenshots of both views are saved in this folder.
+const SCREENSHOTS: &str = "BAZAAR_SCREENSHOTS";
+pub(super) const CLUSTER_VIEW: &str = "#views a[href$=cluster]";
+pub(super) const WIDE: u64 = 1_280;
+pub(super) const NARROW: u64 = 400;
+const PARTS: [&str; 7] = [
+    "#banner .sentence",
+    "#events p",
+    "#log .lane a.cell",
+    "#cluster .node.leader",
+    "#failovers p",
+    "#replicas tbody tr",
+    "#traffic .chart svg",
+];
+
+/// A cluster, and a browser that shows its dashboard.
+pub(super) struct Fixture {
+    // Dropped before the cluster, whose folder contains its files.
+    pub(super) browser: Browser,
+    pub(super) cluster: Cluster,
+}
+
+impl Fixture {
+    pub(super) async fn start(extra_config: &str) -> Result<Self> {
+        Self::open(Cluster::start_with(extra_config).await?).await
+    }
+
+    pub(super) async fn open(cluster: Cluster) -> Result<Self> {
+        let browser = Browser::open(cluster.folder()).await?;
+        browser.set_appearance(WIDE, "light").await?;
+        browser.go(&format!("{}/ui", cluster.url())).await?;
+        Ok(Self { cluster, browser })
+    }
+
+    async fn wait_healthy(&self) -> Result<()> {
+        self.browser.wait_for("the banner is green", "!!document.querySelector('#banner.healthy')").await?;
+        let agree = "document.querySelector('#replicas').innerText.includes('3 of 3 replicas agree')";
+        self.browser.wait_for("all digests are equal", agree).await
+    }
+
+    /// Checks that the page does not scroll horizontally.
+    pub(super) async fn check_width(&self) -> Result<()> {
+        let widths = self.browser.eval("[document.documentElement.scrollWidth, window.innerWidth]").await?;
+        ensure!(widths[0].as_u64() <= widths[1].as_u64(), "the page is wider than its window: {widths}");
+        Ok(())
+    }
+
+    pub(super) async fn check_console(&self) -> Result<()> {
+        let errors = self.browser.console_errors().await?;
+        ensure!(errors.is_empty(), "the browser's console has errors: {errors:?}");
+        Ok(())
+    }
+
+    /// Waits until the dashboard shows the failure of the leader `lost` and the failover.
+    async fn wait_failover_shown(&self, lost: u64) -> Result<()> {
+        let page = &self.browser;
+        page.wait_for("the banner reports a problem", "!!document.querySelector('#banner.degraded')").await?;
+        let named = format!("document.querySelector('.sentence').innerText.includes('replica {lost} is down')");
+        page.wait_for("the banner names the replica", &named).await?;
+        let gone = format!("document.querySelector('#node-replica-{lost}').classList.contains('down')");
+        page.wait_for("the diagram marks the replica as down", &gone).await?;
+        let old = format!("document.querySelector('.lane[data-replica=\"{lost}\"]').classList.contains('stale')");
+        page.wait_for("the log of the replica is marked as outdated", &old).await?;
+        let first = "document.querySelector('#failovers .failover').innerText";
+        for part in ["interrupted for", "failover started", "was elected", "first commit", "answered by the new leader"]
+        {
+            page.wait_for(&format!("the failover shows '{part}'"), &format!("{first}.includes('{part}')")).await?;
+        }
+        let cause = format!("{first}.includes('replica {lost}, has exited')");
+        page.wait_for("the failover shows its cause", &cause).await
+    }
+}
+
+async fn buy(cluster: &Cluster, key: &str) -> Result<()> {
+    let (status, body) = cluster.trade(key, "S1", "buy", 1).await?;
+    ensure!(status == 200, "{status} {body}");
+    Ok(())
+}
+
+/// Kills the leader while a trade waits for its response, and returns its id. A failover can take as little as 5 ms, so
+/// even a steady load may have no trade in flight.
+async fn kill_leader_during_a_trade(cluster: &mut Cluster) -> Result<u64> {
+    const SENT_TRADES: &str = "bazaar_frontend_gateway_sent_trades_total";
+    let (leader, followers) = cluster.leader_and_followers().await?;
+    let signal_followers = |signal| followers.iter().try_for_each(|id| cluster.signal(Name::Replica(*id), signal));
+    let sent_before = cluster.metric(Name::Frontend(1), SENT_TRADES).await?;
+    // Without its followers, the leader cannot commit the trade.
+    signal_followers("STOP")?;
+    let failover = async {
+        cluster.wait_metric_above(Name::Frontend(1), SENT_TRADES, sent_before).await?;
+        cluster.signal(Name::Replica(leader), "KILL")?;
+        signal_followers("CONT")
+    };
+    tokio::try_join!(buy(cluster, "waiting"), failover)?;
+    cluster.kill(Name::Replica(leader));
+    Ok(leader)
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn the_page_shows_a_failover_and_survives_a_restart_of_the_frontend() -> Result<()> {
+    let mut fixture = Fixture::start("").await?;
+    fixture.browser.click(CLUSTER_VIEW).await?;
+    for part in PARTS {
+        fixture.browser.wait_for(&format!("{part} exists"), &format!("!!document.querySelector('{part}')")).await?;
+    }
+    let none = "document.querySelector('#failovers').innerText.includes('No failover yet')";
+    fixture.browser.wait_for("a new cluster has no failover", none).await?;
+    // Detects a reload: the page must keep working without one.
+    fixture.browser.eval("window.isTheSame = true").await?;
+
+    // The page shows the last 20 entries of each log.
+    for number in 0..20 {
+        buy(&fixture.cluster, &format!("before-{number}")).await?;
+    }
+    // Not all 60, since a follower may be one entry behind.
+    let full = "document.querySelectorAll('#log .lane a.cell').length >= 50";
+    fixture.browser.wait_for("the logs are full", full).await?;
+    let lost = kill_leader_during_a_trade(&mut fixture.cluster).await?;
+    fixture.wait_failover_shown(lost).await?;
+
+    fixture.cluster.restart(Name::Replica(lost)).await?;
+    fixture.cluster.check(None).await?;
+    fixture.wait_healthy().await?;
+    let none = "document.querySelector('#failovers .failover').innerText.includes('Orders lost: 0')";
+    fixture.browser.wait_for("the failover shows that no order was lost", none).await?;
+    for width in [NARROW, WIDE] {
+        fixture.browser.set_appearance(width, "light").await?;
+        fixture.check_width().await?;
+    }
+    fixture.check_console().await?;
+
+    fixture.cluster.kill(Name::Frontend(1));
+    fixture.browser.wait_for("the page is marked as outdated", "document.body.classList.contains('stale')").await?;
+    let message = "document.querySelector('#disconnected').innerText.startsWith('Disconnected')";
+    fixture.browser.wait_for("the page says that it is disconnected", message).await?;
+    fixture.cluster.restart(Name::Frontend(1)).await?;
+    let back = "!document.body.classList.contains('stale') && document.querySelector('#disconnected').hidden";
+    fixture.browser.wait_for("the page reconnects", back).await?;
+    let shown = format!("document.querySelector('#failovers').innerText.includes('replica {lost}, has exited')");
+    fixture.browser.wait_for("the failover is still shown", &shown).await?;
+    fixture.wait_healthy().await?;
+    ensure!(fixture.browser.eval("window.isTheSame").await? == true, "the page was reloaded");
+    fixture.check_console().await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn log_entries_are_decoded_by_keyboard_and_mouse() -> Result<()> {
+    let fixture = Fixture::start("").await?;
+    let (status, body) = fixture.cluster.trade("k", "S1", "buy", 3).await?;
+    ensure!(status == 200, "{status} {body}");
+    let page = &fixture.browser;
+    fixture.browser.click(CLUSTER_VIEW).await?;
+    page.wait_for_text("#log", "T trades").await?;
+    let arrived = "document.querySelectorAll('#log .lane a.cell.trades.committed').length === 3";
+    page.wait_for("the trade is in the logs of all three replicas", arrived).await?;
+    let lane = format!(".lane[data-replica=\"{}\"]", REPLICAS[0]);
+    page.send_keys(&format!("{lane} a.cell.trades"), "\u{e007}").await?;
+    page.wait_for("the Enter key decodes the entry", "document.querySelector('#entry').innerText.includes('buy 3 S1')")
+        .await?;
+    page.send_keys(&format!("{lane} a.cell.trades"), "\u{e012}").await?;
+    let before =
+        "document.activeElement.classList.contains('cell') && !document.activeElement.classList.contains('trades')";
+    page.wait_for("the arrow key selects the previous entry", before).await?;
+    page.click(".lane[data-replica=\"2\"] a.cell.membership").await?;
+    page.wait_for("a click decodes another entry", "document.querySelector('#entry').innerText.includes('membership')")
+        .await?;
+    let path = page.eval("location.pathname").await?;
+    ensure!(path == "/ui", "the browser left the page for {path}");
+    fixture.check_console().await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn a_visitor_trades_with_a_quantity_and_reads_the_result_in_words() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    // A trade below must keep waiting, however long the browser takes for two clicks.
+    cluster.launch_all_with_env(&["BAZAAR_FRONTEND_TRADE_DEADLINE_MS=120000"]).await?;
+    let fixture = Fixture::open(cluster).await?;
+    let page = &fixture.browser;
+    page.wait_for("the stocks can be bought", "!!document.querySelector('[data-key=S0] [data-action=buy]')").await?;
+    page.replace_text("#quantity", "12").await?;
+    page.click("[data-key=S0] [data-action=buy]").await?;
+    let answer = "document.querySelector('#trade-result').innerText";
+    page.wait_for("the page shows the order", &format!("{answer} === 'order 1: bought 12 S0 at 15.99'")).await?;
+    page.wait_for("the stock has fewer left", "document.querySelector('[data-key=S0]').innerText.includes('999,988')")
+        .await?;
+    let bottom = "document.querySelector('#result').getBoundingClientRect().bottom <= window.innerHeight";
+    page.wait_for("the result is in view", bottom).await?;
+    page.replace_text("#quantity", "1000000").await?;
+    page.click("[data-key=S0] [data-action=buy]").await?;
+    let refused = format!("{answer} === 'insufficient quantity: 999988 available'");
+    page.wait_for("the page shows the error of the API", &refused).await?;
+
+    // Without a majority, the trade waits. A second click does not make another one.
+    // The page would give up after 15 seconds, so its timeout is turned off.
+    page.eval("void (AbortSignal.timeout = () => new AbortController().signal)").await?;
+    page.replace_text("#quantity", "1").await?;
+    let leader = fixture.cluster.leader().await?;
+    let followers = || REPLICAS.into_iter().filter(|id| *id != leader).map(Name::Replica);
+    followers().try_for_each(|name| fixture.cluster.signal(name, "STOP"))?;
+    page.click("[data-key=S0] [data-action=buy]").await?;
+    page.wait_for("the page shows that the trade waits", &format!("{answer} === 'buying 1 S0 …'")).await?;
+    page.click("[data-key=S0] [data-action=buy]").await?;
+    followers().try_for_each(|name| fixture.cluster.signal(name, "CONT"))?;
+    page.wait_for("the trade is answered", &format!("{answer} === 'order 2: bought 1 S0 at 15.99'")).await?;
+    let orders = fixture.cluster.get(&format!("{}/orders", fixture.cluster.url())).await?.1;
+    ensure!(orders["data"].as_array().is_some_and(|orders| orders.len() == 2), "{orders}");
+
+    // The controls that kill processes exist only in a playground.
+    ensure!(page.eval("document.querySelector('[data-verb]')").await?.is_null(), "the page has playground controls");
+    fixture.check_console().await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn the_page_shows_what_the_token_permits() -> Result<()> {
+    let folder = TempDir::new()?;
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let fixture = Fixture::open(cluster).await?;
+    let page = &fixture.browser;
+    let sign_in = async |token: &str| {
+        page.wait_for("the page asks for a token", "!document.querySelector('#sign-in').hidden").await?;
+        page.send_keys("#token", &format!("{token}\u{e007}")).await
+    };
+    let sign_out = async || page.click("#sign-out").await;
+    ensure!(
+        page.eval("document.querySelector('#main table')").await?.is_null(),
+        "the page has content without a token"
+    );
+    sign_in("nobody").await?;
+    let refused = "document.querySelector('#sign-in-error').innerText === 'the token is invalid or has expired'";
+    page.wait_for("the page rejects an unknown token", refused).await?;
+
+    sign_in("guest").await?;
+    page.wait_for("a reader sees stocks", "!!document.querySelector('[data-key=S0]')?.offsetParent").await?;
+    let cannot = "document.querySelector('#sender').innerText === 'guest (cannot trade)' && !document.querySelector('td button')";
+    page.wait_for("a reader cannot trade", cannot).await?;
+    sign_out().await?;
+
+    sign_in("till").await?;
+    page.wait_for("a trader can trade", "!!document.querySelector('[data-action=buy]')?.offsetParent").await?;
+    page.click("[data-key=S1] [data-action=sell]").await?;
+    let sold = "document.querySelector('#trade-result').innerText === 'order 1: sold 1 S1 at 15.99'";
+    page.wait_for("the trade carries the token", sold).await?;
+    let kept = page.eval("[document.cookie, localStorage.length, location.href]").await?;
+    ensure!(kept == serde_json::json!(["", 0, format!("{}/ui", fixture.cluster.url())]), "the token is in {kept}");
+    fixture.check_console().await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
+    const BUY: &str = "[data-key=S0] [data-action=buy]";
+    /// The next trade happens, but the page does not get the response.
+    const LOSE_ANSWER: &str = "((real) => { window.fetch = async (path, options) => {
+        const answer = await real(path, options);
+        if (path !== '/orders') return answer;
+        window.fetch = real;
+        return new Response('{}', { status: 502 });
+    } })(window.fetch)";
+    let folder = TempDir::new()?;
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    let mut fixture = Fixture::open(cluster).await?;
+    let page = &fixture.browser;
+    let url = format!("{}/ui", fixture.cluster.url());
+    let says = async |text: &str| {
+        page.wait_for(text, &format!("document.querySelector('#trade-result').innerText.includes('{text}')")).await
+    };
+    // As in a new tab, only the local storage is left.
+    let reopen = async |token: &str| {
+        page.eval("sessionStorage.clear()").await?;
+        page.go(&url).await?;
+        page.wait_for("the page asks for a token", "!document.querySelector('#sign-in').hidden").await?;
+        page.send_keys("#token", &format!("{token}\u{e007}")).await?;
+        page.wait_for("the buttons are visible", "!!document.querySelector('[data-action=buy]')?.offsetParent").await
+    };
+    reopen("till").await?;
+    page.eval(LOSE_ANSWER).await?;
+    page.click(BUY).await?;
+    says("outcome of buying 1 S0 unknown (key ").await?;
+    page.click("[data-key=S1] [data-action=buy]").await?;
+    says("before you make another trade").await?;
+    fixture.cluster.kill(Name::Frontend(1));
+    page.click("#trade-again").await?;
+    says("no response from the frontend").await?;
+    fixture.cluster.restart(Name::Frontend(1)).await?;
+
+    reopen("shop").await?;
+    page.click(BUY).await?;
+    says("sign in as till").await?;
+    reopen("till").await?;
+    says("outcome of buying 1 S0 unknown").await?;
+    page.click(BUY).await?;
+    says("order 1: bought").await?;
+
+    page.eval(LOSE_ANSWER).await?;
+    page.click(BUY).await?;
+    says("unknown").await?;
+    page.click("#trade-forget").await?;
+    page.click(BUY).await?;
+    says("order 3: bought").await?;
+    fixture.check_console().await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs a browser")]
+async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> Result<()> {
+    let local = Local::prepare()?;
+    fs::copy(project().join("config/stocks.toml"), local.prepared.folder().join("stocks.toml"))?;
+    let page = Browser::open(local.prepared.folder()).await?;
+    let started = local.succeeds(&["start", "--playground"])?;
+    let url = started.lines().find_map(|line| line.trim().strip_prefix("dashboard:")).context("no dashboard")?;
+    page.set_appearance(WIDE, "light").await?;
+    page.go(url.trim()).await?;
+    page.wait_for("the buttons are visible", "!!document.querySelector('.node.leader [data-verb]')?.offsetParent")
+        .await?;
+    let screenshots = env::var_os(SCREENSHOTS).map(PathBuf::from);
+    if let Some(folder) = &screenshots {
+        go_shopping(&page).await?;
+        page.screenshot(WIDE, &folder.join("market.png")).await?;
+        page.click(CLUSTER_VIEW).await?;
+    }
+    let mut workload = Command::new(binary("bazaar"));
+    workload.args(["workload", "--requests", "1000000", "--clients", "4", "--prob", "0.5", "--url"]);
+    let _workload = Running::start(workload.arg(local.prepared.url()))?;
+    let seconds = if screenshots.is_some() { 50 } else { 1 };
+    let points =
+        format!("document.querySelector('.chart polyline').getAttribute('points').split(' ').length > {seconds}");
+    page.wait_for("the chart shows the traffic", &points).await?;
+
+    let id = page.eval("document.querySelector('.node.leader').id").await?;
+    let node = format!("#{}", id.as_str().context("the leader has no id")?);
+    let offers = async |node: &str, verbs: &str| {
+        let buttons = format!("[...document.querySelectorAll('#part-cluster:not([aria-disabled]) {node} button')]");
+        page.wait_for(verbs, &format!("{buttons}.map((button) => button.dataset.verb).join(' ') === '{verbs}'")).await
+    };
+    page.click(&format!("{node} [data-verb=kill]")).await?;
+    page.wait_for("the replica is down", &format!("document.querySelector('{node}').classList.contains('down')"))
+        .await?;
+    page.wait_for("another replica leads", "!!document.querySelector('.node.leader')").await?;
+    let lost = "document.querySelector('#failovers').innerText.includes('Orders lost: 0')";
+    page.wait_for("the failover is shown", lost).await?;
+    offers(&node, "restart").await?;
+    if let Some(folder) = &screenshots {
+        page.screenshot(WIDE, &folder.join("cluster.png")).await?;
+    }
+    page.click(&format!("{node} [data-verb=restart]")).await?;
+    page.wait_for("the replica is back", &format!("document.querySelector('{node}').classList.contains('follower')"))
+        .await?;
+    for node in [&node, "#node-catalog"] {
+        offers(node, "kill pause restart").await?;
+        page.click(&format!("{node} [data-verb=pause]")).await?;
+        offers(node, "kill resume restart").await?;
+        page.click(&format!("{node} [data-verb=resume]")).await?;
+        offers(node, "kill pause restart").await?;
+    }
+    let errors = page.console_errors().await?;
+    ensure!(errors.is_empty(), "the browser's console has errors: {errors:?}");
+    Ok(())
+}
+
+/// Fills every panel of the market, for its screenshot.
+async fn go_shopping(page: &Browser) -> Result<()> {
+    let choose =
+        async |action: &str, name: &str| page.click(&format!("[data-key={name}] [data-action={action}]")).await;
+    page.click("#views a[href$=market]").await?;
+    page.send_keys("#account", "alice").await?;
+    page.replace_text("#quantity", "2").await?;
+    for (names, action, panel) in
+        [(["BoarCo", "NorthMill"], "order", "#orders"), (["GameStart", "MenhirCo"], "hold", "#holds")]
+    {
+        choose("add", names[0]).await?;
+        choose("add", names[1]).await?;
+        page.click(&format!("[data-action={action}]")).await?;
+        page.wait_for_text(panel, names[0]).await?;
+    }
+    choose("add", "AcornWorks").await?;
+    choose("add", "TinWhistle").await?;
+    choose("buy", "HarborLight").await?;
+    page.wait_for_text("#orders", "HarborLight").await?;
+    page.wait_for_text("#positions", "HarborLight").await
+}

@@ -1,0 +1,145 @@
+//! Traces reach an OpenTelemetry collector.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use anyhow::{Context, Result, ensure};
+use axum::{Router, body::Bytes, extract::State, http::StatusCode, routing::post};
+use bazaar_harness::{
+    cluster::{Cluster, Name},
+    wait_until,
+};
+use opentelemetry_proto::tonic::{
+    collector::trace::v1::ExportTraceServiceRequest,
+    common::v1::{KeyValue, any_value::Value},
+    trace::v1::Span,
+};
+use parking_lot::Mutex;
+use prost::Message;
+use serde_json::json;
+use tokio::net::TcpListener;
+
+const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
+const CLIENT_SPAN: &str = "b7ad6b7169203331";
+
+/// Service name and span.
+type Spans = Arc<Mutex<Vec<(String, Span)>>>;
+
+/// An OTLP collector over HTTP.
+async fn collector() -> Result<(String, Spans)> {
+    let spans = Spans::default();
+    let routes = Router::new().route("/v1/traces", post(take)).with_state(Arc::clone(&spans));
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
+    let address = listener.local_addr()?;
+    tokio::spawn(async move { axum::serve(listener, routes).await });
+    Ok((format!("http://{address}"), spans))
+}
+
+async fn take(State(spans): State<Spans>, body: Bytes) -> StatusCode {
+    let Ok(request) = ExportTraceServiceRequest::decode(body) else { return StatusCode::BAD_REQUEST };
+    let mut taken = spans.lock();
+    for part in request.resource_spans {
+        let attributes = part.resource.map(|resource| resource.attributes).unwrap_or_default();
+        let service = text(&attributes, "service.name").unwrap_or_default();
+        let spans = part.scope_spans.into_iter().flat_map(|scope| scope.spans);
+        taken.extend(spans.map(|span| (service.clone(), span)));
+    }
+    StatusCode::OK
+}
+
+fn text(attributes: &[KeyValue], key: &str) -> Option<String> {
+    let found = attributes.iter().find(|attribute| attribute.key == key)?;
+    match found.value.as_ref()?.value.as_ref()? {
+        Value::StringValue(text) => Some(text.clone()),
+        _ => None,
+    }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn of_trace(spans: &Spans, trace: &str) -> Vec<(String, Span)> {
+    let spans = spans.lock();
+    spans.iter().filter(|(_, span)| hex(&span.trace_id) == trace).cloned().collect()
+}
+
+async fn trade(cluster: &Cluster, id: &str, traceparent: Option<String>) -> Result<()> {
+    let body = json!({ "name": "S1", "type": "buy", "quantity": 1 });
+    let mut request = cluster.client().post(format!("{}/orders", cluster.url())).header("X-Request-Id", id).json(&body);
+    if let Some(header) = traceparent {
+        request = request.header("traceparent", header);
+    }
+    ensure!(request.send().await?.status() == StatusCode::OK, "the trade failed");
+    Ok(())
+}
+
+/// Waits until a trace contains these spans, given as service and name.
+async fn wait_for(spans: &Spans, trace: &str, wanted: &[(&str, &str)]) -> Result<Vec<(String, Span)>> {
+    wait_until(format!("the trace has {wanted:?}"), || async {
+        let found = of_trace(spans, trace);
+        let has = |(service, name): &(&str, &str)| found.iter().any(|(of, span)| of == service && span.name == *name);
+        wanted.iter().all(has).then_some(found)
+    })
+    .await
+    .with_context(|| {
+        let found = of_trace(spans, trace);
+        format!("it has {:?}", found.iter().map(|(service, span)| (service, &span.name)).collect::<Vec<_>>())
+    })
+}
+
+#[tokio::test]
+async fn a_trade_is_one_trace_across_three_processes() -> Result<()> {
+    let (endpoint, spans) = collector().await?;
+    let endpoint = format!("OTEL_EXPORTER_OTLP_ENDPOINT={endpoint}");
+    // The leases are long, so that the one below is still valid at the time of the trade.
+    let mut cluster = Cluster::prepare("[leases]\nttl_ms = 5000")?;
+    // Requests without a trace are not sampled, so the collector gets only the trade below.
+    cluster.launch_all_with_env(&[&endpoint, "BAZAAR_TRACE_RATIO=0", "OTEL_BSP_SCHEDULE_DELAY=50"]).await?;
+    trade(&cluster, "untraced", None).await?;
+    // The trade invalidates the stock only if a frontend may have cached it.
+    wait_until("the frontend has cached the stock", || async {
+        let answer = cluster.client().get(format!("{}/stocks/S1", cluster.url())).send().await.ok()?;
+        (answer.headers().get("x-cache")? == "hit").then_some(())
+    })
+    .await?;
+    trade(&cluster, "traced", Some(format!("00-{TRACE}-{CLIENT_SPAN}-01"))).await?;
+    let wanted = [
+        ("bazaar-frontend", "request"),
+        ("bazaar-frontend", "gateway"),
+        ("bazaar-frontend", "call the order leader"),
+        ("bazaar-order-raft", "request"),
+        ("bazaar-order-raft", "propose"),
+        ("bazaar-order-raft", "apply"),
+        ("bazaar-order-raft", "publish"),
+        ("bazaar-catalog", "request"),
+        ("bazaar-catalog", "invalidate"),
+    ];
+    let found = wait_for(&spans, TRACE, &wanted).await?;
+    let own: BTreeSet<String> = found.iter().map(|(_, span)| hex(&span.span_id)).collect();
+    for (service, span) in &found {
+        let parent = hex(&span.parent_span_id);
+        ensure!(parent == CLIENT_SPAN || own.contains(&parent), "{service}: '{}' has an unknown parent", span.name);
+    }
+    let ids: BTreeSet<String> = found.iter().filter_map(|(_, span)| text(&span.attributes, "request.id")).collect();
+    assert_eq!(ids, BTreeSet::from(["traced".to_owned()]));
+    let all = spans.lock().len();
+    assert_eq!(all, of_trace(&spans, TRACE).len(), "the collector got another trace");
+    Ok(())
+}
+
+#[tokio::test]
+async fn traces_are_sent_before_the_process_exits() -> Result<()> {
+    let (endpoint, spans) = collector().await?;
+    let endpoint = format!("OTEL_EXPORTER_OTLP_ENDPOINT={endpoint}");
+    let mut cluster = Cluster::prepare("")?;
+    // The interval is an hour, so traces are only sent at exit.
+    cluster.launch_all_with_env(&[&endpoint, "BAZAAR_TRACE_RATIO=1", "OTEL_BSP_SCHEDULE_DELAY=3600000"]).await?;
+    trade(&cluster, "chosen", None).await?;
+    cluster.stop(Name::Frontend(1)).await?;
+    let spans = spans.lock();
+    let is_own = |span: &Span| text(&span.attributes, "request.id").as_deref() == Some("chosen");
+    let root = spans.iter().find(|(_, span)| span.parent_span_id.is_empty() && is_own(span));
+    let (service, root) = root.context("the trade started no trace")?;
+    assert_eq!((service.as_str(), root.name.as_str()), ("bazaar-frontend", "request"));
+    Ok(())
+}

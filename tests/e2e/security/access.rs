@@ -1,0 +1,473 @@
+//! Every route of every listener × every kind of caller, in every configuration that the programs accept.
+//!
+//! The tables state what docs/guides/security.md promises. The routes are found in the running programs, so a new route fails
+//! these tests until it has a row.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+    process::Command,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use bazaar_domain::ErrorKind;
+use bazaar_harness::{Cluster, Name, cluster::REPLICAS, process::binary, project, tokens::tokens_file, wait::WAIT_MAX};
+use bazaar_order_raft::{
+    network::messages::{Lane, PeerHello},
+    raft::types::RaftId,
+};
+use bazaar_service::{
+    CallError,
+    link::Dialer,
+    security::tls::{Connector, Identity, Stream},
+};
+use regex::Regex;
+use reqwest::Method;
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::timeout,
+};
+
+use self::{Certificate::*, Scope::*};
+
+/// Routes, the certificates that permit them, and the scope that they need. `GET` includes `HEAD`.
+type Rule = (&'static [&'static str], &'static [Certificate], Option<Scope>);
+
+const ANYONE: &[Certificate] = &[Missing, Foreign, Frontend, Catalog, Replica2, Replica3, Operator];
+const CLUSTER: &[Certificate] = &[Frontend, Catalog, Replica2, Replica3, Operator];
+const REPLICA: &[Certificate] = &[Replica2, Replica3];
+const PROBES: &[&str] = &["GET /livez", "GET /readyz", "GET /openapi.json"];
+
+const FRONTEND_PUBLIC: &[Rule] = &[
+    (PROBES, ANYONE, None),
+    (&["GET /docs", "GET /docs/", "GET /docs/{file}"], ANYONE, None),
+    (&["GET /", "GET /ui", "GET /ui/page.css", "GET /ui/page.js"], ANYONE, None),
+    (&["GET /ui/api.js", "GET /ui/dom.js", "GET /ui/market.js"], ANYONE, None),
+    (&["GET /ui/events", "GET /ui/log/{replica}/{index}", "GET /leader"], ANYONE, Some(Read)),
+    (&["GET /stocks", "GET /stocks/{name}", "GET /stocks?stock_name=S1", "GET /lookup?stock=S1"], ANYONE, Some(Read)),
+    (&["GET /orders", "GET /orders/{number}", "GET /orders/by-key/{key}", "GET /orders/stream"], ANYONE, Some(Read)),
+    (&["GET /orders?order_no=1", "GET /order?order_number=1"], ANYONE, Some(Read)),
+    (&["POST /orders", "POST /orders/batch", "POST /order", "POST /ui/control"], ANYONE, Some(Trade)),
+    (&["GET /baskets", "GET /baskets/{id}", "GET /token"], ANYONE, Some(Read)),
+    (&["GET /accounts/{id}", "GET /baskets?account=1"], ANYONE, Some(AnyAccount)),
+    (&["GET /orders?account=1", "GET /orders/stream?account=1"], ANYONE, Some(AnyAccount)),
+    (&["GET /events", "GET /events/stream"], ANYONE, Some(Read)),
+    (&["GET /events?account=1", "GET /events/stream?account=1"], ANYONE, Some(AnyAccount)),
+    (&["POST /admin/stocks"], ANYONE, Some(Manage)),
+    (&["POST /baskets"], ANYONE, Some(Trade)),
+    (&["POST /baskets/{id}/change", "POST /baskets/{id}/returns"], ANYONE, Some(TradeOrAdmin)),
+    (
+        &["POST /baskets/{id}/confirm", "POST /baskets/{id}/cancel", "POST /orders/{number}/returns"],
+        ANYONE,
+        Some(TradeOrAdmin),
+    ),
+];
+const FRONTEND_INTERNAL: &[Rule] =
+    &[(PROBES, CLUSTER, None), (&["POST /invalidation/{name}", "GET /rm?stock_name=S1"], &[Catalog, Operator], None)];
+const FRONTEND_ADMIN: &[Rule] = &[(PROBES, CLUSTER, None), (&["GET /metrics"], CLUSTER, None)];
+const CATALOG: &[Rule] = &[
+    (PROBES, CLUSTER, None),
+    (&["GET /metrics", "GET /stocks", "GET /stocks/{name}", "GET /query?stock_name=S1"], CLUSTER, None),
+    (&["GET /frontends"], CLUSTER, None),
+    (&["GET /link"], &[Frontend], None),
+    (&["POST /admin/stocks"], &[Operator], Some(Admin)),
+];
+const REPLICA_SERVICE: &[Rule] = &[
+    (PROBES, CLUSTER, None),
+    (&["GET /health", "GET /ping"], CLUSTER, None),
+    (&["GET /orders", "GET /orders/{number}"], &[Frontend, Operator], None),
+    (&["POST /orders"], &[Frontend], None),
+    (&["GET /link"], &[Frontend, Catalog], None),
+    (&["GET /link/catalog"], &[Catalog], None),
+];
+const REPLICA_ADMIN: &[Rule] = &[
+    (PROBES, CLUSTER, None),
+    (&["GET /health", "GET /ping", "GET /metrics"], CLUSTER, None),
+    (&["GET /admin/raft", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator], None),
+    (&["GET /admin/inventory", "GET /admin/audit"], &[Operator], None),
+    (&["GET /admin/backup", "GET /admin/members", "GET /admin/bootstrap"], &[Operator], None),
+    (&["POST /admin/snapshot", "POST /admin/transfer"], &[Operator], Some(Admin)),
+    (&["POST /admin/members", "POST /admin/bootstrap"], &[Operator], Some(Admin)),
+    (&["POST /admin/join", "POST /admin/rejoin", "POST /admin/state", "GET /admin/read-index"], REPLICA, None),
+];
+const JOINING_SERVICE: &[Rule] = &[
+    (&["GET /livez", "GET /readyz", "GET /health", "GET /metrics"], CLUSTER, None),
+    (&["GET /link", "GET /link/catalog", "GET /link/peer"], CLUSTER, None),
+];
+const JOINING_ADMIN: &[Rule] = &[
+    JOINING_SERVICE[0],
+    (&["GET /admin/bootstrap"], &[Operator], None),
+    (&["POST /admin/bootstrap"], &[Operator], Some(Admin)),
+    (&["POST /admin/join"], REPLICA, None),
+];
+
+/// The replica that waits to join.
+const JOINING: u64 = 4;
+const PLAYGROUND_TOKEN: &str = "0123456789abcdef0123456789abcdef";
+/// What a caller can send as its token, and the scopes that it gets.
+const TOKENS: [(Option<&str>, &[Scope]); 8] = [
+    (None, &[]),
+    (Some("unknown"), &[]),
+    (Some("expired"), &[]),
+    (Some("guest"), &[Read, AnyAccount]),
+    (Some("till"), &[Read, AnyAccount, Trade, TradeOrAdmin]),
+    (Some("keeper"), &[Read, AnyAccount, Trade, TradeOrAdmin, Manage]),
+    (Some("alice"), &[Read, Trade, TradeOrAdmin]),
+    (Some("boss"), &[Read, AnyAccount, Admin, TradeOrAdmin]),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Certificate {
+    /// The caller does not use TLS.
+    Plain,
+    Missing,
+    /// That of the operator of another cluster.
+    Foreign,
+    Frontend,
+    Catalog,
+    Replica2,
+    Replica3,
+    Operator,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Read,
+    /// Reading with a token that is not bound to an account.
+    AnyAccount,
+    Trade,
+    Admin,
+    TradeOrAdmin,
+    /// Nobody has it while tokens are off.
+    Manage,
+}
+
+/// How a request is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Way {
+    Direct,
+    /// A browser sends a `POST` for a page of another site.
+    OtherSite,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    /// The request reached its handler, which may have found it invalid.
+    Served,
+    Unauthenticated,
+    Forbidden,
+    Disconnected,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Settings {
+    tls: bool,
+    tokens: bool,
+    anonymous_reads: bool,
+    insecure: bool,
+}
+
+impl Settings {
+    const RECOMMENDED: Self = Self { tls: true, tokens: true, anonymous_reads: false, insecure: false };
+    const DEFAULT: Self = Self { tls: false, tokens: false, ..Self::RECOMMENDED };
+
+    fn all() -> impl Iterator<Item = Self> {
+        let of = |bits: u8| {
+            let [tls, tokens, anonymous_reads, insecure] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
+            Self { tls, tokens, anonymous_reads, insecure }
+        };
+        (0..16).map(of).filter(|settings| settings.tokens || !settings.anonymous_reads)
+    }
+
+    fn is_accepted(self) -> bool {
+        self.tls || !self.tokens
+    }
+
+    /// The tokens are written to `folder`.
+    fn prepare(self, folder: &TempDir) -> Result<Cluster> {
+        let mut config = format!("insecure = {}\n", self.insecure);
+        if self.tokens {
+            config += &format!("{}anonymous_reads = {}\n", tokens_file(folder)?, self.anonymous_reads);
+        }
+        let mut cluster = Cluster::prepare(&config)?;
+        if self.tls {
+            cluster.write_config(&[1, 2, 3, JOINING])?;
+            cluster.enable_tls()?;
+        }
+        Ok(cluster)
+    }
+
+    fn expected(self, (_, permitted, scope): Rule, certificate: Certificate, token: usize, way: Way) -> Verdict {
+        let (token, scopes) = TOKENS[token];
+        if self.tls && !permitted.contains(&certificate) {
+            return if CLUSTER.contains(&certificate) { Verdict::Forbidden } else { Verdict::Disconnected };
+        }
+        match scope.filter(|_| self.tokens) {
+            _ if way == Way::OtherSite => Verdict::Forbidden,
+            None if scope == Some(Manage) => Verdict::Forbidden,
+            None => Verdict::Served,
+            Some(Read) if self.anonymous_reads && token.is_none() => Verdict::Served,
+            Some(scope) if scopes.contains(&scope) => Verdict::Served,
+            Some(_) if scopes.is_empty() => Verdict::Unauthenticated,
+            Some(_) => Verdict::Forbidden,
+        }
+    }
+}
+
+/// Starts a cluster with all routes: with the dashboard's buttons, and with a replica that waits to join.
+async fn start(settings: Settings, folder: &TempDir) -> Result<Cluster> {
+    let mut cluster = settings.prepare(folder)?;
+    fs::write(folder.path().join("playground-token"), PLAYGROUND_TOKEN)?;
+    let playground = format!("BAZAAR_PLAYGROUND={}", folder.path().display());
+    cluster.launch_all_with_env(&[&playground, "BAZAAR_PLAYGROUND_SCRIPT=false"]).await?;
+    cluster.write_config(&[1, 2, 3, JOINING])?;
+    cluster.launch(Name::Replica(JOINING), false)?;
+    cluster.wait_role(JOINING, "joining").await?;
+    Ok(cluster)
+}
+
+fn connectors(cluster: &Cluster, settings: Settings) -> Result<Vec<(Certificate, Connector)>> {
+    let mut all = vec![(Plain, Connector::default())];
+    if settings.tls {
+        let other = Cluster::prepare("")?;
+        other.make_certificates("init")?;
+        let files = |owner: &Cluster, name: &str| {
+            Some((owner.certificate(&format!("{name}.pem")), owner.certificate(&format!("{name}.key"))))
+        };
+        for (certificate, files) in [
+            (Missing, None),
+            (Foreign, files(&other, "operator")),
+            (Frontend, files(cluster, "frontend")),
+            (Catalog, files(cluster, "catalog")),
+            (Replica2, files(cluster, "replica-2")),
+            (Replica3, files(cluster, "replica-3")),
+            (Operator, files(cluster, "operator")),
+        ] {
+            all.push((certificate, Connector::load(cluster.certificate("authority.pem"), files)?));
+        }
+    }
+    Ok(all)
+}
+
+/// Adds what the first group of `path` matches in the source files of a folder.
+fn add_paths(folder: &Path, path: &Regex, paths: &mut BTreeSet<String>) -> Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let file = entry?.path();
+        if file.is_dir() {
+            add_paths(&file, path, paths)?;
+        } else if file.extension().is_some_and(|extension| extension == "rs") && !file.ends_with("tests.rs") {
+            let text = fs::read_to_string(file)?;
+            let code = text.split("mod tests {").next().unwrap_or_default();
+            paths.extend(path.captures_iter(code).map(|found| filled(&found[1])));
+        }
+    }
+    Ok(())
+}
+
+/// Replaces each parameter of a path with 1, which is a valid number, name and key.
+fn filled(path: &str) -> String {
+    path.split('/').map(|part| if part.starts_with('{') { "1" } else { part }).collect::<Vec<_>>().join("/")
+}
+
+/// The routes of a listener. Its description omits some, such as legacy forms, so all paths in the program's source are
+/// tried as well. No route has the method `TRACE`, so a path that exists answers with its methods.
+async fn find_routes(cluster: &Cluster, url: &str, source: &str) -> Result<BTreeSet<String>> {
+    let description: Value = cluster.client().get(format!("{url}/openapi.json")).send().await?.json().await?;
+    let mut paths = description["paths"].as_object().into_iter().flatten().map(|(path, _)| filled(path)).collect();
+    add_paths(&project().join(source).join("src"), &Regex::new(r#""(/[\w/.{}*-]*)""#)?, &mut paths)?;
+    // Shared code also mentions paths of other programs, which a route with a parameter would answer.
+    add_paths(
+        &project().join("common/service/src"),
+        &Regex::new(r#"(?:\.route\(\s*|, path = )"([^"]*)""#)?,
+        &mut paths,
+    )?;
+    add_paths(&project().join("common/domain/src"), &Regex::new(r#"PATH: &str = "([^"]*)""#)?, &mut paths)?;
+    let mut routes = BTreeSet::new();
+    for path in paths {
+        let answer = cluster.client().request(Method::TRACE, format!("{url}{path}")).send().await?;
+        let Some(methods) = answer.headers().get("allow") else {
+            ensure!(matches!(answer.status().as_u16(), 404 | 503), "TRACE {url}{path}: {}", answer.status());
+            continue;
+        };
+        let methods = methods.to_str()?.split(',').filter(|method| *method != "HEAD");
+        routes.extend(methods.map(|method| format!("{method} {path}")));
+    }
+    Ok(routes)
+}
+
+/// Every `POST` has a trade as its body. Routes that expect something else reject it, so they change nothing.
+fn request(route: &str, address: &str, token: Option<&str>, way: Way) -> String {
+    let mut head = format!("{} HTTP/1.1\r\nhost: {address}\r\n", filled(route));
+    head.extend(token.map(|token| format!("authorization: Bearer {token}\r\n")));
+    match way {
+        Way::OtherSite => head += "origin: https://other.example\r\n",
+        _ if route == "POST /ui/control" => {
+            head += &format!("origin: https://{address}\r\nx-playground-token: {PLAYGROUND_TOKEN}\r\n");
+        }
+        Way::Direct => {}
+    }
+    let trade = r#"{"name":"S1","type":"buy","quantity":1}"#;
+    if route.starts_with("POST") {
+        format!("{head}content-length: {}\r\n\r\n{trade}", trade.len())
+    } else {
+        head + "\r\n"
+    }
+}
+
+/// Sends bytes on a new connection. Returns the start of the response, which is empty if the listener disconnects.
+async fn exchange(connector: &Connector, address: &str, bytes: &[u8]) -> Result<Vec<u8>> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let mut answer = Vec::with_capacity(4_096);
+    let exchanged = async {
+        let mut stream: Stream = connector.to_host(stream, "127.0.0.1").await?;
+        stream.write_all(bytes).await?;
+        stream.flush().await?;
+        stream.read_buf(&mut answer).await
+    };
+    let _ = timeout(WAIT_MAX, exchanged).await.with_context(|| format!("{address} does not answer"))?;
+    Ok(answer)
+}
+
+fn http_verdict(answer: &[u8]) -> Result<Verdict> {
+    let text = String::from_utf8_lossy(answer);
+    Ok(match text.split(' ').nth(1) {
+        None => Verdict::Disconnected,
+        Some("400") if text.contains("requires TLS") => Verdict::Disconnected,
+        Some("401") => Verdict::Unauthenticated,
+        Some("403") => Verdict::Forbidden,
+        Some(status) if status == "405" || text.contains("path not found") => bail!("no such route: {text}"),
+        Some(_) => Verdict::Served,
+    })
+}
+
+/// The cells of one configuration.
+struct Table {
+    settings: Settings,
+    connectors: Vec<(Certificate, Connector)>,
+    /// Whether to try all tokens even where they should not matter.
+    is_complete: bool,
+    routes: usize,
+    counts: BTreeMap<Verdict, usize>,
+    wrong: Vec<String>,
+}
+
+impl Table {
+    fn record(&mut self, cell: &str, found: Verdict, expected: Verdict) {
+        *self.counts.entry(found).or_default() += 1;
+        if found != expected {
+            self.wrong.push(format!("{cell}: {found:?}, expected {expected:?}"));
+        }
+    }
+
+    async fn try_route(&mut self, listener: &str, address: &str, route: &str, rule: Rule) -> Result<()> {
+        self.routes += 1;
+        let head = route.replacen("GET", "HEAD", 1);
+        let second = if head == route { (route, Way::OtherSite) } else { (head.as_str(), Way::Direct) };
+        let tokens = if self.is_complete || rule.2.is_some() { TOKENS.len() } else { 1 };
+        for (certificate, connector) in self.connectors.clone() {
+            for (number, (token, _)) in TOKENS.into_iter().enumerate().take(tokens) {
+                for (route, way) in [(route, Way::Direct), second] {
+                    let answer = exchange(&connector, address, request(route, address, token, way).as_bytes()).await?;
+                    let cell = format!("{listener}, {route}, {way:?}, certificate {certificate:?}, token {token:?}");
+                    self.record(&cell, http_verdict(&answer)?, self.settings.expected(rule, certificate, number, way));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Each caller claims to be replica 2. A peer listener reads no call before it has accepted the hello.
+    async fn try_peer_listener(&mut self, cluster: &Cluster, id: u64) -> Result<()> {
+        let address = cluster.reached_at(Name::Replica(id), true)?.to_string();
+        let hello = PeerHello { from: RaftId::initial(2), to: RaftId::initial(id), lane: Lane::Bulk };
+        self.routes += 1;
+        for (certificate, connector) in self.connectors.clone() {
+            let mut dialer = Dialer::new(connector, Identity::Replica(2), Identity::Replica(id), address.clone());
+            let is_served = match dialer.dial(hello, Some("test-cluster")).await {
+                Ok(_) => true,
+                Err(CallError::Api(error)) if error.kind == ErrorKind::Overloaded => bail!(error),
+                Err(_) => false,
+            };
+            let expected = self.settings.expected((&[], &[Replica2], None), certificate, 0, Way::Direct);
+            let verdict = |is_served| if is_served { Verdict::Served } else { Verdict::Forbidden };
+            let expected = verdict(expected == Verdict::Served && id != JOINING);
+            self.record(&format!("peers of replica {id}, {certificate:?}"), verdict(is_served), expected);
+        }
+        Ok(())
+    }
+}
+
+async fn check_table(settings: Settings, is_complete: bool) -> Result<()> {
+    let folder = TempDir::new()?;
+    let cluster = start(settings, &folder).await?;
+    let connectors = connectors(&cluster, settings)?;
+    let mut table = Table { settings, connectors, is_complete, routes: 0, counts: BTreeMap::new(), wrong: Vec::new() };
+    let processes: [(Name, &str, &[&[Rule]]); 4] = [
+        (Name::Frontend(1), "frontend", &[FRONTEND_PUBLIC, FRONTEND_INTERNAL, FRONTEND_ADMIN]),
+        (Name::Catalog, "catalog", &[CATALOG]),
+        (Name::Replica(cluster.leader().await?), "order-raft", &[REPLICA_SERVICE, REPLICA_ADMIN]),
+        (Name::Replica(JOINING), "order-raft", &[JOINING_SERVICE, JOINING_ADMIN]),
+    ];
+    for (name, source, tables) in processes {
+        for (url, rules) in cluster.http_urls(name).iter().zip(tables) {
+            let listener = format!("{name} at {url}");
+            let rows = || rules.iter().flat_map(|rule| rule.0.iter().map(move |route| (*route, *rule)));
+            let known: BTreeSet<_> = rows().filter_map(|(route, _)| route.split('?').next().map(filled)).collect();
+            let found = find_routes(&cluster, url, source).await?;
+            table.wrong.extend(found.difference(&known).map(|route| format!("{listener}: add a rule for {route}")));
+            table.wrong.extend(known.difference(&found).map(|route| format!("{listener}: {route} was not found")));
+            let (_, address) = url.split_once("://").context("the URL has no scheme")?;
+            for (route, rule) in rows() {
+                table.try_route(&listener, address, route, rule).await?;
+            }
+        }
+    }
+    for id in [REPLICAS[0], JOINING] {
+        table.try_peer_listener(&cluster, id).await?;
+    }
+    let Table { routes, counts, wrong, .. } = table;
+    let cells: usize = counts.values().sum();
+    println!("{settings:?}: {routes} routes, {cells} cells, {} wrong, {counts:?}", wrong.len());
+    ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn every_route_serves_only_its_callers() -> Result<()> {
+    check_table(Settings::DEFAULT, false).await?;
+    check_table(Settings::RECOMMENDED, false).await
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "long"), ignore = "needs --long")]
+async fn every_route_serves_only_its_callers_in_every_configuration() -> Result<()> {
+    for settings in Settings::all().filter(|settings| settings.is_accepted()) {
+        check_table(settings, true).await?;
+    }
+    Ok(())
+}
+
+#[test]
+fn every_program_refuses_tokens_without_tls() -> Result<()> {
+    let folder = TempDir::new()?;
+    tokens_file(&folder)?;
+    for settings in Settings::all() {
+        let cluster = settings.prepare(&folder)?;
+        for name in [Name::Frontend(1), Name::Catalog, Name::Replica(1)] {
+            for variable in [None, Some(("BAZAAR_TOKENS", folder.path().join("tokens.toml")))] {
+                let settings = Settings { tokens: settings.tokens || variable.is_some(), ..settings };
+                let (program, arguments) = cluster.arguments(name, false);
+                let output = Command::new(binary(program)).args(arguments).arg("--check").envs(variable).output()?;
+                let error = String::from_utf8_lossy(&output.stderr);
+                ensure!(output.status.success() == settings.is_accepted(), "{name}, {settings:?}: {error}");
+                ensure!(settings.is_accepted() || error.contains("tokens need TLS"), "{name}: {error}");
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,171 @@
+//! What tokens see and change of other tokens and accounts. The token `alice` is bound to the account of that name.
+
+use std::fs;
+
+use anyhow::Result;
+use bazaar_harness::{Cluster, Name, tokens::tokens_file, wait::WAIT_MAX, wait_until};
+use reqwest::RequestBuilder;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::api::{
+    baskets::{buy, column, data, error, get, keyed, post},
+    stream::Followed,
+};
+
+async fn start() -> Result<(Cluster, TempDir)> {
+    let folder = TempDir::new()?;
+    let config = tokens_file(&folder)? + "anonymous_reads = true\n";
+    Ok((Cluster::start_with_tls(1, &config).await?, folder))
+}
+
+fn hold(account: Option<&str>) -> Value {
+    json!({"lines": [buy("S1", 1)], "account": account, "hold_seconds": 600})
+}
+
+fn trade(account: Option<&str>) -> Value {
+    json!({"name": "S1", "type": "buy", "quantity": 1, "account": account})
+}
+
+/// A buy of one unit in each form of request.
+fn buys(cluster: &Cluster, account: Option<&str>) -> [RequestBuilder; 5] {
+    let legacy = json!({"stock_name": "S1", "trade_type": "buy", "quantity": 1, "account": account});
+    let field = account.map(|account| format!("&account={account}")).unwrap_or_default();
+    let mut in_batch = trade(account);
+    in_batch["key"] = json!(format!("batch{field}"));
+    [
+        post(cluster, "/orders").json(&trade(account)),
+        post(cluster, "/orders").json(&legacy),
+        post(cluster, "/order").body(format!("name=S1&order_type=buy&quantity=1{field}")),
+        post(cluster, "/orders/batch").json(&json!({"orders": [in_batch]})),
+        post(cluster, "/baskets").json(&json!({"lines": [buy("S1", 1)], "account": account})),
+    ]
+}
+
+#[tokio::test]
+async fn tokens_change_only_their_own_accounts_baskets_and_orders() -> Result<()> {
+    let (cluster, _folder) = &start().await?;
+    for account in ["alice", "bob"] {
+        data(post(cluster, "/baskets").bearer_auth("till").json(&hold(Some(account)))).await?;
+    }
+    for (path, refusals, permitted) in [
+        ("/baskets/1/confirm", [("shop", 403), ("alice", 403)], "till"),
+        ("/orders/1/returns", [("shop", 403), ("alice", 403)], "boss"),
+        ("/baskets/2/cancel", [("shop", 403), ("alice", 404)], "boss"),
+    ] {
+        for (token, status) in refusals {
+            assert_eq!(error(status, keyed(cluster, path, path).bearer_auth(token)).await?["outcome"], "not_applied");
+        }
+        data(post(cluster, path).bearer_auth(permitted)).await?;
+    }
+    for (token, account, status) in
+        [("till", Some("bob"), 200), ("alice", None, 200), ("alice", Some("alice"), 200), ("alice", Some("bob"), 403)]
+    {
+        for request in buys(cluster, account) {
+            assert_eq!(request.bearer_auth(token).send().await?.status(), status, "{token} for {account:?}");
+        }
+    }
+    error(404, post(cluster, "/orders/3/returns").bearer_auth("alice")).await?;
+    data(post(cluster, "/orders/8/returns").bearer_auth("alice")).await?;
+    for (token, account, quantity) in [("alice", "alice", 9), ("guest", "bob", 5)] {
+        let account = data(get(cluster, &format!("/accounts/{account}")).bearer_auth(token)).await?;
+        assert_eq!(account["positions"], json!([{"name": "S1", "quantity": quantity, "held": 0}]));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn bound_tokens_and_anonymous_readers_see_no_other_account() -> Result<()> {
+    let (cluster, _folder) = &start().await?;
+    let accounts = [Some("bob"), Some("alice"), None];
+    for account in accounts {
+        data(post(cluster, "/orders").bearer_auth("till").json(&trade(account))).await?;
+        data(post(cluster, "/baskets").bearer_auth("till").json(&hold(account))).await?;
+    }
+    let mut streams = Vec::new();
+    for (token, own) in [(Some("alice"), 2), (None, 3)] {
+        let read = |path: &str| match token {
+            Some(token) => get(cluster, path).bearer_auth(token),
+            None => get(cluster, path),
+        };
+        for path in ["/orders/", "/orders?order_no=", "/order?order_number=", "/baskets/"] {
+            for number in 1..=3 {
+                let status = read(&format!("{path}{number}")).send().await?.status();
+                assert_eq!(status, if number == own { 200 } else { 404 }, "{token:?}: {path}{number}");
+            }
+        }
+        for path in ["/orders", "/orders?name=S1", "/orders?order=desc", "/baskets"] {
+            assert_eq!(column(&data(read(path)).await?, "account"), json!([token]), "{path}");
+        }
+        let mut stream = Followed::of(read("/orders/stream?after=0").timeout(WAIT_MAX)).await?;
+        assert_eq!(stream.until(&format!("hidden:{own}")).await?.len(), 1);
+        streams.push((stream, own + 3));
+    }
+    let chosen = get(cluster, "/orders/stream?account=alice").bearer_auth("guest").timeout(WAIT_MAX);
+    streams.push((Followed::of(chosen).await?, 5));
+    // The earlier orders came from the leader. These come from the frontend's buffer.
+    for account in accounts {
+        data(post(cluster, "/orders").bearer_auth("till").json(&trade(account))).await?;
+    }
+    for (mut stream, next) in streams {
+        assert_eq!(stream.until(&format!("hidden:{next}")).await?.len(), 1);
+    }
+    assert_eq!(data(get(cluster, "/token")).await?, json!({"scopes": ["read"]}));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_token_that_is_bound_anew_loses_its_earlier_account() -> Result<()> {
+    let (cluster, folder) = &start().await?;
+    let change = |path, key| keyed(cluster, path, key).bearer_auth("alice");
+    let read = |path: &str| get(cluster, path).bearer_auth("alice");
+    data(change("/baskets", "hold").json(&hold(None))).await?;
+    let changes = [("/baskets/1/confirm", "pay"), ("/orders/1/returns", "refund")];
+    for (path, key) in changes {
+        data(change(path, key)).await?;
+    }
+    let stream = read("/orders/stream").timeout(WAIT_MAX).send().await?.error_for_status()?;
+
+    let file = folder.path().join("tokens.toml");
+    fs::write(&file, fs::read_to_string(&file)?.replace("account = \"alice\"", "account = \"bob\""))?;
+    cluster.signal(Name::Frontend(1), "HUP")?;
+    let rebound = json!({"name": "alice", "scopes": ["read", "trade"], "account": "bob"});
+    wait_until("the token is bound anew", || async {
+        data(read("/token")).await.ok().filter(|token| *token == rebound)
+    })
+    .await?;
+
+    data(post(cluster, "/orders").bearer_auth("till").json(&trade(Some("alice")))).await?;
+    assert!(!stream.text().await?.contains("event: order"));
+    for (path, key) in changes {
+        assert_eq!(error(404, change(path, key)).await?["outcome"], "unknown");
+        assert_eq!(error(404, read(&format!("/orders/by-key/{key}"))).await?["kind"], "key_not_found");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_admin_cancels_what_one_token_holds() -> Result<()> {
+    let (cluster, _folder) = &start().await?;
+    for token in ["alice", "till", "alice"] {
+        data(post(cluster, "/baskets").bearer_auth(token).json(&hold(None))).await?;
+    }
+    error(403, get(cluster, "/baskets?token=alice").bearer_auth("till")).await?;
+    let said =
+        cluster.run_bazaar("cancel", &["basket", "holds", "--made-by", "alice", "--cancel", "--token", "boss"]).await?;
+    // A command that takes long first prints what it waits for.
+    assert_eq!(said.lines().last(), Some("cancelled 2 holds"));
+    assert_eq!(column(&data(get(cluster, "/baskets").bearer_auth("boss")).await?, "id"), json!([2]));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stream_shows_a_token_only_its_own_keys() -> Result<()> {
+    let (cluster, _folder) = &start().await?;
+    let mut stream = Followed::of(get(cluster, "/orders/stream?after=0").bearer_auth("till").timeout(WAIT_MAX)).await?;
+    for (token, shown) in [("till", "cart-7"), ("shop", "hidden:2")] {
+        data(keyed(cluster, "/orders", "cart-7").bearer_auth(token).json(&trade(None))).await?;
+        stream.until(shown).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,5 @@
+//! TLS, certificates and tokens.
+
+mod access;
+mod accounts;
+mod tls;

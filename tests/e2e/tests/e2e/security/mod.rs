@@ -1,5 +1,0 @@
-//! TLS, certificates and tokens.
-
-mod access;
-mod accounts;
-pub(crate) mod tls;

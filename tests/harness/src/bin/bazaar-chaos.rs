@@ -1,0 +1,99 @@
+//! `bazaar-chaos`: injects random faults into clusters under load and checks everything that clients saw.
+
+use std::{
+    process::ExitCode,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Result, bail, ensure};
+use bazaar_harness::{
+    Cluster,
+    chaos::{Chaos, Fault, Report, prepare_cluster},
+    cluster::FRONTENDS_MAX,
+    networks::{self, Options},
+    process::interrupted,
+};
+use bazaar_service::process::{output, output::print_line, start::exit_code};
+use clap::Parser;
+
+/// The history of a round stays in memory until it is checked, so a long run has many rounds, each with a new cluster.
+const ROUND_MAX: Duration = Duration::from_secs(180);
+/// No new round starts if less time than this is left.
+const ROUND_MIN: Duration = Duration::from_secs(20);
+const RANDOM_ONLY: [&str; 4] = ["minutes", "seed", "faults", "frontends"];
+
+/// Injects random faults into a cluster under load, and checks everything that its clients saw.
+///
+/// Each process runs in its own network namespace. This needs Linux, root, ip (iproute2) and nft (nftables).
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// How long to run, in minutes.
+    #[arg(long, default_value_t = 1.0)]
+    minutes: f64,
+    /// Seed that selects the faults. Each round of three minutes uses the next one.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Only these kinds of faults, separated by commas.
+    #[arg(long, value_delimiter = ',')]
+    faults: Vec<Fault>,
+    /// Number of frontends.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=i64::from(FRONTENDS_MAX)))]
+    frontends: u16,
+    /// Instead of random faults, give every link every fault in every direction.
+    #[arg(long, group = "mode", conflicts_with_all = RANDOM_ONLY)]
+    matrix: bool,
+    /// Instead of random faults, measure distance, slow parts and failovers, also of etcd.
+    #[arg(long, group = "mode", conflicts_with_all = RANDOM_ONLY)]
+    table: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+// One thread for the clients, like in the tests (`tests/e2e/chaos.rs`).
+#[tokio::main(worker_threads = 1)]
+async fn main() -> ExitCode {
+    exit_code(run(output::arguments()).await)
+}
+
+async fn run(arguments: Arguments) -> Result<()> {
+    let Arguments { minutes, seed, faults, frontends, matrix, table, options } = arguments;
+    if matrix {
+        return networks::matrix::run(&options);
+    }
+    if table {
+        return networks::table::run(&options);
+    }
+    ensure!(
+        minutes > 0.0 && minutes < 100_000.0,
+        "--minutes: expected a number above 0 and below 100000, got {minutes}"
+    );
+    let faults = if faults.is_empty() { Fault::ALL.to_vec() } else { faults };
+    let end = Instant::now() + Duration::from_secs_f64(minutes * 60.0);
+    let mut all = Report::default();
+    for seed in seed.. {
+        let end_of_round = end.min(Instant::now() + ROUND_MAX);
+        print_line(format_args!("seed {seed}: {frontends} frontends, {} kinds of faults", faults.len()));
+        let mut cluster = prepare_cluster(frontends)?;
+        cluster.programs.clone_from(&options.programs);
+        let round = run_round(cluster, seed, &faults, end_of_round);
+        tokio::select! {
+            report = round => all.merge(report?),
+            result = interrupted() => return result,
+        }
+        if Instant::now() + ROUND_MIN > end {
+            break;
+        }
+    }
+    print_line(format_args!("{all}all checks passed"));
+    Ok(())
+}
+
+async fn run_round(cluster: Cluster, seed: u64, faults: &[Fault], end: Instant) -> Result<Report> {
+    let mut chaos = Chaos::start_with_all_faults(cluster, seed).await?;
+    chaos.judge_speed().await?;
+    if let Err(error) = chaos.inject_until(faults, end).await {
+        print_line(format_args!("{}\n{error:#}", chaos.report()));
+        bail!("the round with seed {seed} failed, see above; {}", chaos.keep_folder());
+    }
+    Ok(chaos.report().clone())
+}

@@ -1,0 +1,105 @@
+//! Runs the `sh` blocks of a document as they are written. The cluster gets free ports, and the longer timeouts of tests.
+
+use std::{
+    fs,
+    os::unix::fs::{PermissionsExt, symlink},
+    process::Command,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use regex::{Captures, Regex};
+use tempfile::TempDir;
+
+use crate::{cluster::PATIENT_TIMEOUTS, command::run, ports::Ports, process::binary, project};
+
+/// Blocks with these words cannot run in a test. All others do.
+const NOT_RUN: [&str; 2] = ["sudo systemctl ", "docker compose "];
+/// Blocks in these languages are not commands.
+const DATA_LANGUAGES: [&str; 4] = ["json", "toml", "yaml", "text"];
+
+/// The heading and the commands of each section that has any. Fails for a block that may hide commands.
+pub fn sections(text: &str) -> Result<Vec<(&str, String)>> {
+    let mut sections = vec![("", String::new())];
+    let mut lines = text.lines();
+    while let Some(line) = lines.next() {
+        if let Some(heading) = line.strip_prefix("## ") {
+            sections.push((heading, String::new()));
+        }
+        let Some((indent, language)) = line.split_once("```") else { continue };
+        let block = lines.by_ref().take_while(|line| line.trim() != "```");
+        let block: String = block.flat_map(|line| [line.strip_prefix(indent).unwrap_or(line), "\n"]).collect();
+        let (heading, commands) = sections.last_mut().expect("there is a first section");
+        match language {
+            "sh" if NOT_RUN.iter().any(|words| block.contains(words)) => println!("not run, in '{heading}':\n{block}"),
+            "sh" => commands.push_str(&block),
+            _ if DATA_LANGUAGES.contains(&language) => {}
+            _ => bail!("a block in '{heading}' has the unknown language '{language}'; mark commands with 'sh'"),
+        }
+    }
+    sections.retain(|(_, commands)| !commands.is_empty());
+    Ok(sections)
+}
+
+/// A copy of the repository's configuration and scripts, with the built programs. Dropping it stops its clusters.
+pub struct Checkout {
+    folder: TempDir,
+    ports: Ports,
+}
+
+impl Checkout {
+    pub fn new() -> Result<Self> {
+        let this = Self { folder: TempDir::new()?, ports: Ports::take()? };
+        let path = |name: &str| this.folder.path().join(name);
+        ["config", "scripts", "target"].into_iter().try_for_each(|name| fs::create_dir(path(name)))?;
+        for file in ["config/cluster.toml", "config/stocks.toml"] {
+            fs::write(path(file), this.with_own_ports(&fs::read_to_string(project().join(file))?)?)?;
+        }
+        let timeouts = PATIENT_TIMEOUTS.map(|(setting, millis)| format!("{setting} = {millis}\n")).concat();
+        let config = fs::read_to_string(path("config/cluster.toml"))?;
+        fs::write(path("config/cluster.toml"), format!("{config}\n[raft]\n{timeouts}"))?;
+        symlink(binary("bazaar").parent().context("the program is in no folder")?, path("target/release"))?;
+        symlink(project().join("scripts/cluster"), path("scripts/cluster"))?;
+        // A test must not start the tests again.
+        fs::write(path("scripts/test"), "#!/bin/sh\nexit 0\n")?;
+        fs::set_permissions(path("scripts/test"), fs::Permissions::from_mode(0o755))?;
+        // The programs are built already.
+        let library = fs::read_to_string(project().join("scripts/lib.sh"))?;
+        let done = "install_missing() { :; }; build() { :; }\n";
+        fs::write(path("scripts/lib.sh"), library + done)?;
+        // Otherwise curl succeeds with any status.
+        fs::write(path(".curlrc"), "fail-with-body\n")?;
+        Ok(this)
+    }
+
+    /// Keeps the distances between the ports of replicas, because the guide calculates with them.
+    fn with_own_ports(&self, text: &str) -> Result<String> {
+        let own = |found: &Captures| {
+            let offset = match found[0].parse::<u16>().expect("the pattern matches only ports") {
+                port @ 16_006..=16_030 => port - 16_006,
+                port @ 8_080..=8_082 => port - 8_080 + 25,
+                8_087 => 28,
+                port => panic!("port {port} has no replacement"),
+            };
+            self.ports.get(offset).to_string()
+        };
+        Ok(Regex::new(r"\b(808\d|160\d\d)\b")?.replace_all(text, own).into_owned())
+    }
+
+    /// Runs commands in one shell, in which each must succeed. Returns their output.
+    pub fn run(&self, commands: &str) -> Result<String> {
+        let mut shell = Command::new("bash");
+        shell.args(["-euxo", "pipefail", "-c", &self.with_own_ports(commands)?]).current_dir(self.folder.path());
+        shell.env_clear().env("PATH", std::env::var("PATH")?).env("HOME", self.folder.path());
+        // In place of a reader who presses Enter.
+        shell.env("BAZAAR_TOUR_YES", "true");
+        let done = run(shell)?;
+        ensure!(done.status.success(), "a command failed:\n{}\n{}", done.out, done.err);
+        Ok(done.out)
+    }
+}
+
+impl Drop for Checkout {
+    fn drop(&mut self) {
+        let _ = self.run("for run in */run; do target/release/bazaar cluster stop --data \"${run%/run}\" || :; done");
+    }
+}

@@ -1,0 +1,74 @@
+//! File systems for disk faults, and operations on whole folders.
+
+use std::{
+    fs::{self, File},
+    io::Write as _,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Result, ensure};
+pub use bazaar_sim::shim::files;
+
+/// Sizes of the writes that fill a disk: large ones first, then small ones for the rest.
+const FILL_WRITE_BYTES: [usize; 2] = [1 << 20, 4_096];
+
+/// A small file system, mounted on one folder until this is dropped.
+#[derive(Debug)]
+pub struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    /// Creates the folder and mounts a file system of this size on it.
+    pub fn mount(folder: &Path, mebibytes: u64) -> Result<Self> {
+        fs::create_dir(folder)?;
+        let size = format!("size={mebibytes}m");
+        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(folder).output()?;
+        let errors = String::from_utf8_lossy(&mounted.stderr);
+        ensure!(mounted.status.success(), "cannot mount a file system, which needs root: {}", errors.trim());
+        Ok(Self(folder.to_owned()))
+    }
+
+    /// Writes a file that leaves no free space.
+    pub fn fill(&self) -> Result<Ballast> {
+        let path = self.0.join("incoming").join("ballast");
+        let mut file = File::create(&path)?;
+        for bytes in FILL_WRITE_BYTES {
+            while file.write_all(&vec![0; bytes]).is_ok() {}
+        }
+        Ok(Ballast { path })
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // Lazily, since processes may still have files open.
+        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+/// A file that fills a disk. Dropping it removes the file.
+#[derive(Debug)]
+pub struct Ballast {
+    path: PathBuf,
+}
+
+impl Drop for Ballast {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// Copies a folder with everything in it.
+pub fn copy_folder(from: &Path, to: &Path) -> Result<()> {
+    ensure!(Command::new("cp").arg("-a").args([from, to]).status()?.success(), "cannot copy {}", from.display());
+    Ok(())
+}
+
+/// Removes the contents of a folder, but not the folder itself, since a disk may be mounted on it.
+pub fn empty_folder(folder: &Path) -> Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
+    }
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! Runs real clusters in temporary folders, for `tests/smoke`, `tests/e2e`, chaos and the benchmarks.
+//!
+//! Tests wait for conditions with a time limit and never for a fixed time.
+
+pub mod chaos;
+pub mod checkout;
+pub mod cluster;
+pub mod command;
+pub mod faults;
+pub mod networks;
+pub mod ports;
+pub mod process;
+pub mod tokens;
+pub mod traffic;
+pub mod workload;
+
+use std::{
+    fmt::Display,
+    path::Path,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use bazaar_service::process::output::print_line;
+
+pub use bazaar_test_support::{openapi, wait, wait_until};
+pub use cluster::{Cluster, Name};
+
+/// The root folder of the repository.
+pub fn project() -> &'static Path {
+    Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
+}
+
+static SHOWS_DETAILS: AtomicBool = AtomicBool::new(true);
+
+/// Prints what a successful check has covered.
+fn print_detail(text: impl Display) {
+    if SHOWS_DETAILS.load(Ordering::Relaxed) {
+        print_line(text);
+    }
+}
+
+/// Turns [`print_detail`] off, for runs with many clusters.
+fn hide_details() {
+    SHOWS_DETAILS.store(false, Ordering::Relaxed);
+}

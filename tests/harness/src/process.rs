@@ -1,0 +1,176 @@
+//! A child process whose output goes to a log file.
+
+use std::{
+    env,
+    ffi::OsStr,
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    sync::LazyLock,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use rustix::process::{Pid, Signal, kill_process};
+use tokio::signal::{
+    ctrl_c,
+    unix::{SignalKind, signal},
+};
+
+use crate::{project, wait::POLL_INTERVAL};
+
+/// What tests start.
+const PROGRAMS: [&str; 5] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft", "bazaar-sim"];
+/// The scripts set this variable after they have built the programs. It saves a call of Cargo in each test process.
+const ALREADY_BUILT: &str = "BAZAAR_PROGRAMS_BUILT";
+
+/// Path of a program of this repository. In a test, the first call builds the programs from the current sources.
+///
+/// # Panics
+/// If the build fails.
+pub fn binary(name: &str) -> PathBuf {
+    static FOLDER: LazyLock<Result<PathBuf>> = LazyLock::new(|| {
+        let own = env::current_exe()?;
+        let folder = own.parent().context("a program lies in a folder")?;
+        // Tests are in `deps`. Tools such as chaos are next to the programs, and their scripts have built both.
+        let Some(programs) = folder.parent().filter(|_| folder.ends_with("deps")) else { return Ok(folder.into()) };
+        if env::var_os(ALREADY_BUILT).is_none() {
+            build_programs(programs)?;
+        }
+        Ok(programs.into())
+    });
+    FOLDER.as_ref().unwrap_or_else(|error| panic!("cannot build the programs: {error:#}")).join(name)
+}
+
+/// Builds the programs into a folder such as `target/debug`. For a test, Cargo builds only the programs of the test's
+/// own package, so without this the test would run old programs or find none.
+fn build_programs(folder: &Path) -> Result<()> {
+    let name = folder.file_name().context("the folder has no name")?;
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(project()).args(["build", "--workspace"]).args(PROGRAMS.map(|name| format!("--bin={name}")));
+    cargo.arg("--profile").arg(if name == "debug" { "dev".as_ref() } else { name });
+    cargo.arg("--target-dir").arg(folder.parent().context("the folder has no parent")?);
+    // Cargo has set these for the test. Some build scripts watch them, so their crates would be compiled again.
+    for (name, _) in env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            cargo.env_remove(name);
+        }
+    }
+    let output = cargo.output().context("cannot start cargo")?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
+/// Looks a program up in `PATH`.
+pub fn program(name: &str) -> Option<PathBuf> {
+    env::split_paths(&env::var_os("PATH")?).map(|folder| folder.join(name)).find(|file| file.is_file())
+}
+
+/// Sends a signal by its name without `SIG`, such as `TERM`.
+pub fn send_signal(process: u32, name: &str) -> Result<()> {
+    let signal = match name {
+        "CONT" => Signal::CONT,
+        "HUP" => Signal::HUP,
+        "INT" => Signal::INT,
+        "KILL" => Signal::KILL,
+        "QUIT" => Signal::QUIT,
+        "STOP" => Signal::STOP,
+        "TERM" => Signal::TERM,
+        _ => bail!("unknown signal '{name}'"),
+    };
+    let pid = Pid::from_raw(process.try_into()?).context("invalid process id 0")?;
+    kill_process(pid, signal).with_context(|| format!("cannot send SIG{name} to process {process}"))
+}
+
+/// Waits for SIGINT, SIGTERM or SIGHUP, then returns an error.
+pub async fn interrupted() -> Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hang_up = signal(SignalKind::hangup())?;
+    tokio::select! {
+        interrupted = ctrl_c() => interrupted?,
+        _ = terminate.recv() => {}
+        _ = hang_up.recv() => {}
+    }
+    bail!("interrupted")
+}
+
+/// A child process. Dropping it kills it.
+#[derive(Debug)]
+pub struct Process {
+    child: Child,
+    log: PathBuf,
+    /// Length of the log when the process started: earlier processes may have written to the same file.
+    log_from: usize,
+}
+
+impl Process {
+    /// Starts a program of this repository by its name, or any other by its absolute path. Its output is appended to `log`.
+    pub fn start<A: AsRef<OsStr>>(name: &str, arguments: impl IntoIterator<Item = A>, log: &Path) -> Result<Self> {
+        Self::start_wrapped(&[], name, arguments, log)
+    }
+
+    /// Starts a program through another one that runs its arguments, such as `env A=B`.
+    pub fn start_wrapped<A: AsRef<OsStr>>(
+        wrapper: &[&str],
+        name: &str,
+        arguments: impl IntoIterator<Item = A>,
+        log: &Path,
+    ) -> Result<Self> {
+        let output = File::options().create(true).append(true).open(log).context("cannot open the log file")?;
+        let log_from = usize::try_from(output.metadata()?.len())?;
+        let binary = binary(name).into_os_string();
+        let mut words = wrapper.iter().map(|word| OsStr::new(word).to_owned()).chain([binary]);
+        let child = Command::new(words.next().context("no program to start")?)
+            .args(words)
+            .args(arguments)
+            .stdin(Stdio::null())
+            .stdout(output.try_clone()?)
+            .stderr(output)
+            .spawn()
+            .with_context(|| format!("cannot start {name}"))?;
+        Ok(Self { child, log: log.to_owned(), log_from })
+    }
+
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// See [`send_signal`].
+    pub fn signal(&self, name: &str) -> Result<()> {
+        send_signal(self.id(), name)
+    }
+
+    pub fn try_wait(&mut self) -> Result<Option<ExitStatus>> {
+        Ok(self.child.try_wait()?)
+    }
+
+    pub async fn wait(&mut self, limit: Duration) -> Result<ExitStatus> {
+        let deadline = Instant::now() + limit;
+        loop {
+            if let Some(status) = self.try_wait()? {
+                return Ok(status);
+            }
+            ensure!(Instant::now() < deadline, "the process did not exit within {limit:?}:\n{}", self.output());
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Sends SIGKILL and waits for the exit.
+    pub fn kill(&mut self) {
+        // Fails only if the process has exited.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+
+    /// What the process has written so far.
+    pub fn output(&self) -> String {
+        let log = fs::read(&self.log).unwrap_or_default();
+        String::from_utf8_lossy(log.get(self.log_from..).unwrap_or_default()).into_owned()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}

@@ -1,0 +1,206 @@
+//! The clients, each of which repeats one kind of request.
+
+use std::{
+    future::Future,
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use anyhow::Result;
+use tokio::task::JoinSet;
+
+use super::endpoint::{Counter, Endpoint};
+use crate::{
+    cluster::LISTED_QUANTITY,
+    traffic::recorder::{Failure, Order},
+};
+
+/// Clients per frontend that trade single stocks. Of the other kinds there is one, unless noted below.
+pub(super) const TRADERS: u64 = 2;
+/// Each is looked up by its own client: a client that waits for a missing catalog would not test the cache.
+const STOCKS: [&str; 5] = ["S0", "S1", "S2", "S3", "S4"];
+/// The order in which a client trades stocks. Some are traded rarely, so that caches can keep them. The length is odd, so
+/// that each stock is bought and sold in turn.
+const ROUND: [&str; 9] = ["S0", "S1", "S0", "S2", "S0", "S1", "S3", "S0", "S4"];
+/// Two stocks that are only traded together, in one batch.
+const PAIR: [&str; 2] = ["S8", "S9"];
+/// Clients buy most of this stock and sell it again, so that purchases are often rejected.
+const SCARCE: &str = "S5";
+const SCARCE_QUANTITY: u64 = LISTED_QUANTITY * 3 / 5;
+/// Clients per frontend that trade the scarce stock.
+const SCARCE_TRADERS: u64 = 2;
+/// Pauses between requests. They are needed because all processes share a few processor cores.
+const TRADE_PAUSE: Duration = Duration::from_millis(4);
+const LOOKUP_PAUSE: Duration = Duration::from_millis(4);
+pub(super) const PAUSE: Duration = Duration::from_millis(25);
+/// Pauses of the steady load: for trades and lookups, and for all other requests.
+const STEADY_PAUSE: Duration = Duration::from_millis(20);
+const RARE_PAUSE: Duration = Duration::from_millis(500);
+/// Orders of a batch that needs large packets on its way.
+const LARGE_BATCH: u64 = 20;
+/// One of this many trades is sent a second time.
+const RESEND_EVERY: u64 = 7;
+/// Distance between the first numbers of two clients, so that their keys differ.
+const NUMBERS_PER_CLIENT: u64 = 1_000_000;
+
+/// Starts the clients that trade and read orders at a frontend.
+pub(super) fn spawn_traders(endpoint: &Arc<Endpoint>, clients: &mut JoinSet<()>) {
+    for client in 0..TRADERS {
+        clients.spawn(repeat(Arc::clone(endpoint), client * NUMBERS_PER_CLIENT, TRADE_PAUSE, trade));
+    }
+    for client in 0..SCARCE_TRADERS {
+        clients.spawn(repeat(Arc::clone(endpoint), client * NUMBERS_PER_CLIENT, PAUSE, trade_scarce));
+    }
+    clients.spawn(repeat(Arc::clone(endpoint), 0, PAUSE, trade_pair));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, PAUSE, resend));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, PAUSE, page));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, PAUSE, read_order));
+}
+
+/// Starts the clients that look up and list stocks.
+pub(super) fn spawn_readers(endpoint: &Arc<Endpoint>, clients: &mut JoinSet<()>) {
+    for stock in STOCKS {
+        clients.spawn(repeat(Arc::clone(endpoint), 0, LOOKUP_PAUSE, move |endpoint, _| look_up(endpoint, stock)));
+    }
+    clients.spawn(repeat(Arc::clone(endpoint), 0, PAUSE, list));
+}
+
+/// Starts one client that trades, one that looks up, and some that rarely send or receive larger messages.
+pub(super) fn spawn_steady(endpoint: &Arc<Endpoint>, clients: &mut JoinSet<()>) {
+    let look_up_next = |endpoint, number| look_up(endpoint, STOCKS[number as usize % STOCKS.len()]);
+    clients.spawn(repeat(Arc::clone(endpoint), 0, STEADY_PAUSE, trade));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, STEADY_PAUSE, look_up_next));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, trade_batch));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, list));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, page));
+    clients.spawn(repeat(Arc::clone(endpoint), 0, RARE_PAUSE, read_order));
+}
+
+/// Repeats an action with increasing numbers until the traffic stops or the action fails.
+pub(super) async fn repeat<F: Future<Output = Result<()>>>(
+    endpoint: Arc<Endpoint>,
+    first: u64,
+    pause: Duration,
+    action: impl Fn(Arc<Endpoint>, u64) -> F,
+) {
+    for number in first.. {
+        if endpoint.shared.stopped.load(Ordering::Relaxed) {
+            break;
+        }
+        if let Err(error) = action(Arc::clone(&endpoint), number).await {
+            endpoint.shared.errors.add(error);
+            break;
+        }
+        tokio::time::sleep(pause * endpoint.shared.pause_factor.load(Ordering::Relaxed)).await;
+    }
+}
+
+/// Sends a trade until it is accepted or rejected; returns whether it was accepted.
+async fn send_until_answered(endpoint: &Endpoint, orders: &[Order]) -> Result<bool> {
+    let sent = Instant::now();
+    loop {
+        match endpoint.recorder.trade(orders).await {
+            Err(error) if error.kind == Failure::Rejected && orders[0].stock == SCARCE => {
+                endpoint.add(Counter::Rejections);
+                return Ok(false);
+            }
+            answer => {
+                if endpoint.record_result(Counter::Trades, answer)?.is_some() {
+                    endpoint.note_trade(sent);
+                    return Ok(true);
+                }
+            }
+        }
+        tokio::time::sleep(TRADE_PAUSE).await;
+    }
+}
+
+/// Trades single stocks, and sends some of the trades a second time with the same key.
+async fn trade(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
+    let side = if number.is_multiple_of(2) { "sell" } else { "buy" };
+    let stock = ROUND[usize::try_from(number)? % ROUND.len()];
+    let order = [Order { key: format!("{}/{number}", endpoint.recorder.name()), stock, side, quantity: 1 }];
+    send_until_answered(&endpoint, &order).await?;
+    if number.is_multiple_of(RESEND_EVERY) {
+        send_until_answered(&endpoint, &order).await?;
+    }
+    Ok(())
+}
+
+/// Buys two stocks in one batch.
+async fn trade_pair(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
+    let key = |stock| format!("{}/pair/{number}/{stock}", endpoint.recorder.name());
+    send_until_answered(&endpoint, &PAIR.map(|stock| Order { key: key(stock), stock, side: "buy", quantity: 1 }))
+        .await
+        .map(drop)
+}
+
+/// Buys both stocks of the pair several times in one batch.
+async fn trade_batch(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
+    let key = |item| format!("{}/batch/{number}/{item}", endpoint.recorder.name());
+    let items = (0..LARGE_BATCH).zip(PAIR.into_iter().cycle());
+    let orders: Vec<_> = items.map(|(item, stock)| Order { key: key(item), stock, side: "buy", quantity: 1 }).collect();
+    send_until_answered(&endpoint, &orders).await.map(drop)
+}
+
+/// Buys most of the scarce stock and sells it again. Sends some of the purchases a second time, accepted or not.
+async fn trade_scarce(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
+    let key = |side| format!("{}/most/{number}/{side}", endpoint.recorder.name());
+    let [purchase, sale] =
+        ["buy", "sell"].map(|side| [Order { key: key(side), stock: SCARCE, side, quantity: SCARCE_QUANTITY }]);
+    let bought = send_until_answered(&endpoint, &purchase).await?;
+    tokio::time::sleep(LOOKUP_PAUSE).await;
+    if bought {
+        send_until_answered(&endpoint, &sale).await?;
+    }
+    if number.is_multiple_of(RESEND_EVERY) {
+        send_until_answered(&endpoint, &purchase).await?;
+    }
+    Ok(())
+}
+
+/// Sends an order again that any client placed, recently or long ago.
+async fn resend(endpoint: Arc<Endpoint>, number: u64) -> Result<()> {
+    let accepted = endpoint.recorder.history().accepted_order(number);
+    if let Some(order) = accepted {
+        send_until_answered(&endpoint, &[order]).await?;
+    }
+    Ok(())
+}
+
+async fn look_up(endpoint: Arc<Endpoint>, stock: &str) -> Result<()> {
+    if endpoint.record_result(Counter::Lookups, endpoint.recorder.look_up(stock).await)? == Some(true) {
+        endpoint.add(Counter::Hits);
+    }
+    Ok(())
+}
+
+async fn list(endpoint: Arc<Endpoint>, _: u64) -> Result<()> {
+    endpoint.record_result(Counter::Lists, endpoint.recorder.list().await).map(drop)
+}
+
+async fn page(endpoint: Arc<Endpoint>, _: u64) -> Result<()> {
+    let after = endpoint.last_paged_order.load(Ordering::Relaxed);
+    if let Some(last) = endpoint.record_result(Counter::Pages, endpoint.recorder.page(after).await)? {
+        endpoint.last_paged_order.store(last, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+/// Reads the newest order that any client placed.
+async fn read_order(endpoint: Arc<Endpoint>, _: u64) -> Result<()> {
+    let Some(number) = endpoint.recorder.history().newest_order() else { return Ok(()) };
+    endpoint.record_result(Counter::OrderReads, endpoint.recorder.get(&format!("/orders/{number}")).await).map(drop)
+}
+
+/// Reads all orders once more, so that the oracle sees whether a fault has changed an old one.
+pub(super) async fn read_all_orders(endpoint: &Endpoint) -> Result<()> {
+    let mut after = 0;
+    loop {
+        match endpoint.record_result(Counter::Pages, endpoint.recorder.page(after).await)? {
+            Some(last) if last == after => return Ok(()),
+            Some(last) => after = last,
+            None => tokio::time::sleep(PAUSE).await,
+        }
+    }
+}

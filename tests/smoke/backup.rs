@@ -1,0 +1,79 @@
+//! A backup restores everything that clients rely on.
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{Cluster, Name, cluster::REPLICAS, wait::WAIT_MAX, wait_until};
+
+/// Used before the backup and again after it.
+const OLD_KEY: &str = "before-the-backup";
+
+/// A replica's digest of all orders up to `number`.
+async fn digest(cluster: &Cluster, replica: u64, number: u64) -> Result<String> {
+    let (_, body) = cluster.get(&format!("{}/admin/digest?number={number}", cluster.admin_url(replica))).await?;
+    Ok(body["data"]["digest"].as_str().with_context(|| format!("no digest: {body}"))?.to_owned())
+}
+
+#[tokio::test]
+async fn a_backup_taken_under_load_restores_orders_keys_and_digests() -> Result<()> {
+    let old = Cluster::start().await?;
+    let before = old.trade(OLD_KEY, "S1", "buy", 3).await?;
+    ensure!(before.0 == 200, "{before:?}");
+    let mut load =
+        old.start_bazaar("load", &["workload", "--requests", "10000000", "--clients", "8", "--prob", "1"])?;
+    wait_until("replica 1 has more than 300 orders", || async {
+        let (_, health) = old.get(&format!("{}/health", old.url_of(Name::Replica(1)))).await.ok()?;
+        (health["data"]["orders"].as_u64()? > 300).then_some(())
+    })
+    .await?;
+
+    let file = old.folder().join("orders.backup");
+    let leader_before = old.leader().await?;
+    let taken = old.run_json("backup", &["backup", &file.to_string_lossy()]).await?;
+    ensure!(load.try_wait()?.is_none(), "the load ended before the backup: {}", load.output());
+    // Under load, the leader can change meanwhile.
+    let led_throughout = leader_before == old.leader().await? && taken["replica"] == leader_before;
+    ensure!(!led_throughout, "the backup should come from a follower: {taken}");
+    let inspected = old.run_json("inspect", &["backup", "inspect", &file.to_string_lossy()]).await?;
+    ensure!(inspected == taken, "'backup inspect' printed {inspected}, but 'backup' had printed {taken}");
+    for id in REPLICAS {
+        let lent = old.data(Name::Replica(id)).join("lent");
+        let is_removed = || async { (!lent.exists()).then_some(()) };
+        wait_until(format!("replica {id} has removed the checkpoint of the backup"), is_removed).await?;
+    }
+    load.signal("INT")?;
+    load.wait(WAIT_MAX).await?;
+    ensure!(load.output().contains("all orders so far are correct"), "{}", load.output());
+    old.check(None).await?;
+    let orders = taken["orders"].as_u64().context("no orders")?;
+    ensure!(orders > 300, "{taken}");
+    ensure!(digest(&old, 1, orders).await? == taken["digest"], "{taken}");
+
+    let (mut new, restored) = Cluster::start_restored(&file).await?;
+    ensure!(restored["cluster_id"] != restored["from_cluster_id"] && restored["orders"] == orders, "{restored}");
+    for id in REPLICAS {
+        let (_, health) = new.get(&format!("{}/health", new.url_of(Name::Replica(id)))).await?;
+        ensure!(health["data"]["cluster_id"] == restored["cluster_id"], "{health}");
+        ensure!(health["data"]["orders"] == orders, "{health}");
+        ensure!(digest(&new, id, orders).await? == taken["digest"], "replica {id} has another digest than the backup");
+    }
+    for number in [1, orders] {
+        let path = format!("/orders/{number}");
+        let was = old.get(&(old.url() + &path)).await?;
+        let is = new.get(&(new.url() + &path)).await?;
+        ensure!(was == is && is.0 == 200, "{was:?} became {is:?}");
+    }
+    ensure!(new.trade(OLD_KEY, "S1", "buy", 3).await? == before, "a key from before the backup got another answer");
+    let (_, health) = new.get(&format!("{}/health", new.url_of(Name::Replica(1)))).await?;
+    ensure!(health["data"]["orders"] == orders, "a key from before the backup traded again: {health}");
+    let (status, answer) = new.trade("after", "S1", "sell", 1).await?;
+    ensure!(status == 200 && answer["data"]["transaction_number"] == orders + 1, "{status} {answer}");
+    new.check(None).await?;
+
+    // The new cluster survives a failover too.
+    let leader = new.leader().await?;
+    new.kill(Name::Replica(leader));
+    let (status, answer) = new.trade("after the leader's death", "S2", "sell", 1).await?;
+    ensure!(status == 200 && answer["data"]["transaction_number"] == orders + 2, "{status} {answer}");
+    new.restart(Name::Replica(leader)).await?;
+    new.check(None).await?;
+    Ok(())
+}

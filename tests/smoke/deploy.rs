@@ -1,0 +1,99 @@
+//! Checks of the deployment files.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use bazaar_domain::config::ClusterConfig;
+use bazaar_harness::project;
+
+fn read(path: &str) -> Result<String> {
+    fs::read_to_string(project().join(path)).with_context(|| format!("cannot read {path}"))
+}
+
+/// The contents of all deployment files.
+fn all_files() -> Result<Vec<String>> {
+    let mut texts = vec![read("compose.yaml")?, read(".env")?, read("Dockerfile")?];
+    for folder in ["compose", "systemd", "kubernetes", "kubernetes/secure", "kubernetes/single-node"] {
+        for entry in fs::read_dir(project().join("deploy").join(folder))? {
+            let path = entry?.path();
+            if path.is_file() {
+                texts.push(fs::read_to_string(path)?);
+            }
+        }
+    }
+    Ok(texts)
+}
+
+#[test]
+fn no_deployment_file_bootstraps_a_cluster_at_startup() -> Result<()> {
+    for text in all_files()? {
+        let used = text
+            .lines()
+            .filter(|line| !line.trim_start().starts_with('#'))
+            .any(|line| line.contains("--bootstrap") || line.contains("BAZAAR_ORDER_BOOTSTRAP"));
+        ensure!(!used, "this file bootstraps a cluster at startup:\n{text}");
+    }
+    Ok(())
+}
+
+#[test]
+fn systemd_restarts_failed_services_without_a_limit() -> Result<()> {
+    for unit in ["bazaar-catalog", "bazaar-frontend", "bazaar-order-raft@"] {
+        let text = read(&format!("deploy/systemd/{unit}.service"))?;
+        let says = |wanted: &str| text.lines().any(|line| line == wanted);
+        ensure!(
+            says("Restart=on-failure") && says("StartLimitIntervalSec=0"),
+            "{unit} does not restart without a limit"
+        );
+    }
+    Ok(())
+}
+
+#[test]
+fn kubernetes_files_have_three_replicas_and_the_default_stocks() -> Result<()> {
+    let config = ClusterConfig::parse(&read("deploy/kubernetes/cluster.toml")?)?;
+    for replica in &config.replicas {
+        ensure!(replica.peers.host() == format!("order-{}", replica.id), "{}", replica.peers);
+    }
+    ensure!(config.replicas.len() == 3);
+    ensure!(
+        read("deploy/kubernetes/stocks.toml")? == read("config/stocks.toml")?,
+        "deploy/kubernetes/stocks.toml differs from config/stocks.toml"
+    );
+    Ok(())
+}
+
+#[test]
+fn kubernetes_addresses_are_services_that_outlast_their_pods() -> Result<()> {
+    let config = ClusterConfig::parse(&read("deploy/kubernetes/cluster.toml")?)?;
+    let services = read("deploy/kubernetes/services.yaml")?;
+    let replicas = config.replicas.iter().flat_map(|replica| [&replica.service, &replica.peers, &replica.admin]);
+    for address in replicas.chain([&config.catalog.service]) {
+        let service = services.split("---").find(|service| service.contains(&format!("  name: {}\n", address.host())));
+        let service = service.with_context(|| format!("{address} is not a service"))?;
+        ensure!(service.contains(&format!("port: {} ", address.port())), "the service lacks the port of {address}");
+        ensure!(!service.contains("clusterIP: None"), "{address} would change its IP address with every new pod");
+    }
+    Ok(())
+}
+
+#[test]
+fn keys_and_tokens_are_excluded_from_the_image_and_the_repository() -> Result<()> {
+    for (file, of_any_folder) in [(".gitignore", ""), (".dockerignore", "**/")] {
+        let text = read(file)?;
+        let secrets = ["*.key", "tokens.toml"].map(|secret| format!("{of_any_folder}{secret}"));
+        for secret in secrets.iter().map(String::as_str).chain(["/certs", "/config/certs"]) {
+            ensure!(text.lines().any(|line| line == secret), "{file} does not exclude {secret}");
+        }
+    }
+    let dockerfile = read("Dockerfile")?;
+    let folders = dockerfile.lines().filter(|line| line.starts_with("COPY config/"));
+    for line in folders {
+        let sources = line.split_whitespace().skip(1).take_while(|word| word.starts_with("config/"));
+        ensure!(
+            sources.into_iter().all(|source| source.ends_with(".toml")),
+            "'{line}' copies more than configuration files"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! The README stays short, and the links of the documentation lead somewhere.
+
+use std::{fs, path::PathBuf};
+
+use anyhow::{Result, ensure};
+use bazaar_harness::{faults::disk::files, project};
+use regex::Regex;
+
+const README_WORDS_MAX: usize = 1_200;
+const OUTSIDE_DOCS: [&str; 8] = [
+    "README.md",
+    "ARCHITECTURE.md",
+    "CONTRIBUTING.md",
+    "CHANGELOG.md",
+    "client/python/README.md",
+    "client/typescript/README.md",
+    "examples/tickets/README.md",
+    "tests/README.md",
+];
+
+/// Paths and texts.
+fn pages() -> Result<Vec<(PathBuf, String)>> {
+    let docs = files(&project().join("docs"))?.into_iter().filter(|path| path.extension() == Some("md".as_ref()));
+    let paths = OUTSIDE_DOCS.into_iter().map(|name| project().join(name)).chain(docs);
+    paths.map(|path| Ok((path.clone(), fs::read_to_string(path)?))).collect()
+}
+
+#[test]
+fn the_readme_is_short() -> Result<()> {
+    let words = fs::read_to_string(project().join("README.md"))?.split_whitespace().count();
+    ensure!(words < README_WORDS_MAX, "the README has {words} words; drop a topic");
+    Ok(())
+}
+
+#[test]
+fn every_link_has_a_target_and_the_index_has_every_page() -> Result<()> {
+    let link = Regex::new(r"\]\(([^)#:]*)(?:#([^)]+))?\)")?;
+    let punctuation = Regex::new(r"[^a-z0-9 -]")?;
+    let anchor = |heading: &str| punctuation.replace_all(&heading.to_lowercase(), "").trim().replace(' ', "-");
+    let index = fs::read_to_string(project().join("docs/README.md"))?;
+    let mut wrong = Vec::new();
+    for (path, text) in pages()? {
+        let in_docs = path.strip_prefix(project().join("docs")).ok().and_then(|name| name.to_str());
+        if in_docs.is_some_and(|name| name != "README.md" && !index.contains(&format!("]({name}"))) {
+            wrong.push(format!("the index lacks {}", path.display()));
+        }
+        for found in link.captures_iter(&text) {
+            let target = if found[1].is_empty() { path.clone() } else { path.with_file_name(&found[1]) };
+            let has_heading = |wanted: regex::Match| {
+                let text = fs::read_to_string(&target).unwrap_or_default();
+                text.lines().any(|line| line.starts_with('#') && anchor(line) == wanted.as_str())
+            };
+            if !target.exists() || !found.get(2).is_none_or(has_heading) {
+                wrong.push(format!("{}: {}", path.display(), &found[0]));
+            }
+        }
+    }
+    ensure!(wrong.is_empty(), "{wrong:#?}");
+    Ok(())
+}

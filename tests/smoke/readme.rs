@@ -1,0 +1,35 @@
+//! The commands of the README work as they are written.
+
+use std::fs;
+
+use anyhow::{Result, ensure};
+use bazaar_harness::{
+    checkout::{Checkout, sections},
+    project,
+};
+
+#[test]
+fn the_commands_of_the_readme_work() -> Result<()> {
+    let text = fs::read_to_string(project().join("README.md"))?;
+    let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
+    for command in ["scripts/test", "bazaar workload", "scripts/cluster kill leader", "/admin/raft", "bazaar check"] {
+        ensure!(commands.contains(command), "the README does not show '{command}'");
+    }
+    let output = Checkout::new()?.run(&commands)?;
+    for shown in [
+        "the cluster is ready, replica 3 leads",
+        "\"membership\":",
+        "\"key\":\"my-first-trade\"",
+        "\"state\":\"confirmed\"",
+    ] {
+        ensure!(output.contains(shown), "{shown} is missing in:\n{output}");
+    }
+    Ok(())
+}
+
+#[test]
+fn no_block_is_overlooked() -> Result<()> {
+    ensure!(sections("## New\n1. Step\n   ```sh\n   false\n   ```\n")? == [("New", "false\n".to_owned())]);
+    ensure!(sections("```\nfalse\n```\n").is_err() && sections("```bash\nfalse\n```\n").is_err());
+    Ok(())
+}

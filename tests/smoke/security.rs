@@ -1,0 +1,24 @@
+//! A cluster with TLS and tokens.
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{Cluster, tokens::tokens_file};
+use tempfile::TempDir;
+
+#[tokio::test]
+async fn trades_need_a_token_in_addition_to_a_certificate() -> Result<()> {
+    let folder = TempDir::new()?;
+    let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
+    ensure!(cluster.trade("k", "S1", "buy", 1).await?.0 == 401, "a trade without a token was not rejected");
+    cluster.run_bazaar("buy", &["buy", "S1", "2", "--token", "till"]).await?;
+    let shown = cluster.run_json("lookup", &["lookup", "S1", "--token", "till"]).await?;
+    ensure!(shown["stock"]["trade_volume"] == 2, "expected only the trade with the token, got {shown}");
+    let records = cluster.folder().join("acknowledged");
+    let path = records.to_str().context("the path is not UTF-8")?;
+    let workload =
+        ["workload", "--requests", "500", "--clients", "2", "--prob", "0.5", "--records", path, "--token", "till"];
+    cluster.run_bazaar("workload", &workload).await?;
+    // Keys are visible only with the token that sent them.
+    cluster.run_bazaar("check", &["check", "--records", path, "--token", "till"]).await?;
+    cluster.run_bazaar("check", &["check", "--token", "shop"]).await?;
+    Ok(())
+}
