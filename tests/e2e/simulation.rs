@@ -43,6 +43,7 @@ fn all_rules_hold_in_the_first_seeds() {
         "partial writes",
         "streamed items",
         "errors 503 and 504",
+        "errors 507",
     ] {
         assert!(text.contains(covered) && !text.contains(&format!(" 0 {covered}")), "no {covered}: {text}");
     }

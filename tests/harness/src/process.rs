@@ -35,11 +35,20 @@ pub fn binary(name: &str) -> PathBuf {
         // Tests are in `deps`. Tools such as chaos are next to the programs, and their scripts have built both.
         let Some(programs) = folder.parent().filter(|_| folder.ends_with("deps")) else { return Ok(folder.into()) };
         if env::var_os(ALREADY_BUILT).is_none() {
+            refuse_settings()?;
             build_programs(programs)?;
         }
         Ok(programs.into())
     });
-    FOLDER.as_ref().unwrap_or_else(|error| panic!("cannot build the programs: {error:#}")).join(name)
+    FOLDER.as_ref().unwrap_or_else(|error| panic!("cannot prepare the programs: {error:#}")).join(name)
+}
+
+/// The programs inherit the environment, so a setting such as `BAZAAR_URL` could send a test's trades to a real cluster.
+fn refuse_settings() -> Result<()> {
+    match env::vars_os().find(|(name, _)| name.as_encoded_bytes().starts_with(b"BAZAAR_")) {
+        Some((name, _)) => bail!("{} is set; unset it, or use scripts/test, which ignores it", name.display()),
+        None => Ok(()),
+    }
 }
 
 /// Builds the programs into a folder such as `target/debug`. For a test, Cargo builds only the programs of the test's
@@ -47,7 +56,10 @@ pub fn binary(name: &str) -> PathBuf {
 fn build_programs(folder: &Path) -> Result<()> {
     let name = folder.file_name().context("the folder has no name")?;
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.current_dir(project()).args(["build", "--workspace"]).args(PROGRAMS.map(|name| format!("--bin={name}")));
+    cargo
+        .current_dir(project())
+        .args(["build", "--locked", "--workspace"])
+        .args(PROGRAMS.map(|name| format!("--bin={name}")));
     cargo.arg("--profile").arg(if name == "debug" { "dev".as_ref() } else { name });
     cargo.arg("--target-dir").arg(folder.parent().context("the folder has no parent")?);
     // Cargo has set these for the test. Some build scripts watch them, so their crates would be compiled again.

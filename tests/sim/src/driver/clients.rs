@@ -357,6 +357,8 @@ impl<'a> Clients<'a> {
             let status = response.status().as_u16();
             let is_hit = response.headers().get("x-cache").is_some_and(|cache| cache == "hit");
             self.context.count("cache hits", is_hit.into());
+            exchange.log_index =
+                response.headers().get("x-log-index").and_then(|index| index.to_str().ok()?.parse().ok());
             exchange.response = response.bytes().await.ok().map(|body| (status, body));
         }
         exchange.ended = self.context.now();

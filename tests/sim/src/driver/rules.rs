@@ -78,6 +78,8 @@ pub(super) async fn fails_over(cluster: &Cluster<'_>) -> Result<()> {
     let _down = cluster.stop(leader, Signal::Kill).await?;
     sleep(FAILOVER_MAX).await;
     ensure!(find_leader().await.is_some(), "no leader {FAILOVER_MAX:?} after {leader} was killed");
+    // No request may fail while one replica is down, also after the leases of the old leader have ended.
+    sleep(POLL_PAUSE * 3 / 2).await;
     Ok(())
 }
 
