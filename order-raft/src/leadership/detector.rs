@@ -28,6 +28,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// A check that runs later than this means that this replica was suspended, not that the leader is silent.
 const CHECK_LATE: Duration = Duration::from_millis(100);
 
+/// How long a candidate waits for the status of the remaining voters, after a majority has lost the leader.
+const STATUS_WAIT: Duration = Duration::from_millis(20);
+
 /// The end of a voter's log, and its id. The highest one is the best candidate.
 type Rank = (Option<LogId>, RaftId);
 
@@ -36,6 +39,8 @@ type Rank = (Option<LogId>, RaftId);
 enum Action {
     /// Start an election.
     Campaign,
+    /// Start an election after [`STATUS_WAIT`], unless a better candidate appears meanwhile.
+    CampaignSoon,
     /// Let a voter with a longer log, or with the same log and a higher id, start the election.
     Defer,
     /// Wait: no majority has lost the leader.
@@ -54,6 +59,10 @@ fn next_action(own: Rank, others: &[Rank], voters: usize) -> Action {
         // A voter with a newer log would refuse its vote (Raft paper, section 5.4.1). Between equal logs the id
         // decides, because two candidates at once could split the vote.
         Action::Defer
+    } else if others.len() + 2 < voters {
+        // Besides the leader, a voter is missing, which takes at least five voters. Its status may be on its way while it
+        // starts an election itself, and the two candidates would split the vote.
+        Action::CampaignSoon
     } else {
         Action::Campaign
     }
@@ -97,11 +106,13 @@ pub struct Detector {
     events: Arc<Events>,
     /// The lost leader that this replica has tried to replace. If that fails, Raft's own timer starts the next election.
     replaced: Option<Vote>,
+    /// Since when every check has given [`Action::CampaignSoon`].
+    waiting_since: Option<Instant>,
 }
 
 impl Detector {
     pub fn new(raft: OrderRaft, peers: Arc<Peers>, events: Arc<Events>) -> Self {
-        Self { raft, peers, events, replaced: None }
+        Self { raft, peers, events, replaced: None, waiting_since: None }
     }
 
     /// Watches the leader until `shutdown`.
@@ -127,6 +138,7 @@ impl Detector {
 
     /// Starts an election if it is this replica's turn. Returns what its status must say.
     async fn check_leader(&mut self) -> Option<LostLeader> {
+        let waiting_since = self.waiting_since.take().unwrap_or_else(Instant::now);
         let leader = Leader::followed(&self.raft.metrics().borrow_watched())?;
         let liveness = self.peers.liveness(leader.id);
         if matches!(liveness, Liveness::Heard | Liveness::Unknown) {
@@ -146,7 +158,15 @@ impl Detector {
         };
         let others: Vec<Rank> = leader.others.iter().filter_map(agrees).collect();
         let own = self.peers.own;
-        if next_action((last_log_id, own), &others, leader.voters) == Action::Campaign && self.replaced != Some(vote) {
+        let campaigns = match next_action((last_log_id, own), &others, leader.voters) {
+            Action::Campaign => true,
+            Action::CampaignSoon => {
+                self.waiting_since = Some(waiting_since);
+                waiting_since.elapsed() >= STATUS_WAIT
+            }
+            Action::Defer | Action::Wait => false,
+        };
+        if campaigns && self.replaced != Some(vote) {
             self.replaced = Some(vote);
             let event = EventDetails::LeaderLost { leader: leader.id.replica, exited: liveness == Liveness::Exited };
             self.events.note(vote.leader_id.term, event);
@@ -173,7 +193,13 @@ mod tests {
         assert_eq!(next_action(voter(1, 9), &[], 2), Action::Wait);
         assert_eq!(next_action(voter(1, 9), &[], 3), Action::Wait);
         assert_eq!(next_action(voter(1, 9), &[voter(2, 5)], 5), Action::Wait);
-        assert_eq!(next_action(voter(1, 9), &[voter(2, 5), voter(3, 5)], 5), Action::Campaign);
+    }
+
+    #[test]
+    fn a_candidate_waits_briefly_for_a_voter_that_may_be_a_better_one() {
+        assert_eq!(next_action(voter(3, 9), &[voter(1, 9), voter(2, 9)], 5), Action::CampaignSoon);
+        assert_eq!(next_action(voter(3, 9), &[voter(1, 9), voter(2, 9), voter(4, 9)], 5), Action::Defer);
+        assert_eq!(next_action(voter(3, 9), &[voter(1, 9), voter(2, 9), voter(4, 8)], 5), Action::Campaign);
     }
 
     #[test]
