@@ -135,7 +135,7 @@ build() {
 # Builds the programs that tests start. Otherwise each test asks Cargo to do it (tests/harness/src/process.rs).
 build_for_tests() {
   build bazaar-sim
-  export BAZAAR_PROGRAMS_BUILT=yes
+  export BAZAAR_TEST_PROGRAMS=$bin
 }
 
 # Installs and builds what a cluster with a network namespace per process needs, and the given binary.

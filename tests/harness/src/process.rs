@@ -21,8 +21,9 @@ use crate::{project, wait::POLL_INTERVAL};
 
 /// What tests start.
 const PROGRAMS: [&str; 5] = ["bazaar", "bazaar-catalog", "bazaar-frontend", "bazaar-order-raft", "bazaar-sim"];
-/// The scripts set this variable after they have built the programs. It saves a call of Cargo in each test process.
-const ALREADY_BUILT: &str = "BAZAAR_PROGRAMS_BUILT";
+/// The scripts set this variable to the folder with the programs that they have just built. It saves a call of Cargo
+/// in each test process.
+const BUILT_PROGRAMS: &str = "BAZAAR_TEST_PROGRAMS";
 
 /// Path of a program of this repository. In a test, the first call builds the programs from the current sources.
 ///
@@ -34,10 +35,11 @@ pub fn binary(name: &str) -> PathBuf {
         let folder = own.parent().context("a program lies in a folder")?;
         // Tests are in `deps`. Tools such as chaos are next to the programs, and their scripts have built both.
         let Some(programs) = folder.parent().filter(|_| folder.ends_with("deps")) else { return Ok(folder.into()) };
-        if env::var_os(ALREADY_BUILT).is_none() {
-            refuse_settings()?;
-            build_programs(programs)?;
+        if let Some(built) = env::var_os(BUILT_PROGRAMS) {
+            return Ok(project().join(built).canonicalize()?);
         }
+        refuse_settings()?;
+        build_programs(programs)?;
         Ok(programs.into())
     });
     FOLDER.as_ref().unwrap_or_else(|error| panic!("cannot prepare the programs: {error:#}")).join(name)

@@ -160,8 +160,10 @@ fn use_one_core(job: usize) {
     if let Ok(allowed) = rustix::thread::sched_getaffinity(None) {
         let cores: Vec<usize> = (0..rustix::thread::CpuSet::MAX_CPU).filter(|core| allowed.is_set(*core)).collect();
         let mut one = rustix::thread::CpuSet::new();
-        // Several simulators then do not all begin with the same core.
-        one.set(cores[(job + std::process::id() as usize) % cores.len()]);
+        // The system starts a program on its least busy core, so simulators that run side by side get different ones.
+        static FIRST: std::sync::OnceLock<usize> = std::sync::OnceLock::new();
+        let first = FIRST.get_or_init(rustix::thread::sched_getcpu);
+        one.set(cores[(cores.partition_point(|core| core < first) + job) % cores.len()]);
         let _ = rustix::thread::sched_setaffinity(None, &one);
     }
 }

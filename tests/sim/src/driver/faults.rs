@@ -48,7 +48,7 @@ pub enum Fault {
     Loss,
     /// All connections of a machine are reset.
     Reset,
-    /// Syncs are slow or hang.
+    /// The syncs of some disks are slow or hang.
     SlowDisk,
     /// Some disks, or all, are down to their reserve.
     LowDisk,
@@ -239,12 +239,7 @@ impl Injection<'_> {
                 self.note(fault, node);
                 Call::Reset(node.host()).send().await.map(drop)
             }
-            Fault::SlowDisk => {
-                let node = self.pick_replica();
-                let time = Duration::from_millis(dice.pick(&[10, 50, 300, 8_000]));
-                let calls = [time, HEALTHY_SYNC].map(|time| Call::Set(node.host(), Setting::SyncTime(time)));
-                self.between(fault, node, Resource::Disk, format_args!(", {time:?} for a sync"), calls).await
-            }
+            Fault::SlowDisk => self.slow_disks().await,
             Fault::LowDisk => self.fill_disks().await,
             Fault::FullDisk | Fault::FailingSync => self.break_disk(fault, self.pick_replica()).await,
             Fault::DamagedState | Fault::DamagedLog | Fault::LostSnapshot => self.damage(fault).await,
@@ -354,13 +349,27 @@ impl Injection<'_> {
         Call::Mend(id).send().await.map(drop)
     }
 
-    /// No process may exit for this.
-    async fn fill_disks(&self) -> Result<()> {
+    /// At least one.
+    fn pick_replicas(&self) -> Vec<Node> {
         let first = self.pick_replica();
         let rarity = self.dice.random(1..4);
         let mut nodes = self.cluster.replicas.clone();
         nodes.retain(|node| *node == first || self.dice.one_in(rarity));
-        let filling = nodes.into_iter().map(|node| {
+        nodes
+    }
+
+    async fn slow_disks(&self) -> Result<()> {
+        let time = Duration::from_millis(self.dice.pick(&[10, 50, 300, 8_000]));
+        let slowing = self.pick_replicas().into_iter().map(|node| {
+            let calls = [time, HEALTHY_SYNC].map(|time| Call::Set(node.host(), Setting::SyncTime(time)));
+            self.between(Fault::SlowDisk, node, Resource::Disk, format!(", {time:?} for a sync"), calls)
+        });
+        try_join_all(slowing).await.map(drop)
+    }
+
+    /// No process may exit for this.
+    async fn fill_disks(&self) -> Result<()> {
+        let filling = self.pick_replicas().into_iter().map(|node| {
             // The smaller amount is less than half of the reserve.
             let megabytes = self.dice.pick(&[200, 200, 100]);
             let calls = [Some(megabytes << 20), None].map(|free| Call::Set(node.host(), Setting::FreeBytes(free)));
