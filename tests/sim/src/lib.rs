@@ -55,7 +55,7 @@ pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
         arguments: vec!["--drive".into(), serde_json::to_string(options)?],
         variables: Vec::new(),
         output: PathBuf::from(STORY),
-        may_restart: false,
+        restart_reasons: Vec::new(),
     };
     let ended = Kernel::run(options.seed, folder.path(), &driver);
     let story = fs::read_to_string(folder.path().join(STORY)).unwrap_or_default();

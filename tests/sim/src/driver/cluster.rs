@@ -221,8 +221,8 @@ impl<'a> Cluster<'a> {
             arguments: words(&format!("--config {config} {arguments}")),
             variables,
             output: format!("{node}.log").into(),
-            // That is how a repair begins, and `causes` checks those.
-            may_restart: matches!(node, Node::Replica(_)),
+            // A replica writes one of these before it restarts for a repair, whose cause is checked in `causes`.
+            restart_reasons: ["DAMAGED", "DAMAGED_STATE"].map(|file| node.data().join(file)).into(),
         })
     }
 
@@ -336,7 +336,7 @@ pub(super) async fn command(context: &Context, program: &str, arguments: &str) -
         arguments: words(arguments),
         variables,
         output: output.clone(),
-        may_restart: false,
+        restart_reasons: Vec::new(),
     };
     let exit = program.run().await?;
     let text = fs::read_to_string(&output)?;

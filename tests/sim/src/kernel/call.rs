@@ -53,8 +53,8 @@ pub(crate) struct Program {
     pub(crate) variables: Vec<String>,
     /// The file to which standard output and standard error are appended.
     pub(crate) output: PathBuf,
-    /// Whether the program may start again in its process, by an exec.
-    pub(crate) may_restart: bool,
+    /// The program may start again in its process, by an exec, only while one of these files exists.
+    pub(crate) restart_reasons: Vec<PathBuf>,
 }
 
 impl Program {
@@ -72,7 +72,7 @@ pub(crate) enum Exit {
     Killed,
     /// By the signal with this number, such as SIGSEGV.
     Crashed(i32),
-    /// The kernel has ended it because of [`Program::may_restart`].
+    /// The kernel has ended it because it had none of its [`Program::restart_reasons`].
     Restarted,
 }
 

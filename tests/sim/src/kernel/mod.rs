@@ -150,12 +150,12 @@ impl Kernel {
                 message.append_to(&mut traced);
             }
             match kind {
-                Kind::Start if process.starts_left == 0 => {
+                Kind::Start if !process.may_start() => {
                     self.end(index, Exit::Restarted);
                     break;
                 }
                 Kind::Start => {
-                    process.starts_left -= 1;
+                    process.has_started = true;
                     self.network.close_all(self.now, index);
                 }
                 Kind::Idle => {

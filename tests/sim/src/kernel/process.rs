@@ -7,7 +7,7 @@ use std::{
         fd::OwnedFd,
         unix::{net::UnixStream, process::ExitStatusExt},
     },
-    path::Path,
+    path::{Path, PathBuf},
     process::{Child, Command},
     time::Duration,
 };
@@ -70,8 +70,8 @@ pub(super) struct Process {
     pub(super) deadline: Nanos,
     pub(super) inbox: Vec<u8>,
     pub(super) is_paused: bool,
-    /// How often the program may still start in this process.
-    pub(super) starts_left: u32,
+    pub(super) has_started: bool,
+    restart_reasons: Vec<PathBuf>,
     child: Child,
     channel: BufReader<UnixStream>,
 }
@@ -94,17 +94,21 @@ impl Process {
             .spawn()
             .with_context(|| format!("cannot start {}", program.path.display()))?;
         let channel = BufReader::new(channel);
-        let starts_left = if program.may_restart { u32::MAX } else { 1 };
         Ok(Self {
             host: program.host,
             parent,
             deadline: 0,
             inbox: Vec::new(),
             is_paused: false,
-            starts_left,
+            has_started: false,
+            restart_reasons: program.restart_reasons.iter().map(|file| folder.join(file)).collect(),
             child,
             channel,
         })
+    }
+
+    pub(super) fn may_start(&self) -> bool {
+        !self.has_started || self.restart_reasons.iter().any(|file| file.exists())
     }
 
     /// Hands over the inbox. `seed` counts only in the first turn of a program.
