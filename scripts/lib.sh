@@ -119,7 +119,7 @@ run_tests() {
 build() {
   local quiet=(--quiet)
   if [ ! -x "$bin/bazaar" ]; then
-    echo "downloading and building; the first time, this takes about 8 minutes on two cores"
+    echo "downloading and building; the first time, this takes about 11 minutes on two cores"
     # Show the progress.
     [ ! -t 2 ] || quiet=()
   fi
