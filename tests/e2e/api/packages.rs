@@ -1,6 +1,6 @@
 //! The packages for Python and TypeScript, installed as their users do, and the example shop.
 
-use std::{fs, process::Command};
+use std::{fs, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
@@ -44,7 +44,7 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
     ensure!(code.lines().count() <= 15, "the checkout is too long");
     let code = code.replace("http://127.0.0.1:8080", &plain.url()).replace("GameStart", "S1");
     fs::write(cluster.folder().join(checkout), code)?;
-    wait_success(shell(&cluster, "install", install)?).await?;
+    wait_installed(shell(&cluster, "install", install)?).await?;
     let printed = wait_success(shell(&cluster, "checkout", &run("checkout"))?).await?;
     ensure!(printed.contains("31.98") && plain.all_orders().await?.len() == 1, "{printed}");
     drop(plain);
@@ -100,7 +100,7 @@ async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontend
 async fn the_types_of_the_packages_match_the_description() -> Result<()> {
     let cluster = Cluster::start().await?;
     let check = format!("\"$project/scripts/client-types\" --check {}", cluster.url());
-    wait_success(shell(&cluster, "types", &check)?).await.map(drop)
+    wait_installed(shell(&cluster, "types", &check)?).await
 }
 
 #[tokio::test]
@@ -112,7 +112,7 @@ async fn the_example_shop_sells_a_ticket_while_the_leader_is_killed() -> Result<
     add.args(["stocks", "add", "Ticket", "--price", "49", "--quantity", "1", "--config"]).arg(cluster.config());
     ensure!(add.output()?.status.success(), "cannot add the stock");
     let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python""#;
-    wait_success(shell(&cluster, "install", install)?).await?;
+    wait_installed(shell(&cluster, "install", install)?).await?;
     let start =
         format!(r#"exec venv/bin/python -u "$project/examples/tickets/shop.py" --port 0 --url {}"#, cluster.url());
     let press = async |action: &str| {
@@ -169,4 +169,12 @@ async fn the_example_shop_sells_a_ticket_while_the_leader_is_killed() -> Result<
     page.wait_for_text("#message", "late, but").await?;
     page.wait_for_text("#tickets", "Ticket 3").await?;
     cluster.check(None).await.map(drop)
+}
+
+/// Waits for commands that download packages. pip and npm have their own timeouts and retries, which take minutes when a
+/// registry is slow.
+async fn wait_installed(mut process: Process) -> Result<()> {
+    let status = process.wait(Duration::from_secs(1_200)).await?;
+    ensure!(status.success(), "the installation exited with {status}:\n{}", process.output());
+    Ok(())
 }

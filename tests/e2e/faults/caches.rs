@@ -147,6 +147,10 @@ async fn a_catalog_restores_100_000_deleted_stocks() -> Result<()> {
     for name in cluster.names() {
         cluster.launch(name, true)?;
     }
+    // In steps, because a slow machine needs longer for all of them than one wait may take.
+    for stock in (0..LISTED).step_by(5_000).map(|number| format!("S{number}")) {
+        wait_until(format!("{stock} is listed"), || async { cluster.stock(&stock).await.ok() }).await?;
+    }
     cluster.wait_all_ready().await?;
     let (status, body) = cluster.trade("before", "S99999", "buy", 7).await?;
     ensure!(status == StatusCode::OK, "{status} {body}");

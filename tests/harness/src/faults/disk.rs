@@ -2,16 +2,13 @@
 
 use std::{
     fs::{self, File},
-    io::Write as _,
+    io::{self, ErrorKind, Read as _},
     path::{Path, PathBuf},
     process::Command,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 pub use bazaar_sim::shim::files;
-
-/// Sizes of the writes that fill a disk: large ones first, then small ones for the rest.
-const FILL_WRITE_BYTES: [usize; 2] = [1 << 20, 4_096];
 
 /// A small file system, mounted on one folder until this is dropped.
 #[derive(Debug)]
@@ -28,14 +25,16 @@ impl SmallDisk {
         Ok(Self(folder.to_owned()))
     }
 
-    /// Writes a file that leaves no free space.
+    /// Writes a file that takes all the space that is free now. A replica gives up its reserve when it notices that. Writing
+    /// until the disk is full would take the reserve too, but only on a slow machine.
     pub fn fill(&self) -> Result<Ballast> {
         let path = self.0.join("incoming").join("ballast");
         let mut file = File::create(&path)?;
-        for bytes in FILL_WRITE_BYTES {
-            while file.write_all(&vec![0; bytes]).is_ok() {}
+        let disk = rustix::fs::statvfs(&self.0)?;
+        match io::copy(&mut io::repeat(0).take(disk.f_bavail * disk.f_frsize), &mut file) {
+            Err(error) if error.kind() != ErrorKind::StorageFull => bail!("cannot fill the disk: {error}"),
+            _ => Ok(Ballast { path }),
         }
-        Ok(Ballast { path })
     }
 }
 
