@@ -1,7 +1,7 @@
 //! The routes of the admin listener: Raft state, log, inventory, backups, snapshots, leadership transfers and
 //! membership.
 
-use std::{io, path::PathBuf, sync::Arc, time::Instant};
+use std::{fs, io, path::PathBuf, sync::Arc, time::Instant};
 
 use axum::{
     extract::State,
@@ -35,6 +35,7 @@ use crate::{
     membership::joining,
     node::{Node, catch_up::ReadIndex},
     raft::{
+        data_dir::LOG_FOLDER,
         events::Events,
         log_store::{
             LogStore,
@@ -143,7 +144,7 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
             candidate: metrics.vote.leader_id.voted_for.replica,
             committed: metrics.vote.committed,
         },
-        leader: status.leader,
+        leader: admin.node.present_leader(&status),
         log: LogView {
             first: admin.log.positions().first,
             last,
@@ -158,16 +159,20 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
         quorum_ack_age_ms: status.quorum_ack_age_ms(Instant::now()),
         released: leads.then(|| admin.gate.released()),
         catalog_exposed: leads.then(|| admin.gate.catalog_exposed()),
-        disk: disk(&admin, totals.orders)?,
+        disk: disk(&admin)?,
         digest: DigestView { number: totals.orders, digest: totals.digest.to_string(), orders: totals.orders },
         events: admin.events.all(),
     };
     Ok(Outline(Data { data: view }))
 }
 
-fn disk(admin: &Admin, orders: u64) -> Result<DiskView, ApiFailure> {
-    let log_bytes = admin.log.file_bytes().map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))?;
+fn disk(admin: &Admin) -> Result<DiskView, ApiFailure> {
+    // All files, because the newest entries are only in RocksDB's write-ahead log. A file can vanish meanwhile.
+    let files = fs::read_dir(admin.data.join(LOG_FOLDER)).into_iter().flatten();
+    let log_bytes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
     let state_bytes = admin.state.file_bytes().map_err(store_failed)?;
+    // The newest orders are only in the log and in memory, so they must not count.
+    let orders = admin.state.orders_in_files().map_err(store_failed)?;
     Ok(DiskView { log_bytes, state_bytes, state_bytes_per_order: state_bytes.checked_div(orders) })
 }
 

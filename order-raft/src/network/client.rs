@@ -118,6 +118,7 @@ impl PeerNetwork {
 
     /// Starts to dial a member, unless another caller has.
     pub fn connect(&self, to: RaftId, member: &Member) -> Arc<Connection> {
+        let member = self.peers.ports.apply(to, member);
         let mut connections = self.connections.lock();
         let existing = connections.get(&to).and_then(Weak::upgrade);
         if let Some(connection) = existing.filter(|connection| connection.address == member.peers) {

@@ -16,6 +16,7 @@ use super::{
     messages::{Lane, LostLeader, PeerStatus, ToPeer},
 };
 use crate::raft::{
+    ports::ConfiguredPorts,
     problems::Problems,
     types::{RaftId, Vote},
 };
@@ -30,6 +31,7 @@ const ROUND_TRIPS_PER_TIMEOUT: u32 = 4;
 pub struct Peers {
     pub(crate) own: RaftId,
     pub(super) cluster: String,
+    pub(crate) ports: ConfiguredPorts,
     /// One entry per Raft id that was ever a member. It stays small: replicas are rarely replaced.
     peers: Mutex<BTreeMap<RaftId, Arc<Peer>>>,
     /// Notified whenever a peer has acknowledged an append or a heartbeat.
@@ -69,6 +71,7 @@ impl Peers {
         Arc::new(Self {
             own,
             cluster,
+            ports: ConfiguredPorts::default(),
             peers: Mutex::default(),
             acknowledged: Notify::new(),
             changed: Notify::new(),

@@ -19,6 +19,7 @@ use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     metrics,
     network::messages::Lane,
+    raft::ports::ConfiguredPorts,
     raft::types::{RaftId, StoredMembership},
     state_machine::{Summary, audit, audit::STALL_MAX, store::FAMILIES},
 };
@@ -54,7 +55,12 @@ async fn compare_with_voters(node: &Node) {
         node.audit.peers().entry(id).or_default().known_since.get_or_insert_with(Instant::now);
         let Some(summary) = node.peers.get(id).status().map(|status| status.summary) else { continue };
         // No leader sends entries to a replaced incarnation, so Raft would never tell it that it was removed.
-        if is_replaced(node.raft_id, &node.state.summary().position.membership, &summary.position.membership) {
+        if is_replaced(
+            node.raft_id,
+            &node.state.summary().position.membership,
+            &summary.position.membership,
+            &node.peers.ports,
+        ) {
             node.log.fail(Fault::damaged("its data directory is an old copy, from before it was replaced"));
         }
         // The store has recorded a failed read.
@@ -101,14 +107,16 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> 
 
 /// Whether a newer membership has another incarnation in the place of the member `id`. Both memberships must be
 /// committed, because a new leader can undo others.
-fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership) -> bool {
+fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership, ports: &ConfiguredPorts) -> bool {
     // A new learner replays memberships from before it was added.
     let Some(addresses) = own.membership().get_node(&id) else { return false };
-    // The addresses must be the same. A replica that was removed, or replaced on another machine, must not take its
+    // The addresses must be the same, apart from ports that the configuration has changed. A replica that was removed, or replaced on another machine, must not take its
     // place back by itself.
     committed.log_id() > own.log_id()
         && committed.membership().get_node(&id).is_none()
-        && committed.nodes().any(|(other, member)| other.replica == id.replica && member == addresses)
+        && committed.nodes().any(|(other, member)| {
+            other.replica == id.replica && [addresses, ports.apply(id, addresses)].contains(&member)
+        })
 }
 
 /// Reads the whole log and state, which verifies their checksums. Otherwise a follower would find damage only when it

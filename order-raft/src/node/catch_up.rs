@@ -106,7 +106,7 @@ impl Node {
             return Err(self.why_no_leader());
         }
         let metrics = self.raft_metrics();
-        let leader = metrics.current_leader.and_then(|id| metrics.membership_config.membership().get_node(&id));
+        let leader = metrics.current_leader.and_then(|id| self.addresses(&metrics, id));
         let Some(leader) = leader else { return Err(self.why_no_leader()) };
         let url = self.caller.url(&leader.admin, "/admin/read-index");
         match self.caller.get_json::<Data<ReadIndex>>(&url, READ_TIMEOUT).await {

@@ -180,7 +180,7 @@ impl Node {
 
     /// Why a member does not answer the leader, with the member's address.
     pub(crate) fn why_silent(&self, report: &RaftMetrics, member: RaftId) -> String {
-        let address = || report.membership_config.membership().get_node(&member).map(|member| member.peers.clone());
+        let address = || self.addresses(report, member).map(|member| member.peers.clone());
         self.peers.failure(member).unwrap_or_else(|| {
             format!("replica {} at {} does not answer", member.replica, address().unwrap_or_default())
         })

@@ -51,7 +51,8 @@ impl Node {
         let report = self.raft_metrics();
         let membership = report.membership_config.membership();
         let voters: BTreeSet<RaftId> = membership.voter_ids().collect();
-        let members = membership.nodes().map(|(id, member)| MemberView {
+        let members = membership.nodes().map(|(id, stored)| (id, self.peers.ports.apply(*id, stored)));
+        let members = members.map(|(id, member)| MemberView {
             id: id.replica,
             incarnation: id.incarnation,
             voter: voters.contains(id),
@@ -62,7 +63,12 @@ impl Node {
             lag_ms: self.lag_ms(&report, *id),
             problem: self.problem(&report, *id),
         });
-        Members { leader: self.status().leader, members: members.collect() }
+        Members { leader: self.present_leader(&self.status()), members: members.collect() }
+    }
+
+    /// Where a member listens.
+    pub(super) fn addresses<'a>(&'a self, report: &'a RaftMetrics, member: RaftId) -> Option<&'a Member> {
+        Some(self.peers.ports.apply(member, report.membership_config.membership().get_node(&member)?))
     }
 
     fn is_silent(&self, member: RaftId) -> bool {
@@ -128,7 +134,7 @@ impl Node {
         let report = self.raft_metrics();
         // A repair changes neither who the members are nor their addresses. That remains the operator's decision.
         let voter = report.membership_config.voter_ids().find(|voter| voter.replica == id);
-        let Some(member) = voter.and_then(|voter| report.membership_config.membership().get_node(&voter)) else {
+        let Some(member) = voter.and_then(|voter| self.addresses(&report, voter)) else {
             return Err(conflict(format!(
                 "replica {id} is not a voter; start it with an empty data directory and run: bazaar members add {id}"
             )));

@@ -189,7 +189,7 @@ impl Node {
             let report = metrics.borrow_watched();
             let leads = report.state.is_leader();
             let ack = if leads { self.quorum_ack(report.current_term, &report.membership_config) } else { None };
-            ReplicaStatus::of(&report, ack)
+            ReplicaStatus::of(&report, ack, &self.peers.ports)
         };
         // The gate learns of a new term a moment later. Until then, this replica cannot answer.
         status.own_term_applied &= self.gate.term() == Some(status.term);
@@ -368,7 +368,7 @@ impl Node {
         Health {
             id: self.id(),
             role: status.role,
-            leader: status.leader,
+            leader: self.present_leader(&status),
             term: status.term,
             ready: self.is_ready(status.role) && !self.is_stalled(status.role),
             quorum_ack_age_ms: status.quorum_ack_age_ms(now),
@@ -428,6 +428,11 @@ impl Node {
         } else {
             format!("no leader can be elected without a quorum: {}", failures.join("; "))
         }
+    }
+
+    /// The leader to show to people. Raft names a dead leader until the next term, which never begins without a quorum.
+    pub(crate) fn present_leader(&self, status: &ReplicaStatus) -> Option<ReplicaId> {
+        if status.role == Role::Leader || self.hears_leader() { status.leader } else { None }
     }
 
     /// Whether this replica hears from the leader that Raft knows.

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use bazaar_domain::{config::ClusterConfig, status::events::EventDetails};
-use bazaar_service::{Clock, Tls};
+use bazaar_service::{Clock, Tls, storage::data_dir::CLUSTER_ID_FILE};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::{
@@ -78,7 +78,8 @@ pub(crate) async fn start(
             .await
             .context("cannot start Raft")?;
     // Not earlier: after a crash, Raft first applies the newest entries again, and the members may be in one of them.
-    check_members_configured(&state, &config, &identity, data)?;
+    peers.ports.load(state.summary().position.membership.nodes(), &config);
+    check_members_configured(&state, &config, &peers, &identity, data)?;
     let check_interval = Duration::from_millis(config.frontend.health_check_interval_ms);
     let frontends = Arc::new(Frontends::new(check_interval));
     let gate = Arc::new(Gate::new(config.leases, Arc::clone(&state), clock));
@@ -174,8 +175,22 @@ fn note_snapshots(events: Arc<Events>) -> OnSnapshot {
 
 /// Checks that at least one member, if any is known yet, is in the configuration. Otherwise the directory belongs to
 /// another cluster.
-fn check_members_configured(state: &State, config: &ClusterConfig, identity: &Identity, data: &Path) -> Result<()> {
-    let members: Vec<String> = state.members().map(|member| member.peers).collect();
+fn check_members_configured(
+    state: &State,
+    config: &ClusterConfig,
+    peers: &Peers,
+    identity: &Identity,
+    data: &Path,
+) -> Result<()> {
+    // Two clusters on one host differ only in their ports. So all ports may change at once only if something else shows
+    // that this is the right directory: `bazaar cluster` keeps the id of its cluster beside it.
+    let noted = std::fs::read_to_string(data.with_file_name(CLUSTER_ID_FILE));
+    let members: Vec<String> = if noted.is_ok_and(|id| identity.cluster_id.as_deref() == Some(id.trim())) {
+        let position = state.summary().position;
+        position.membership.nodes().map(|(id, stored)| peers.ports.apply(*id, stored).peers.clone()).collect()
+    } else {
+        state.members().map(|member| member.peers).collect()
+    };
     let configured = |peers: &String| config.replicas.iter().any(|replica| replica.peers.to_string() == *peers);
     if members.is_empty() || members.iter().any(configured) {
         return Ok(());

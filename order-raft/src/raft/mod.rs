@@ -4,6 +4,7 @@ pub mod data_dir;
 pub mod events;
 pub mod fault;
 pub mod log_store;
+pub mod ports;
 pub mod problems;
 pub(crate) mod record_types;
 pub mod status;

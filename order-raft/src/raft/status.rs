@@ -8,7 +8,10 @@ use bazaar_domain::{
 };
 use openraft::ServerState;
 
-use crate::raft::types::{LogId, RaftMetrics};
+use crate::raft::{
+    ports::ConfiguredPorts,
+    types::{LogId, RaftMetrics},
+};
 
 /// A replica's status as of Raft's last report.
 #[derive(Debug, Clone, PartialEq)]
@@ -32,7 +35,7 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
-    pub fn of(metrics: &RaftMetrics, quorum_ack: Option<Instant>) -> Self {
+    pub fn of(metrics: &RaftMetrics, quorum_ack: Option<Instant>, ports: &ConfiguredPorts) -> Self {
         let leads = metrics.state == ServerState::Leader;
         Self {
             role: match metrics.state {
@@ -51,7 +54,7 @@ impl ReplicaStatus {
             committed: metrics.local_committed,
             applied: metrics.last_applied,
             snapshot: metrics.snapshot,
-            voters: voters(metrics),
+            voters: voters(metrics, ports),
         }
     }
 
@@ -90,9 +93,10 @@ impl ReplicaStatus {
     }
 }
 
-fn voters(metrics: &RaftMetrics) -> Vec<ServiceAddress> {
+fn voters(metrics: &RaftMetrics, ports: &ConfiguredPorts) -> Vec<ServiceAddress> {
     let membership = metrics.membership_config.membership();
-    let address = |id| membership.get_node(id).map(|member| member.service.clone()).unwrap_or_default();
+    let address =
+        |id| membership.get_node(id).map(|member| ports.apply(*id, member).service.clone()).unwrap_or_default();
     let voters = membership.get_joint_config().iter().flatten();
     // While a replica is being replaced, its old and its new incarnation are both voters. The new one comes later and
     // wins.

@@ -228,6 +228,11 @@ impl State {
         self.current_db().file_bytes()
     }
 
+    /// How many orders those files contain.
+    pub fn orders_in_files(&self) -> Result<u64, Fault> {
+        self.current_db().orders_in_files()
+    }
+
     fn inner(&self) -> parking_lot::RwLockReadGuard<'_, Inner> {
         self.inner.read()
     }

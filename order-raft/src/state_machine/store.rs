@@ -336,6 +336,14 @@ impl StateDb {
         })
     }
 
+    /// How many orders those files contain. Order numbers have no gaps, so this is the highest key.
+    pub fn orders_in_files(&self) -> Result<u64, Fault> {
+        let mut files = self.db().live_files().map_err(|error| self.failed(ORDERS, &error))?;
+        files.retain(|file| file.column_family_name == ORDERS);
+        let last_keys = files.into_iter().filter_map(|file| file.end_key?.try_into().ok());
+        Ok(last_keys.map(u64::from_be_bytes).max().unwrap_or(0))
+    }
+
     pub fn outcome(&self, key: &IdempotencyKey) -> Result<Option<StoredOutcome>, Fault> {
         self.read(OUTCOMES, &key.hashed())
     }

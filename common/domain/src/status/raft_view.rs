@@ -115,8 +115,11 @@ pub struct FollowerView {
 /// Disk space that a replica uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DiskView {
+    /// The size of the log's files.
     pub log_bytes: u64,
+    /// The size of the state's files. The newest orders are only in the log and in memory.
     pub state_bytes: u64,
+    /// That size, divided by the number of orders in those files. `null` while they have none.
     #[schema(required)]
     pub state_bytes_per_order: Option<u64>,
 }

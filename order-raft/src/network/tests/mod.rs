@@ -81,7 +81,7 @@ async fn a_leader_has_exited_only_if_its_port_and_its_links_are_closed() {
     assert_eq!(follower.peers.liveness(FIRST), Liveness::Unknown);
     let mut leader = follower.client().await;
     leader.append_entries(append(5), option()).await.unwrap();
-    let (_socket, member) = closed_port();
+    let (_socket, member) = closed_port().await;
     let _connection = network_of(&follower.peers).connect(FIRST, &member);
     eventually("the port refuses", || follower.peers.failure(FIRST).is_some()).await;
     assert_eq!(follower.peers.liveness(FIRST), Liveness::Heard, "a firewall may refuse one direction");
@@ -106,12 +106,15 @@ async fn a_new_leader_learns_what_the_follower_has_promised_to_the_old_one() {
     assert!(new.get(SERVER_ID).state().acknowledged(2).unwrap().earlier_leases > hour);
 }
 
-/// A member that refuses connections. No other test can get its port until the socket is dropped.
-fn closed_port() -> (TcpSocket, Member) {
+/// A member that refuses connections. No other test can get its port until the sockets are dropped.
+async fn closed_port() -> ((TcpStream, TcpListener), Member) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    // macOS does not answer on a port that is only bound, but refuses on a connected one.
+    let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = socket.connect(peer.local_addr().unwrap()).await.unwrap();
     let member = Member { peers: socket.local_addr().unwrap().to_string(), ..Member::default() };
-    (socket, member)
+    ((socket, peer), member)
 }
 
 #[tokio::test]
@@ -244,7 +247,7 @@ async fn a_connection_to_the_wrong_cluster_replica_or_incarnation_is_rejected() 
 
 #[tokio::test]
 async fn a_peer_with_a_closed_port_is_unreachable() {
-    let (_socket, member) = closed_port();
+    let (_socket, member) = closed_port().await;
     let mut client = network(CLUSTER).new_client(SERVER_ID, &member).await;
     let error = client.append_entries(append(1), option()).await.unwrap_err();
     assert!(matches!(error, RPCError::Unreachable(_)), "{error:?}");

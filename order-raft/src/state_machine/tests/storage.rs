@@ -88,6 +88,7 @@ fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
     }
     let (_copy, restarted) = killed(&state.generations.current().unwrap());
     let kept = restarted.applied_index() as usize;
+    assert_eq!(restarted.orders_in_files().unwrap(), restarted.totals().orders);
     assert!(0 < kept && kept < entries.len(), "{kept} of {} entries", entries.len());
     entries[kept..].iter().for_each(|entry| drop(restarted.apply(&[entry]).unwrap()));
     assert!(

@@ -1,0 +1,59 @@
+//! Lets an operator change the ports of a replica in the configuration.
+//!
+//! The log stores the addresses with which each member has joined. If the configuration has another port on the same
+//! host when this replica starts, that port is used. Another host means another machine, which takes a replacement. A wrong
+//! port cannot harm the log, because a link opens only to the intended Raft id of the same cluster.
+
+use std::{collections::BTreeMap, sync::OnceLock};
+
+use bazaar_domain::{Address, config::ClusterConfig};
+
+use super::types::{Member, RaftId};
+
+/// The members that were known at the start, with the ports of the configuration. The addresses of a member that joins
+/// later are newer than the configuration that this process has read.
+#[derive(Debug, Default)]
+pub struct ConfiguredPorts(OnceLock<BTreeMap<RaftId, Member>>);
+
+impl ConfiguredPorts {
+    pub(crate) fn load<'a>(&self, members: impl Iterator<Item = (&'a RaftId, &'a Member)>, config: &ClusterConfig) {
+        let configured = members.filter_map(|(id, stored)| {
+            let replica = config.replica(id.replica).ok()?;
+            let member = Member {
+                peers: with_port(&stored.peers, &replica.peers),
+                service: with_port(&stored.service, &replica.service),
+                admin: with_port(&stored.admin, &replica.admin),
+            };
+            Some((*id, member))
+        });
+        self.0.get_or_init(|| configured.collect());
+    }
+
+    /// The addresses at which a member listens.
+    pub(crate) fn apply<'a>(&'a self, id: RaftId, stored: &'a Member) -> &'a Member {
+        self.0.get().and_then(|members| members.get(&id)).unwrap_or(stored)
+    }
+}
+
+fn with_port(stored: &str, configured: &Address) -> String {
+    match stored.parse::<Address>() {
+        Ok(address) if address.host() == configured.host() => configured.to_string(),
+        _ => stored.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_configuration_changes_ports_but_no_host_and_no_later_member() {
+        let config = "[[replica]]\nid = 1\npeers = 'a:11'\nservice = 'b:12'\nadmin = 'a:3'";
+        let stored = Member { peers: "a:1".into(), service: "a:2".into(), admin: "a:3".into() };
+        let id = RaftId::initial(1);
+        let ports = ConfiguredPorts::default();
+        ports.load([(&id, &stored)].into_iter(), &ClusterConfig::parse(config).unwrap());
+        assert_eq!(*ports.apply(id, &stored), Member { peers: "a:11".into(), ..stored.clone() });
+        assert_eq!(*ports.apply(RaftId { incarnation: 7, ..id }, &stored), stored);
+    }
+}
