@@ -24,3 +24,20 @@ jobs:
       - run: rustup component add clippy rustfmt
       - run: cargo install cargo-nextest --locked --version 0.9.143
       - run: .ci/run
+  # The README's two commands, as an ordinary user, on the other platforms.
+  platforms:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [macos-latest, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup default 1.95
+      - if: runner.os == 'Linux'
+        run: sudo apt-get update && sudo apt-get install --yes libclang-dev
+      # On macOS, /bin/bash has version 3.2.
+      - run: /bin/bash scripts/cluster start
+      - run: /bin/bash scripts/cluster stop
+      - run: /bin/bash scripts/test

@@ -12,25 +12,22 @@ use bazaar_domain::{
 };
 use bazaar_service::process::start::read_cluster_config;
 use clap::Args;
+use futures::future::join_all;
 
 use crate::{
     api::{
         access::{Access, AccessArgs},
+        admin::Replica,
         frontend::Frontend,
         operator::{OPERATOR_FILE, OperatorConfig},
     },
+    location::{implied_config, nearest_config, resolved},
     output::{
-        Printer,
+        Printer, advice,
         exit::{CliError, Exit},
         terminal::{Colour, Format},
     },
 };
-
-/// The configuration in a checkout.
-pub const CONFIG_DEFAULT: &str = "config/cluster.toml";
-
-/// The configuration that the Debian package installs.
-const CONFIG_INSTALLED: &str = "/etc/bazaar/cluster.toml";
 
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
@@ -39,7 +36,7 @@ pub struct GlobalArgs {
     /// configuration file, or http://127.0.0.1:8080].
     #[arg(long, global = true)]
     pub url: Option<String>,
-    /// Configuration file of the cluster [default: config/cluster.toml, or /etc/bazaar/cluster.toml].
+    /// Configuration file of the cluster [default: config/cluster.toml of the checkout, or /etc/bazaar/cluster.toml].
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
     #[command(flatten)]
@@ -62,14 +59,30 @@ pub struct Context {
     /// Whether the command connects through the operator's bundle of `bazaar setup`.
     pub has_bundle: bool,
     config: PathBuf,
+    args: GlobalArgs,
 }
 
 impl Context {
-    /// The TLS files must exist only if the command connects to a running process.
-    pub(crate) fn new(args: GlobalArgs, needs_connection: bool) -> Result<Self> {
-        let GlobalArgs { url, config, access, output, color } = args;
-        let is_explicit = config.is_some();
-        let config = config.unwrap_or_else(default_config);
+    /// `data` is the `--data` of a command for a local cluster. The TLS files must exist only if the command connects to a
+    /// running process.
+    pub(crate) fn new(args: GlobalArgs, data: Option<&Path>, needs_connection: bool) -> Result<Self> {
+        let has_url = args.url.is_some();
+        let config = args.config.clone().unwrap_or_else(|| implied_config(data, has_url));
+        if args.config.is_some() || resolved(&config) != resolved(&nearest_config(has_url)) {
+            advice::name_config(&config);
+        }
+        if let Some(data) = data {
+            advice::name_data(data);
+        }
+        if let Some(url) = &args.url {
+            advice::name_url(url);
+        }
+        Self::with_config(args, config, needs_connection)
+    }
+
+    fn with_config(args: GlobalArgs, config: PathBuf, needs_connection: bool) -> Result<Self> {
+        let is_explicit = args.config.is_some();
+        let GlobalArgs { url, access, output, color, .. } = args.clone();
         let operator = if needs_connection { OperatorConfig::beside(&config)? } else { None };
         let has_bundle = operator.is_some();
         let (access, public) = if needs_connection {
@@ -90,7 +103,48 @@ impl Context {
             None => Frontend::any_of(access, &default_urls)?,
         };
         let is_default_url = frontend.urls() == default_urls;
-        Ok(Self { frontend, printer: Printer::new(output, color.wanted()), is_default_url, has_bundle, config })
+        Ok(Self { frontend, printer: Printer::new(output, color.wanted()), is_default_url, has_bundle, config, args })
+    }
+
+    /// The same context with other credentials, ready to connect. `None` keeps those of the flags.
+    pub(crate) fn connected(&self, access: Option<AccessArgs>) -> Result<Self> {
+        let access = access.unwrap_or_else(|| self.args.access.clone());
+        Self::with_config(GlobalArgs { access, ..self.args.clone() }, self.config.clone(), true)
+    }
+
+    /// Fails if neither a URL nor a configuration names the cluster. Any cluster could have the default address, so only
+    /// commands that read may try it.
+    pub(crate) fn must_name_cluster(&self) -> Result<()> {
+        if self.args.url.is_none() && !self.config.exists() {
+            let why = "cannot tell which cluster you mean; run this in its checkout, or add --config or --url";
+            bail!(CliError::new(Exit::Usage, why));
+        }
+        Ok(())
+    }
+
+    /// For commands that write through the addresses in the configuration. Fails if `--url` names another cluster, or if
+    /// that is unknown and the user has not named the configuration.
+    pub(crate) async fn must_match_url(&self) -> Result<()> {
+        if self.is_default_url {
+            return Ok(());
+        }
+        let replicas = Replica::all(&self.cluster()?, self.frontend.caller());
+        let healths = join_all(replicas.iter().map(Replica::health)).await;
+        let configured: Vec<String> = healths.into_iter().flatten().filter_map(|health| health.cluster_id).collect();
+        let matches = match self.frontend.cluster_id().await {
+            Some(id) if !configured.is_empty() => configured.contains(&id),
+            _ => self.args.config.is_some(),
+        };
+        if !matches {
+            let why = format!(
+                "this would change the cluster of {}, but {} is not known to belong to it; name the right configuration \
+                 with --config",
+                self.config.display(),
+                self.frontend.url()
+            );
+            bail!(CliError::new(Exit::Usage, why));
+        }
+        Ok(())
     }
 
     pub fn config_path(&self) -> PathBuf {
@@ -125,11 +179,6 @@ impl Context {
     pub fn cluster(&self) -> Result<ClusterConfig> {
         read_cluster_config(&self.config)
     }
-}
-
-fn default_config() -> PathBuf {
-    let files = [CONFIG_DEFAULT, CONFIG_INSTALLED];
-    files.into_iter().find(|file| Path::new(file).exists()).unwrap_or(CONFIG_DEFAULT).into()
 }
 
 /// The frontend's public address. Most commands need nothing else from the configuration, so they work without a file.

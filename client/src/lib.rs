@@ -2,6 +2,8 @@
 //!
 //! Each of these modules uses only the ones above it:
 //!
+//! - [`system`]: all that differs between Linux and macOS.
+//! - [`location`]: which cluster a command means.
 //! - [`output`]: tables, JSON, charts, errors and exit codes.
 //! - [`api`]: typed requests to the processes of a cluster, and their retries.
 //! - [`load`]: the load loop that verifies its results.
@@ -17,6 +19,8 @@ pub mod commands;
 pub mod context;
 pub mod load;
 pub mod local_cluster;
+pub mod location;
 pub mod output;
+pub mod system;
 
 pub use cli::main;

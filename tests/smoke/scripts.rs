@@ -43,24 +43,39 @@ fn forget_settings_removes_all_bazaar_variables() -> Result<()> {
 }
 
 #[test]
-fn the_cluster_script_uses_the_checkouts_folders_and_keeps_the_working_directory() -> Result<()> {
+fn the_cluster_script_finds_its_checkout_and_programs_from_any_folder() -> Result<()> {
     let target = TempDir::new()?;
     // A stand-in for the program that prints how it was called.
     let lines = r#"
         forget_settings
         mkdir "$1/release"
-        printf '#!/bin/sh\necho "$PWD" "$BAZAAR_CONFIG" "$BAZAAR_CLUSTER_DATA" "$@"\n' >"$1/release/bazaar"
+        printf '#!/bin/sh\necho "$PWD" "$BAZAAR_CHECKOUT" "$@"\n' >"$1/release/bazaar"
         chmod +x "$1/release/bazaar"
         cd "$1"
         CARGO_TARGET_DIR=$1 "$root/scripts/cluster" start --no-build --config own.toml
-        CARGO_TARGET_DIR=$1 BAZAAR_CONFIG=other.toml "$root/scripts/cluster" kill leader
+        ln -s "$root" checkout
+        CARGO_TARGET_DIR=. CDPATH=$1 checkout/scripts/cluster kill leader
         echo "$root""#;
     let folder = target.path().canonicalize()?;
     let output = bash(lines, &[&folder.to_string_lossy()], &[])?;
     let folder = folder.display();
     let root = output.lines().last().unwrap_or_default();
-    let started = format!("{folder} {root}/config/cluster.toml {root}/data cluster start --config own.toml");
-    let killed = format!("{folder} other.toml {root}/data cluster kill leader");
+    let started = format!("{folder} {root} cluster start --config own.toml");
+    let killed = format!("{folder} {folder}/checkout cluster kill leader");
     ensure!(output.lines().eq([started.as_str(), &killed, root]), "{output}");
+    Ok(())
+}
+
+#[test]
+fn without_apt_the_scripts_accept_libclang_and_name_what_is_missing() -> Result<()> {
+    let folder = TempDir::new()?;
+    let lines = r#"
+        for tool in curl cargo true; do ln -s "$(type -P $tool)" "$1/"; done
+        ln -s true "$1/dnf"
+        export PATH=$1 LIBCLANG_PATH=/opt/llvm CC=true
+        CXX=true install_missing
+        ! (CXX=missing install_missing) 2>&1"#;
+    let error = bash(lines, &[&folder.path().to_string_lossy()], &[])?;
+    ensure!(error.contains("missing software: compilers for C and C++; install it with: sudo dnf "), "{error}");
     Ok(())
 }

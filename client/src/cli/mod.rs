@@ -3,7 +3,7 @@
 mod arguments;
 pub mod manual;
 
-use std::{io, process::ExitCode};
+use std::{io, path::Path, process::ExitCode};
 
 use anyhow::{Context as _, Result};
 use bazaar_domain::{AccountId, Side};
@@ -22,7 +22,11 @@ use crate::{
         trading::{account, basket, orders, query, stocks, trade},
     },
     context::{Context, GlobalArgs},
-    output::{exit::Exit, terminal},
+    local_cluster::local_credentials,
+    output::{
+        exit::Exit,
+        terminal::{self, Format},
+    },
 };
 
 /// Worker threads of most commands.
@@ -144,11 +148,37 @@ impl Command {
     /// Whether the command connects to a running process. Only then the TLS files must exist.
     fn needs_connection(&self) -> bool {
         match self {
-            Self::Cluster(args) => args.needs_connection(),
+            // It connects later, if at all, because it may have its own certificates.
+            Self::Cluster(_) => false,
             Self::Certs(_) | Self::Tokens(_) | Self::Restore(_) | Self::Recover(_) | Self::Config(_) => false,
             Self::Setup(_) | Self::Completions(_) | Self::Man(_) => false,
             _ => true,
         }
+    }
+
+    /// The data directory of a local cluster, if the command has named one.
+    fn data(&self) -> Option<&Path> {
+        match self {
+            Self::Cluster(args) => args.cluster.data.as_deref(),
+            Self::Tour(args) => args.cluster.data.as_deref(),
+            Self::Failover(args) => args.cluster.data.as_deref(),
+            _ => None,
+        }
+    }
+
+    /// Whether the command can make orders without reading the configuration.
+    fn trades(&self) -> bool {
+        matches!(
+            self,
+            Self::Buy(_)
+                | Self::Sell(_)
+                | Self::Trade { .. }
+                | Self::Basket(_)
+                | Self::Return(_)
+                | Self::Workload(_)
+                | Self::Bench(_)
+                | Self::Sweep(_)
+        )
     }
 }
 
@@ -198,8 +228,26 @@ pub fn main() -> ExitCode {
 }
 
 async fn run(cli: Cli) -> Result<()> {
-    let context = Context::new(cli.global, cli.command.needs_connection())?;
-    match cli.command {
+    let context = Context::new(cli.global, cli.command.data(), cli.command.needs_connection())?;
+    if cli.command.trades() {
+        context.must_name_cluster()?;
+    }
+    let lacks_tls =
+        cli.command.needs_connection() && context.is_default_url && !context.frontend.access().connector().is_on();
+    let result = dispatch(context.clone(), cli.command).await;
+    if result.is_err()
+        && lacks_tls
+        && context.printer.format == Format::Table
+        && let Some(credentials) = local_credentials(&context)
+    {
+        let load = credentials.load_command();
+        terminal::print_note(&format!("this cluster was started with --secure; load its credentials with: {load}"));
+    }
+    result
+}
+
+async fn dispatch(context: Context, command: Command) -> Result<()> {
+    match command {
         Command::Tour(args) => tour::run(&context, args).await,
         Command::Workload(args) => workload::run(&context, args).await,
         Command::Stocks(args) => stocks::run(&context, args).await,
@@ -276,7 +324,11 @@ mod tests {
                 assert!(seen.insert(name.to_owned()), "{name} is the variable of two flags");
                 let servers = ["BAZAAR_FRONTEND_", "BAZAAR_CATALOG_", "BAZAAR_ORDER_"];
                 assert!(!servers.iter().any(|prefix| name.starts_with(prefix)), "{name} configures a server");
-                assert!(!["BAZAAR_LOG", "BAZAAR_LOG_FORMAT", "BAZAAR_CLUSTER"].contains(&name), "{name} is in use");
+                assert!(
+                    !["BAZAAR_LOG", "BAZAAR_LOG_FORMAT", "BAZAAR_CLUSTER", "BAZAAR_PROCESS", "BAZAAR_CHECKOUT"]
+                        .contains(&name),
+                    "{name} is in use"
+                );
             }
         }
         for expected in ["BAZAAR_URL", "BAZAAR_CONFIG", "BAZAAR_OUTPUT", "BAZAAR_WORKLOAD_REQUESTS"] {

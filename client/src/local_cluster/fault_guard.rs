@@ -7,7 +7,7 @@ use bazaar_domain::ReplicaId;
 use parking_lot::Mutex;
 
 use crate::{
-    local_cluster::{LocalCluster, Name, Verb},
+    local_cluster::{LocalCluster, Name, Verb, command_line},
     output::terminal::{interruptible, print_note},
 };
 
@@ -65,7 +65,7 @@ impl FaultGuard {
         for (replica, remedy) in faults {
             print_note(&format!("restoring replica {replica}"));
             if let Err(error) = self.restore(replica).await {
-                let command = self.cluster.command_line(remedy, Name::Replica(replica));
+                let command = command_line(remedy, Name::Replica(replica));
                 failures.push(format!("cannot restore replica {replica}: {error:#}; try again with: {command}"));
             }
         }

@@ -1,23 +1,21 @@
-//! The data directory of a local cluster: process records, logs and the lock.
+//! The data directory of a local cluster: its data, logs, pid files and lock.
 
 use std::{
     collections::BTreeMap,
     ffi::OsString,
     fs::{self, DirBuilder, File, TryLockError},
     io::{self, ErrorKind, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use bazaar_service::storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE};
+use bazaar_service::storage::data_dir::{BOOTSTRAPPED_FILE, CLUSTER_ID_FILE, LOCK, MARKER};
 use tokio::time::{Instant, sleep};
 
-use super::{
-    names::Name,
-    process::{Record, Running},
-};
+use super::{names::Name, process::Running};
+use crate::location::{CONFIG_NOTE, resolved};
 use crate::output::{
     exit::{CliError, Exit},
     terminal::print_note,
@@ -30,6 +28,10 @@ const LOCK_PAUSE: Duration = Duration::from_millis(20);
 const TOKEN_FILE: &str = "playground-token";
 /// The number of frontends at the last start.
 const FRONTENDS_FILE: &str = "frontends";
+/// The file in which a replica says that its data is damaged.
+const DAMAGE_NOTE: &str = "DAMAGED";
+/// The certificates and the token of `--secure`.
+const CREDENTIALS_FOLDER: &str = "cluster-credentials";
 
 /// The data directory of a local cluster.
 #[derive(Debug, Clone)]
@@ -39,22 +41,89 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
-    /// Creates the directory if it does not exist. Only its owner can read it.
-    pub(crate) fn make(path: &Path) -> Result<Self> {
-        for name in ["run", "log"] {
-            let created = DirBuilder::new().recursive(true).mode(0o700).create(path.join(name));
-            created.with_context(|| format!("cannot create data directory {}", path.display()))?;
-        }
-        Ok(Self { path: path.canonicalize()? })
+    /// The directory need not exist: its processes can outlive it.
+    pub(crate) fn at(path: &Path) -> Self {
+        Self { path: resolved(path) }
     }
 
-    /// Returns `None` if no cluster was started in `path`.
-    pub(crate) fn find(path: &Path) -> Result<Option<Self>> {
-        match fs::read_dir(path.join("run")) {
-            Ok(_) => Ok(Some(Self { path: path.canonicalize()? })),
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-            Err(error) => Err(not_owner(path, "read", &error)),
+    /// Creates the directory if it does not exist. Only its owner can read it.
+    pub(crate) fn make(&self) -> Result<()> {
+        for name in ["run", "log"] {
+            let created = DirBuilder::new().recursive(true).mode(0o700).create(self.path.join(name));
+            created.with_context(|| format!("cannot create data directory {}", self.path.display()))?;
         }
+        Ok(())
+    }
+
+    /// Whether `start` has used this directory.
+    pub(crate) fn exists(&self) -> Result<bool> {
+        match fs::metadata(self.path.join("run/lock")) {
+            Ok(_) => Ok(true),
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
+            Err(error) => Err(not_owner(&self.path, "read", &error)),
+        }
+    }
+
+    /// The data directories that replicas and the catalog have written to. A name alone is no proof: after `--data .` in a
+    /// checkout, the folder `catalog` has source code.
+    pub(crate) fn data_directories(&self) -> Result<Vec<PathBuf>> {
+        let mut folders = Vec::new();
+        for (path, _, extension) in named_after_processes(&self.path)? {
+            let is_replaced = extension.strip_prefix("replaced-").is_some_and(|number| number.parse::<u32>().is_ok());
+            let is_ours = [MARKER, LOCK, DAMAGE_NOTE].iter().any(|file| path.join(file).is_file());
+            if is_ours && (extension.is_empty() || is_replaced) {
+                folders.push(path);
+            }
+        }
+        Ok(folders)
+    }
+
+    /// A replica that notices `rm -r` at work writes a note about the damage, which `rm` then misses. This removes such
+    /// notes from directories that have nothing else.
+    pub(crate) fn remove_stray_notes(&self) -> Result<()> {
+        for folder in self.data_directories()? {
+            if fs::read_dir(&folder).is_ok_and(|entries| entries.count() == 1) {
+                let _ = fs::remove_file(folder.join(DAMAGE_NOTE));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes all that the cluster has stored. Other files stay, such as a user's backups. The caller must hold the lock,
+    /// and no process may run. Returns the number of deleted files and folders.
+    pub(crate) fn clear(&self) -> Result<usize> {
+        let mut folders = self.data_directories()?;
+        for path in &folders {
+            let is_used = File::open(path.join(LOCK)).is_ok_and(|lock| lock.try_lock().is_err());
+            ensure!(
+                !is_used,
+                "cannot delete {}: a program that was started by hand uses it; stop that first",
+                path.display()
+            );
+        }
+        folders.extend(Some(self.credentials()).filter(|folder| folder.is_dir()));
+        let mut files = Vec::from(
+            [CLUSTER_ID_FILE, BOOTSTRAPPED_FILE, FRONTENDS_FILE, TOKEN_FILE, CONFIG_NOTE]
+                .map(|file| self.path.join(file)),
+        );
+        for (folder, wanted) in [("log", "log"), ("run", "pid"), ("run", "leader")] {
+            let found = named_after_processes(&self.path.join(folder))?.into_iter();
+            files.extend(found.filter(|(_, _, extension)| extension == wanted).map(|(path, ..)| path));
+        }
+        files.retain(|file| file.is_file());
+        // The data first. While the other files exist, `start` does not put new replicas beside what is left of the old.
+        for folder in &folders {
+            delete_directory(folder).with_context(|| format!("cannot delete {}", folder.display()))?;
+        }
+        for file in &files {
+            fs::remove_file(file).with_context(|| format!("cannot delete {}", file.display()))?;
+        }
+        Ok(folders.len() + files.len())
+    }
+
+    /// The folder with the certificates and the token. It exists if the cluster was ever started with `--secure`.
+    pub(crate) fn credentials(&self) -> PathBuf {
+        self.path.join(CREDENTIALS_FOLDER)
     }
 
     fn lock_file(&self) -> Result<File> {
@@ -93,12 +162,7 @@ impl Folder {
         }
     }
 
-    /// What identifies a process and its listeners.
-    fn record_file(&self, name: Name) -> PathBuf {
-        self.path.join(format!("run/{name}.process"))
-    }
-
-    /// The pid alone, for scripts.
+    /// For scripts, and to find a process without a search.
     fn pid_file(&self, name: Name) -> PathBuf {
         self.path.join(format!("run/{name}.pid"))
     }
@@ -112,55 +176,80 @@ impl Folder {
         self.path.join(name.to_string())
     }
 
-    /// The record of a process, which may have ended since.
-    pub(crate) fn record(&self, name: Name) -> Result<Option<Record>> {
-        let file = self.record_file(name);
-        match fs::read_to_string(&file) {
-            Ok(text) => Ok(Record::parse(name, &text)),
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(not_owner(&file, "read", &error)),
-        }
+    /// The pid with which a process was last started. Another program may have it by now.
+    pub(crate) fn last_pid(&self, name: Name) -> Option<u32> {
+        fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()
+    }
+
+    /// Whether a process was started in this directory, which may have been deleted or moved here since. A copy of the
+    /// directory does not own the processes of the original.
+    fn owns(&self, process: &Running) -> bool {
+        let Running { pid, label } = process;
+        let is_same_directory = || fs::metadata(&self.path).is_ok_and(|own| own.ino() == label.data_inode);
+        label.data == self.path || (is_same_directory() && self.last_pid(label.name) == Some(*pid))
     }
 
     /// The process of this name, if it runs.
     pub(crate) fn running(&self, name: Name) -> Result<Option<Running>> {
-        let Some(record) = self.record(name)? else { return Ok(None) };
-        Running::find(&record)
+        if let Some(pid) = self.last_pid(name)
+            && let Some(process) = Running::find(pid)?
+            && self.owns(&process)
+            && process.label.name == name
+        {
+            return Ok(Some(process));
+        }
+        Ok(self.all_running()?.remove(&name))
     }
 
     /// All processes that run, also those that are no longer in the configuration.
     pub(crate) fn all_running(&self) -> Result<BTreeMap<Name, Running>> {
-        let mut running = BTreeMap::new();
-        let entries = fs::read_dir(self.path.join("run")).map_err(|error| not_owner(&self.path, "read", &error))?;
-        for entry in entries {
-            let file = entry?.file_name();
-            let name = file.to_str().and_then(|file| {
-                let name = file.strip_suffix(".process").or_else(|| file.strip_suffix(".pid"))?;
-                name.parse::<Name>().ok()
-            });
-            if let Some(name) = name
-                && let Some(process) = self.running(name)?
-            {
-                running.insert(name, process);
-            }
-        }
-        Ok(running)
+        let own = Running::all()?.into_iter().filter(|process| self.owns(process));
+        Ok(own.map(|process| (process.label.name, process)).collect())
     }
 
-    pub(crate) fn keep(&self, name: Name, record: &Record) -> Result<()> {
-        self.write(&self.record_file(name), &record.to_string())?;
-        self.write(&self.pid_file(name), &format!("{}\n", record.pid))
+    pub(crate) fn note_started(&self, name: Name, pid: u32, config: &Path) -> Result<()> {
+        self.forget_leader(name);
+        self.write(&self.pid_file(name), &format!("{pid}\n"))?;
+        let relative = self.path.parent().and_then(|parent| config.strip_prefix(parent).ok());
+        self.write(&self.path.join(CONFIG_NOTE), &relative.unwrap_or(config).to_string_lossy())
     }
 
-    /// Stops a process and removes its record. The caller must hold the lock.
-    pub(crate) async fn stop(&self, name: Name, process: &Running) -> Result<()> {
-        process.stop(name).await?;
+    /// Stops a process and removes its pid file. The caller must hold the lock.
+    pub(crate) async fn stop(&self, process: &Running) -> Result<()> {
+        process.stop().await?;
         // Another command may have started a new one since this one was found.
-        if self.running(name)?.is_none() {
-            let _ = fs::remove_file(self.record_file(name));
-            let _ = fs::remove_file(self.pid_file(name));
+        if self.last_pid(process.label.name) == Some(process.pid) {
+            let _ = fs::remove_file(self.pid_file(process.label.name));
         }
         Ok(())
+    }
+
+    /// Stops all processes, and returns their number.
+    pub(crate) async fn stop_all(&self) -> Result<usize> {
+        let running = self.all_running()?;
+        for process in running.values().rev() {
+            self.stop(process).await?;
+        }
+        Ok(running.len())
+    }
+
+    fn leader_file(&self, name: Name) -> PathBuf {
+        self.path.join(format!("run/{name}.leader"))
+    }
+
+    /// Notes that the user kills, stops or pauses this replica under the name `leader`. That must also work on a full
+    /// disk, so errors are ignored: without the note, `restart leader` asks for the number of the replica.
+    pub(crate) fn note_leader(&self, name: Name) {
+        let _ = File::create(self.leader_file(name));
+    }
+
+    /// When [`Self::note_leader`] was called, unless the replica has returned since.
+    pub(crate) fn left_as_leader(&self, name: Name) -> Option<SystemTime> {
+        fs::metadata(self.leader_file(name)).and_then(|file| file.modified()).ok()
+    }
+
+    pub(crate) fn forget_leader(&self, name: Name) {
+        let _ = fs::remove_file(self.leader_file(name));
     }
 
     /// Replaces a file atomically.
@@ -190,7 +279,7 @@ impl Folder {
     }
 
     /// Chooses the id of a new cluster.
-    pub(crate) fn add_cluster_header(&self) -> Result<()> {
+    pub(crate) fn choose_cluster_id(&self) -> Result<()> {
         let file = self.path.join(CLUSTER_ID_FILE);
         if self.is_bootstrapped() || file.exists() {
             return Ok(());
@@ -207,7 +296,10 @@ impl Folder {
     pub(crate) fn set_playground(&self, is_wanted: bool, has_frontend: bool) -> Result<()> {
         let file = self.path.join(TOKEN_FILE);
         if is_wanted && !file.exists() {
-            ensure!(!has_frontend, "the frontend already runs without --playground; stop it first");
+            ensure!(
+                !has_frontend,
+                "the frontend already runs without --playground; stop it first with: bazaar cluster stop"
+            );
             let token = [(); 3].map(|()| format!("{:016x}", rand::random::<u64>()));
             return self.write(&file, &token.concat());
         }
@@ -244,4 +336,34 @@ impl Folder {
 
 fn not_owner(path: &Path, action: &str, error: &io::Error) -> anyhow::Error {
     anyhow!("cannot {action} {}: {error}; run this as the user who started the cluster", path.display())
+}
+
+/// The entries of a folder with names such as `replica-2` or `frontend.log`: their paths, processes and extensions.
+fn named_after_processes(folder: &Path) -> Result<Vec<(PathBuf, Name, String)>> {
+    let mut found = Vec::new();
+    if !folder.is_dir() {
+        return Ok(found);
+    }
+    for entry in fs::read_dir(folder).map_err(|error| not_owner(folder, "read", &error))? {
+        let file = entry?.file_name().to_string_lossy().into_owned();
+        let (stem, extension) = file.split_once('.').unwrap_or((&file, ""));
+        // A number alone names a replica only on the command line.
+        if let Some(name) = stem.parse::<Name>().ok().filter(|name| name.to_string() == stem) {
+            found.push((folder.join(&file), name, extension.to_owned()));
+        }
+    }
+    Ok(found)
+}
+
+/// Deletes a data directory. A mount point or a symbolic link stays, empty, so that new data goes to the same disk.
+fn delete_directory(folder: &Path) -> io::Result<()> {
+    let mut entries = fs::read_dir(folder)?.collect::<io::Result<Vec<_>>>()?;
+    entries.retain(|entry| entry.file_name() != "lost+found");
+    // The marker last, so that an interrupted reset can be repeated.
+    entries.sort_by_key(|entry| entry.file_name() == MARKER);
+    for entry in entries {
+        if entry.file_type()?.is_dir() { fs::remove_dir_all(entry.path())? } else { fs::remove_file(entry.path())? }
+    }
+    let _ = fs::remove_dir(folder);
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! Controls a cluster that `bazaar cluster` started on this machine.
 
+pub(crate) mod credentials;
 pub mod fault_guard;
 mod folder;
 mod names;
@@ -18,35 +19,34 @@ use bazaar_domain::{
     ReplicaId,
     api::{Health, Role},
     config::ClusterConfig,
-    values::escape::shell_word,
 };
 use clap::Args;
 use futures::future::{join_all, select_ok, try_join_all};
-use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
+use self::credentials::Credentials;
 pub use self::names::{Name, Target};
-use self::process::Running;
 pub(crate) use self::{
     folder::Folder,
     names::{FRONTENDS_MAX, Listener, TARGETS, processes},
+    process::Running,
     servers::{Server, did_not_start},
 };
 use crate::{
     api::{
+        access::{AccessArgs, tls_of},
         admin::{Replica, configured, ready},
         frontend::untrusted,
     },
-    context::{CONFIG_DEFAULT, Context, reachable},
+    context::{Context, reachable},
+    location::{config_of, implied_data, resolved},
     output::{
-        counted,
+        advice, counted,
         exit::{CliError, Exit, Failure},
         terminal::print_note,
     },
 };
 
-/// The default of `--data`.
-pub(crate) const DATA_DEFAULT: &str = "data";
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to look for a leader. After a failure there is none for a moment.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,15 +79,48 @@ impl fmt::Display for Verb {
 /// Selects a cluster on this machine.
 #[derive(Debug, Clone, Args)]
 pub struct LocalArgs {
-    /// Data directory of the cluster, as given to 'bazaar cluster start'.
-    #[arg(long, value_name = "DIR", default_value = DATA_DEFAULT)]
-    data: PathBuf,
+    /// Directory for the data and logs of all processes [default: 'data' beside the configuration file, or beside its folder
+    /// 'config'].
+    #[arg(long, global = true, value_name = "DIR")]
+    pub(crate) data: Option<PathBuf>,
 }
 
 impl LocalArgs {
-    pub fn open(&self, context: &Context) -> Result<LocalCluster> {
+    /// The selected cluster, which need not exist yet.
+    pub(crate) fn select(&self, context: &Context) -> Result<LocalCluster> {
         context.must_be_local()?;
-        LocalCluster::open(context, &self.data)
+        let config = context.config_path();
+        let data = self.data.clone().unwrap_or_else(|| implied_data(&config));
+        // Two configuration files in one folder imply the same directory.
+        if self.data.is_none()
+            && let Some(other) = config_of(&data).filter(|other| resolved(other) != resolved(&config))
+        {
+            let why = format!(
+                "the cluster in {} was started with {}, not with {}; name the directory that you mean with --data",
+                data.display(),
+                other.display(),
+                config.display()
+            );
+            bail!(CliError::new(Exit::Usage, why));
+        }
+        Ok(LocalCluster { context: context.clone(), folder: Folder::at(&data) })
+    }
+
+    /// The selected cluster, which must exist.
+    pub fn open(&self, context: &Context) -> Result<LocalCluster> {
+        let cluster = self.select(context)?;
+        if !cluster.folder.exists()? {
+            cluster.must_have_its_data()?;
+            let data = cluster.data().display();
+            let why = match running_data(context) {
+                Some(other) => {
+                    format!("no cluster in {data}; for the one that runs, add --data {}", advice::path_word(&other))
+                }
+                None => format!("no cluster in {data}; check --data, or start a cluster with: bazaar cluster start"),
+            };
+            bail!(CliError::new(Exit::Unavailable, why));
+        }
+        Ok(cluster)
     }
 }
 
@@ -98,32 +131,37 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    pub fn open(context: &Context, data: &Path) -> Result<Self> {
-        let Some(folder) = Folder::find(data)? else {
-            let start = command_line(context, data, "start");
-            let why = format!("no cluster in {}; check --data, or start a cluster with: {start}", data.display());
-            bail!(CliError::new(Exit::Unavailable, why));
+    /// The same cluster, ready for requests. Unlike a signal, they need a valid configuration.
+    pub(crate) fn connected(&self) -> Result<Self> {
+        let access = match Credentials::of(&self.folder) {
+            Some(credentials) => Some(credentials.access()?),
+            // The shell may have the credentials of another cluster, which would turn on TLS.
+            None if tls_of(&self.context.config_path(), "operator").is_none() => Some(AccessArgs::default()),
+            None => None,
         };
-        Ok(Self::new(context, folder))
+        Ok(Self { context: self.context.connected(access)?, folder: self.folder.clone() })
     }
 
-    pub(crate) fn new(context: &Context, folder: Folder) -> Self {
-        Self { context: context.clone(), folder }
+    /// Fails if processes have outlived the data directory. They must not become part of a new cluster.
+    pub(crate) fn must_have_its_data(&self) -> Result<()> {
+        let mut left = self.folder.all_running()?;
+        left.retain(|name, process| {
+            process.label.data != self.folder.path || self.folder.last_pid(*name) != Some(process.pid)
+        });
+        if left.is_empty() {
+            return Ok(());
+        }
+        let left: Vec<String> = left.iter().map(|(name, process)| format!("{name} (pid {})", process.pid)).collect();
+        bail!(
+            "{} was deleted or moved, but its processes still run: {}; stop them with: bazaar cluster stop",
+            self.data().display(),
+            left.join(", ")
+        )
     }
 
     /// The data directory.
     pub fn data(&self) -> &Path {
         &self.folder.path
-    }
-
-    /// The command line that does this.
-    pub fn command_line(&self, verb: Verb, name: Name) -> String {
-        command_line(&self.context, self.data(), &format!("{verb} {}", short(name)))
-    }
-
-    /// The command line that starts the cluster.
-    pub fn command_line_start(&self) -> String {
-        command_line(&self.context, self.data(), "start")
     }
 
     /// Whether a process is running and not paused.
@@ -140,8 +178,8 @@ impl LocalCluster {
             match self.folder.running(name)? {
                 None => {
                     let data = self.data().display();
-                    let start = self.command_line_start();
-                    stopped.push(format!("{name} is not running in {data} (--data); start it with: {start}"));
+                    stopped
+                        .push(format!("{name} is not running in {data} (--data); start it with: bazaar cluster start"));
                 }
                 Some(process) if process.is_paused().unwrap_or_default() => paused.push(self.paused(name)),
                 Some(_) => {}
@@ -152,7 +190,7 @@ impl LocalCluster {
     }
 
     fn paused(&self, name: Name) -> String {
-        format!("{name} is paused; resume it with: {}", self.command_line(Verb::Resume, name))
+        format!("{name} is paused; resume it with: {}", command_line(Verb::Resume, name))
     }
 
     /// Fails if one of these replicas is stopped or paused, or belongs to a cluster with other data.
@@ -163,78 +201,158 @@ impl LocalCluster {
         }
     }
 
+    /// The process that has this name or role now.
     pub(crate) async fn resolve(&self, target: Target) -> Result<Name> {
         match target {
             Target::Process(name) => Ok(name),
-            Target::Leader => Ok(Name::Replica(leader(&self.context).await?)),
+            Target::Leader => Ok(Name::Replica(self.connected()?.leader().await?)),
         }
     }
 
-    /// The process to restart. After 'kill leader', 'restart leader' means the killed replica: the new leader is needed for
-    /// the majority until that one is back.
-    pub(crate) async fn resolve_restart(&self, target: Target) -> Result<Name> {
-        if target == Target::Leader {
-            for name in self.context.cluster()?.replicas.iter().map(|replica| Name::Replica(replica.id)) {
-                // 'stop' removes the record.
-                if self.folder.record(name)?.is_some() && self.folder.running(name)?.is_none() {
-                    return Ok(name);
-                }
+    /// The process on which a verb acts. `resume leader` and `restart leader` undo the latest `pause`, `kill` or `stop` of
+    /// the leader, although another replica leads by now.
+    pub(crate) async fn resolve_for(&self, verb: Verb, target: Target) -> Result<Name> {
+        if let Target::Process(name) = target {
+            return Ok(name);
+        }
+        if matches!(verb, Verb::Kill | Verb::Pause | Verb::Stop) {
+            let name = self.resolve(target).await?;
+            self.folder.note_leader(name);
+            return Ok(name);
+        }
+        // The replicas that do not run, each with the verb that brings it back.
+        let mut away = Vec::new();
+        for name in self.context.cluster()?.replicas.iter().map(|replica| Name::Replica(replica.id)) {
+            match self.folder.running(name)? {
+                None => away.push((name, Verb::Restart)),
+                Some(process) if process.is_paused()? => away.push((name, Verb::Resume)),
+                Some(_) => {}
             }
+        }
+        // Those that this verb is meant for come first, and among them the latest.
+        let former_leaders =
+            away.iter().filter_map(|&(name, undo)| Some((undo == verb, self.folder.left_as_leader(name)?, name)));
+        if let Some((_, _, name)) = former_leaders.max() {
+            return Ok(name);
+        }
+        // It may have been the leader when it crashed. And the present leader may be needed for the majority.
+        if let Some(&(name, undo)) = away.first() {
+            let why = format!(
+                "{name} is not running, so 'leader' could mean it or the present leader; name a replica, for example: {}",
+                command_line(undo, name)
+            );
+            bail!(CliError::new(Exit::Usage, why));
         }
         self.resolve(target).await
     }
 
+    /// Waits for a leader and returns it. Asks only the processes of this cluster, at the addresses with which they were
+    /// started: those in the configuration may belong to another one.
+    pub(crate) async fn leader(&self) -> Result<ReplicaId> {
+        let mut replicas = Vec::new();
+        for (name, process) in self.folder.all_running()? {
+            if let Name::Replica(id) = name {
+                let config = ClusterConfig::parse(&process.label.config_text)?;
+                replicas.push(Replica::new(config.replica(id)?, self.context.frontend.caller()));
+            }
+        }
+        let deadline = Instant::now() + LEADER_TIMEOUT;
+        while !replicas.is_empty() && Instant::now() < deadline {
+            // All at once, because a paused replica answers only with a timeout.
+            let requests = replicas.iter().map(|replica| {
+                Box::pin(async move {
+                    replica.health().await.ok().filter(|health| health.role == Role::Leader && health.ready).ok_or(())
+                })
+            });
+            if let Ok((leader, _)) = select_ok(requests).await {
+                return Ok(leader.id);
+            }
+            sleep(PAUSE).await;
+        }
+        bail!(CliError::new(Exit::Unavailable, "there is no leader; see: bazaar cluster status"))
+    }
+
     /// Acts on a process. Returns a message for the user.
     pub async fn act(&self, verb: Verb, name: Name) -> Result<String> {
-        let (done, process) = match verb {
-            Verb::Restart => {
-                self.restart(name).await?;
-                return Ok(format!("restarted {name}"));
+        // A signal needs no lock, so that it also works while another command waits for the cluster to start.
+        let _lock = if verb == Verb::Stop { Some(self.folder.lock().await?) } else { None };
+        let process = self.folder.running(name)?;
+        if process.is_none() {
+            must_be_configured(name, &self.context.cluster()?, self.folder.frontends())?;
+        }
+        match (verb, process) {
+            (Verb::Restart, _) => {
+                self.connected()?.restart(name).await?;
+                Ok(format!("restarted {name}"))
             }
-            Verb::Stop => {
-                let _lock = self.folder.lock().await?;
-                self.folder.stop(name, &self.must_run(name)?).await?;
-                return Ok(format!("stopped {name}"));
+            (Verb::Stop, None) => Ok(format!("{name} is not running; nothing changed")),
+            // Whoever causes or ends a fault must learn that it has not happened.
+            (Verb::Kill | Verb::Pause | Verb::Resume, None) => {
+                let restart = command_line(Verb::Restart, name);
+                bail!("{name} is not running in {}; start it with: {restart}", self.data().display())
             }
-            // The rest needs no lock, so that it also works while another command waits for the cluster to start.
-            Verb::Kill => {
-                let process = self.must_run(name)?;
+            (Verb::Stop, Some(process)) => {
+                self.folder.stop(&process).await?;
+                Ok(format!("stopped {name}"))
+            }
+            (Verb::Kill, Some(process)) => {
                 process.kill().await?;
-                ("killed", process)
+                Ok(format!("killed {name} (pid {})", process.pid))
             }
-            Verb::Pause => ("paused", self.signal(name, Signal::STOP)?),
-            Verb::Resume => ("resumed", self.signal(name, Signal::CONT)?),
-        };
-        Ok(format!("{done} {name} (pid {})", process.pid))
-    }
-
-    fn must_run(&self, name: Name) -> Result<Running> {
-        self.folder.running(name)?.with_context(|| format!("{name} is not running in {}", self.data().display()))
-    }
-
-    fn signal(&self, name: Name, signal: Signal) -> Result<Running> {
-        let process = self.must_run(name)?;
-        process.signal(signal)?;
-        Ok(process)
+            (Verb::Pause, Some(process)) if process.is_paused()? => {
+                Ok(format!("{name} is already paused; nothing changed"))
+            }
+            (Verb::Pause, Some(process)) => {
+                process.pause().await?;
+                Ok(format!("paused {name} (pid {})", process.pid))
+            }
+            (Verb::Resume, Some(process)) => {
+                let was_paused = process.is_paused()?;
+                // In any case, because the signal of an interrupted `pause` may still be on its way.
+                process.resume().await?;
+                self.folder.forget_leader(name);
+                Ok(if was_paused {
+                    format!("resumed {name} (pid {})", process.pid)
+                } else {
+                    format!("{name} is not paused; nothing changed")
+                })
+            }
+        }
     }
 
     async fn restart(&self, name: Name) -> Result<()> {
         let config = self.context.cluster()?;
         must_be_configured(name, &config, self.folder.frontends())?;
         let lock = self.folder.lock().await?;
+        self.must_have_its_data()?;
         let server = self.check(&[name], &config).await?.remove(0);
-        server.must_have_ports(&self.folder, &self.context.config_path())?;
-        if let Some(process) = self.folder.running(name)? {
-            self.folder.stop(name, &process).await?;
+        server.must_have_ports(&self.folder)?;
+        let mut others = self.folder.all_running()?;
+        let process = others.remove(&name);
+        others.values().try_for_each(|other| server.must_be_reachable_from(other))?;
+        if let Some(process) = process {
+            self.folder.stop(&process).await?;
         }
-        server.launch(&self.folder)?;
+        server.launch(&self.folder).await?;
         drop(lock);
         self.wait_ready(&[name], &config).await
     }
 
     /// Checks whether these processes can start.
     pub(crate) async fn check(&self, names: &[Name], config: &ClusterConfig) -> Result<Vec<Server>> {
-        Server::check_all(names, config, &self.context.config_path(), Some(&self.folder)).await
+        let file = self.context.config_path();
+        if let Some(other) =
+            self.folder.all_running()?.values().find(|other| resolved(&other.label.config) != resolved(&file))
+        {
+            let why = format!(
+                "the cluster in {} runs with {}, not with {}; correct --config or --data, or stop that cluster first",
+                self.data().display(),
+                other.label.config.display(),
+                file.display()
+            );
+            bail!(CliError::new(Exit::Usage, why));
+        }
+        Server::check_all(names, config, &file, Some(&self.folder)).await
     }
 
     /// Waits until all of these are ready. The caller must not hold the lock: some processes become ready only after another
@@ -278,6 +396,14 @@ impl LocalCluster {
         if process.is_paused()? {
             bail!(self.paused(name));
         }
+        if let Name::Catalog | Name::Frontend(_) = name
+            && self.folder.is_bootstrapped()
+            && !join_all(config.replicas.iter().map(|replica| is_joining(&self.context, config, replica.id)))
+                .await
+                .contains(&false)
+        {
+            bail!("the data of all replicas is gone; put it back, or start afresh with: bazaar cluster reset");
+        }
         // An empty replica becomes ready only as a member, and the user cannot add it while this command waits.
         if let Name::Replica(id) = name
             && is_joining(&self.context, config, id).await
@@ -315,7 +441,7 @@ impl LocalCluster {
 
     /// The URL of a listener, which may differ from the configuration if that was changed after the start.
     pub(crate) async fn url_of(&self, name: Name, listener: &str, config: &ClusterConfig) -> Result<String> {
-        let mut listeners = self.folder.record(name)?.map(|record| record.listeners).unwrap_or_default();
+        let mut listeners = self.folder.running(name)?.map(|process| process.label.listeners).unwrap_or_default();
         if listeners.is_empty() {
             listeners = self.check(&[name], config).await?.remove(0).listeners;
         }
@@ -351,41 +477,29 @@ async fn health(context: &Context, config: &ClusterConfig, id: ReplicaId) -> Opt
     Replica::new(config.replica(id).ok()?, context.frontend.caller()).health().await.ok()
 }
 
-/// Waits for a leader and returns it.
-pub(crate) async fn leader(context: &Context) -> Result<ReplicaId> {
-    let config = context.cluster()?;
-    let deadline = Instant::now() + LEADER_TIMEOUT;
-    loop {
-        // All at once, because a paused replica answers only with a timeout.
-        let requests = config.replicas.iter().map(|replica| {
-            Box::pin(async move {
-                let health = Replica::new(replica, context.frontend.caller()).health().await;
-                health.ok().filter(|health| health.role == Role::Leader && health.ready).ok_or(())
-            })
-        });
-        if let Ok((leader, _)) = select_ok(requests).await {
-            return Ok(leader.id);
-        }
-        if Instant::now() >= deadline {
-            bail!(CliError::new(Exit::Unavailable, "there is no leader; see 'bazaar status'"));
-        }
-        sleep(PAUSE).await;
+/// The command line that does this to a process.
+pub fn command_line(verb: Verb, name: Name) -> String {
+    match name {
+        Name::Replica(id) => advice::command(&format!("cluster {verb} {id}")),
+        _ => advice::command(&format!("cluster {verb} {name}")),
     }
 }
 
-/// The shortest name of a process on the command line.
-fn short(name: Name) -> String {
-    if let Name::Replica(id) = name { id.to_string() } else { name.to_string() }
+/// The data directory of a local cluster that runs with the configuration of this command.
+pub(crate) fn running_data(context: &Context) -> Option<PathBuf> {
+    let config = resolved(&context.config_path());
+    let mut labels = Running::all().ok()?.into_iter().map(|process| process.label);
+    Some(labels.find(|label| resolved(&label.config) == config)?.data)
 }
 
-/// A command line, with `--data` and `--config` unless they have their default values.
-fn command_line(context: &Context, data: &Path, words: &str) -> String {
-    let mut typed = format!("bazaar cluster {words}");
-    let config = context.config_path();
-    for (flag, path, default) in [("--data", data, DATA_DEFAULT), ("--config", &config, CONFIG_DEFAULT)] {
-        if std::path::absolute(path).ok() != std::path::absolute(default).ok() {
-            typed += &format!(" {flag} {}", shell_word(&path.to_string_lossy()));
-        }
+/// For commands without `--data`: makes their advice about `bazaar cluster` act on the cluster that runs.
+pub(crate) fn advise_on_running_cluster(context: &Context) {
+    if let Some(data) = running_data(context).filter(|data| *data != resolved(&implied_data(&context.config_path()))) {
+        advice::name_data(&data);
     }
-    typed
+}
+
+/// For commands without `--data`: the credentials of the local cluster, if it was started with `--secure`.
+pub(crate) fn local_credentials(context: &Context) -> Option<Credentials> {
+    Credentials::of(&Folder::at(&running_data(context).unwrap_or_else(|| implied_data(&context.config_path()))))
 }

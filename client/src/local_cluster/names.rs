@@ -4,7 +4,7 @@ use std::{collections::HashMap, fmt, str::FromStr};
 
 use bazaar_domain::{Address, ReplicaId, config::ClusterConfig};
 use bazaar_service::parse_listener;
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// With more frontends, their ports would collide with those of the other processes.
 pub(crate) const FRONTENDS_MAX: u16 = 50;
@@ -36,6 +36,12 @@ impl fmt::Display for Name {
 impl Serialize for Name {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for Name {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
     }
 }
 
@@ -78,7 +84,7 @@ pub(crate) fn processes(config: &ClusterConfig, frontends: u16) -> Vec<Name> {
     replicas.chain([Name::Catalog]).chain((1..=frontends).map(Name::Frontend)).collect()
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Listener {
     pub(crate) process: Name,
     /// Its name in the configuration, such as `public`, `service` or `peers`.
@@ -104,7 +110,7 @@ impl Listener {
     }
 
     /// The address in the configuration, to which the other processes connect.
-    fn configured_address<'a>(&self, config: &'a ClusterConfig) -> Option<&'a Address> {
+    pub(super) fn configured_address<'a>(&self, config: &'a ClusterConfig) -> Option<&'a Address> {
         let replica = |id| config.replicas.iter().find(|replica| replica.id == id);
         match (self.process, self.name.as_str()) {
             (Name::Catalog, _) => Some(&config.catalog.service),
@@ -115,7 +121,7 @@ impl Listener {
         }
     }
 
-    fn is_reached_at(&self, other: &Address) -> bool {
+    pub(super) fn is_reached_at(&self, other: &Address) -> bool {
         let ips = self.address.ip().zip(other.ip());
         self.address.port() == other.port() && ips.is_none_or(|(own, other)| own == other || own.is_unspecified())
     }

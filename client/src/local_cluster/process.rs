@@ -1,169 +1,121 @@
-//! Finds and signals processes safely, although the system reuses pids.
+//! Finds and signals the processes that `bazaar cluster` has started.
+//!
+//! Each of them has a [`Label`] in its environment. So the operating system keeps our list of processes: it is never out
+//! of date, it survives the deletion of the data directory, and another program with a reused pid is not on it.
 
 use std::{
-    fmt,
-    fs::{self, File},
-    io::{ErrorKind, Read},
-    os::fd::OwnedFd,
-    time::Duration,
+    path::PathBuf,
+    time::{Duration, SystemTime},
 };
 
-use anyhow::{Context as _, Result, bail};
-use bazaar_service::listener_line;
+use anyhow::{Context as _, Result};
 use rustix::{
     io::Errno,
-    process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal, test_kill_process},
+    process::{Pid, Signal, kill_process},
 };
+use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::names::{Listener, Name};
-use crate::output::terminal::print_note;
+use crate::{
+    output::terminal::print_note,
+    system::{ProcessState, process_ids, process_state, variable_of_group_leader},
+};
 
-/// The environment variable with the data directory, set in every process of a cluster.
-pub(crate) const DATA_VARIABLE: &str = "BAZAAR_CLUSTER";
-/// How long a process may take to exit.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The environment variable with the [`Label`] as JSON.
+pub(super) const LABEL_VARIABLE: &str = "BAZAAR_PROCESS";
+/// How long a process may take to exit or to pause.
+const SIGNAL_TIMEOUT: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// What is written down about a process when it starts. Its first line is the pid.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Record {
-    pub(crate) pid: i32,
-    /// See [`Status::started`].
-    started: String,
-    /// The addresses at the start of the process. The configuration may have changed since.
+/// Says what a process is, and with what it was started. The files may have changed since.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Label {
+    pub(crate) name: Name,
+    /// The data directory of its cluster, without symbolic links.
+    pub(crate) data: PathBuf,
+    /// The inode of that directory, which stays the same when it is moved.
+    pub(crate) data_inode: u64,
+    pub(crate) config: PathBuf,
+    pub(crate) config_text: String,
+    pub(crate) program_modified: SystemTime,
     pub(crate) listeners: Vec<Listener>,
 }
 
-impl Record {
-    pub(crate) fn new(pid: u32, listeners: Vec<Listener>) -> Result<Self> {
-        let pid = i32::try_from(pid)?;
-        let status = Status::of(pid)?.context("the process exited immediately")?;
-        Ok(Self { pid, started: status.started, listeners })
-    }
-
-    pub(crate) fn parse(name: Name, text: &str) -> Option<Self> {
-        let mut lines = text.lines();
-        let pid = lines.next()?.trim().parse().ok().filter(|pid| *pid > 0)?;
-        let started = lines.next()?.to_owned();
-        Some(Self { pid, started, listeners: Listener::parse_all(name, lines)? })
-    }
-}
-
-impl fmt::Display for Record {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "{}", self.pid)?;
-        writeln!(f, "{}", self.started)?;
-        self.listeners.iter().try_for_each(|listener| f.write_str(&listener_line(&listener.name, &listener.address)))
-    }
-}
-
-/// The state of a process in `/proc`.
-struct Status {
-    state: char,
-    /// Clock ticks from the boot to the start of the process, and the id of the boot. Together with the pid, this identifies
-    /// a process.
-    started: String,
-}
-
-impl Status {
-    /// Returns `None` if the process has exited.
-    fn of(pid: i32) -> Result<Option<Self>> {
-        let mut stat = String::new();
-        let read = File::open(format!("/proc/{pid}/stat")).and_then(|mut file| file.read_to_string(&mut stat));
-        match read {
-            Ok(_) => {}
-            Err(error)
-                if error.kind() == ErrorKind::NotFound || error.raw_os_error() == Some(Errno::SRCH.raw_os_error()) =>
-            {
-                // Some systems hide the processes of other users.
-                let exists = Pid::from_raw(pid).map(test_kill_process) == Some(Err(Errno::PERM));
-                return if exists { bail!(wrong_user(pid)) } else { Ok(None) };
-            }
-            Err(error) => return Err(error).with_context(|| format!("cannot read the state of process {pid}")),
-        }
-        let (state, start) = state_and_start(&stat).with_context(|| format!("cannot parse /proc/{pid}/stat"))?;
-        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
-        // The state is that of the main thread. Another one may still wait for the disk, and keeps the ports open.
-        let has_other_threads = || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1);
-        let has_exited = matches!(state, 'Z' | 'X' | 'x') && !has_other_threads();
-        if has_exited {
-            return Ok(None);
-        }
-        Ok(Some(Self { state, started: format!("{start} {}", boot.trim()) }))
-    }
-}
-
-/// Skips the name of the program, which is in parentheses and can contain any character.
-fn state_and_start(stat: &str) -> Option<(char, &str)> {
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    Some((fields.next()?.chars().next()?, fields.nth(18)?))
-}
-
-fn wrong_user(pid: i32) -> String {
-    format!("process {pid} belongs to another user; run this as the user who started the cluster")
-}
-
-/// A running process. Its handle makes sure that signals never reach another process that got the same pid.
-#[derive(Debug)]
+/// A process that was running or paused when it was found.
+#[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Running {
-    pub(crate) pid: i32,
-    started: String,
-    handle: OwnedFd,
+    pub(crate) pid: u32,
+    pub(crate) label: Label,
 }
 
 impl Running {
-    /// Returns `None` if the process has exited.
-    pub(crate) fn find(record: &Record) -> Result<Option<Self>> {
-        let pid = record.pid;
-        let handle = match pidfd_open(Pid::from_raw(pid).context("invalid pid 0")?, PidfdFlags::empty()) {
-            Ok(handle) => handle,
-            // INVAL and NOENT mean that the pid now belongs to a thread.
-            Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => return Ok(None),
-            Err(error) => return Err(error).with_context(|| format!("cannot open process {pid}")),
-        };
-        // Read after opening the handle, so that both belong to the same process.
-        let Some(status) = Status::of(pid)? else { return Ok(None) };
-        if status.started != record.started {
-            // The process has exited, and the system has given its pid to another one.
-            return Ok(None);
-        }
-        Ok(Some(Self { pid, started: status.started, handle }))
+    /// Returns `None` unless the process is one of ours.
+    pub(crate) fn find(pid: u32) -> Result<Option<Self>> {
+        let label = variable_of_group_leader(pid, LABEL_VARIABLE)?.and_then(|text| serde_json::from_str(&text).ok());
+        Ok(label.map(|label| Self { pid, label }))
+    }
+
+    /// The processes of all local clusters that this user can control.
+    pub(crate) fn all() -> Result<Vec<Self>> {
+        process_ids()?.into_iter().filter_map(|pid| Self::find(pid).transpose()).collect()
     }
 
     pub(crate) fn is_paused(&self) -> Result<bool> {
-        Ok(Status::of(self.pid)?.is_some_and(|status| status.state == 'T'))
+        Ok(process_state(self.pid)? == ProcessState::Paused)
     }
 
-    /// Sends a signal. Does nothing if the process has exited.
-    pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
-        match pidfd_send_signal(&self.handle, signal) {
-            Ok(()) | Err(Errno::SRCH) => Ok(()),
-            Err(Errno::PERM) => bail!(wrong_user(self.pid)),
+    /// Sends a signal. Returns `false` if the process has exited.
+    fn signal(&self, signal: Signal) -> Result<bool> {
+        // It may have been found long ago, and the system reuses pids.
+        if Self::find(self.pid)?.as_ref() != Some(self) {
+            return Ok(false);
+        }
+        match kill_process(Pid::from_raw(self.pid.cast_signed()).context("invalid pid 0")?, signal) {
+            Ok(()) => Ok(true),
+            Err(Errno::SRCH) => Ok(false),
             Err(error) => Err(error).with_context(|| format!("cannot signal process {}", self.pid)),
         }
     }
 
     /// Stops the process with SIGTERM, or with SIGKILL if that takes too long.
-    pub(crate) async fn stop(&self, name: Name) -> Result<()> {
-        self.signal(Signal::TERM)?;
+    pub(crate) async fn stop(&self) -> Result<()> {
+        if !self.signal(Signal::TERM)? {
+            return Ok(());
+        }
         // A paused process handles SIGTERM only after SIGCONT.
         self.signal(Signal::CONT)?;
-        if let Ok(exited) = timeout(EXIT_TIMEOUT, self.exited()).await {
+        if let Ok(exited) = timeout(SIGNAL_TIMEOUT, self.wait_for(ProcessState::Exited)).await {
             return exited;
         }
-        print_note(&format!("{name} did not stop within {} s; killing it", EXIT_TIMEOUT.as_secs()));
+        print_note(&format!("{} did not stop within {} s; killing it", self.label.name, SIGNAL_TIMEOUT.as_secs()));
         self.kill().await
     }
 
     pub(crate) async fn kill(&self) -> Result<()> {
-        self.signal(Signal::KILL)?;
-        let exited = timeout(EXIT_TIMEOUT, self.exited()).await;
-        exited.with_context(|| format!("process {} was killed but does not exit; check the disk", self.pid))?
+        self.change(Signal::KILL, ProcessState::Exited).await
     }
 
-    async fn exited(&self) -> Result<()> {
-        while Status::of(self.pid)?.is_some_and(|status| status.started == self.started) {
+    pub(crate) async fn pause(&self) -> Result<()> {
+        self.change(Signal::STOP, ProcessState::Paused).await
+    }
+
+    pub(crate) async fn resume(&self) -> Result<()> {
+        self.change(Signal::CONT, ProcessState::Running).await
+    }
+
+    /// Sends a signal and waits for its effect, so that the next command sees it.
+    async fn change(&self, signal: Signal, state: ProcessState) -> Result<()> {
+        if !self.signal(signal)? {
+            return Ok(());
+        }
+        let changed = timeout(SIGNAL_TIMEOUT, self.wait_for(state)).await;
+        changed.with_context(|| format!("process {} does not react to the signal; check the disk", self.pid))?
+    }
+
+    /// Waits until the process has this state or has exited.
+    async fn wait_for(&self, state: ProcessState) -> Result<()> {
+        while ![state, ProcessState::Exited].contains(&process_state(self.pid)?) {
             sleep(PAUSE).await;
         }
         Ok(())
@@ -172,54 +124,32 @@ impl Running {
 
 #[cfg(test)]
 mod tests {
-    use std::process::{Child, Command};
+    use std::os::unix::process::ExitStatusExt;
+
+    use tokio::process::Command;
 
     use super::*;
 
-    /// A process that is killed when this is dropped.
-    struct Sleeper(Child);
-
-    impl Sleeper {
-        fn start() -> Self {
-            Self(Command::new("sleep").arg("600").spawn().unwrap())
-        }
-    }
-
-    impl Drop for Sleeper {
-        fn drop(&mut self) {
-            let _ = self.0.kill();
-            let _ = self.0.wait();
-        }
-    }
-
-    #[test]
-    fn a_program_name_can_contain_anything() {
-        let rest = "1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 4711 20";
-        assert_eq!(state_and_start(&format!("7 (a) Z 9 (b)) T {rest}")), Some(('T', "4711")));
-        assert_eq!(state_and_start("7 (short) T 1"), None);
-    }
-
-    #[test]
-    fn records_survive_a_round_trip_and_invalid_ones_are_ignored() {
-        let listener =
-            Listener { process: Name::Catalog, name: "service".into(), address: "127.0.0.1:1".parse().unwrap() };
-        let record = Record { pid: 7, started: "4711 boot".into(), listeners: vec![listener] };
-        let parsed = |text: &str| Record::parse(Name::Catalog, text);
-        assert_eq!(parsed(&record.to_string()), Some(record));
-        assert!(["", "7\n", "\n", "x\n", "0\n", "-1\n"].into_iter().all(|text| parsed(text).is_none()));
-    }
-
     #[tokio::test]
-    async fn a_process_with_a_reused_pid_is_not_touched() {
-        let mut sleeper = Sleeper::start();
-        let record = Record::new(sleeper.0.id(), Vec::new()).unwrap();
-        let earlier = Record { started: "4711 boot".into(), ..record.clone() };
-        assert!(Running::find(&earlier).unwrap().is_none());
-        let running = Running::find(&record).unwrap().unwrap();
-        assert!(!running.is_paused().unwrap());
-        running.kill().await.unwrap();
-        assert!(Running::find(&record).unwrap().is_none(), "a zombie is not running");
-        assert!(!sleeper.0.wait().unwrap().success());
-        running.kill().await.unwrap();
+    async fn a_process_with_a_reused_pid_or_an_inherited_label_gets_no_signal() {
+        let label = Label {
+            name: Name::Catalog,
+            data: "/data".into(),
+            data_inode: 0,
+            config: "/cluster.toml".into(),
+            config_text: String::new(),
+            program_modified: SystemTime::UNIX_EPOCH,
+            listeners: Vec::new(),
+        };
+        let mut stranger = Command::new("sleep");
+        stranger.process_group(0);
+        let mut heir = Command::new("sleep");
+        heir.env(LABEL_VARIABLE, serde_json::to_string(&label).unwrap());
+        for mut command in [stranger, heir] {
+            let mut child = command.arg("600").kill_on_drop(true).spawn().unwrap();
+            Running { pid: child.id().unwrap(), label: label.clone() }.stop().await.unwrap();
+            child.start_kill().unwrap();
+            assert_eq!(child.wait().await.unwrap().signal(), Some(Signal::KILL.as_raw()));
+        }
     }
 }

@@ -2,26 +2,38 @@
 
 use std::{
     ffi::OsString,
-    fs::File,
+    fs::{self, File},
     io::{self, ErrorKind, Read, Seek, SeekFrom},
     net::TcpListener,
-    os::unix::fs::OpenOptionsExt,
-    path::Path,
+    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    path::{Path, PathBuf},
     process::Stdio,
 };
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_domain::config::ClusterConfig;
+use bazaar_service::process::start::read_config_file;
 use futures::future::try_join_all;
-use tokio::process::Command;
+use tokio::{
+    process::Command,
+    time::{Instant, sleep},
+};
 
 use super::{
+    PAUSE, READY_TIMEOUT,
+    credentials::Credentials,
     folder::Folder,
     names::{Listener, Name, conflict},
-    process::{DATA_VARIABLE, Record, Running},
+    process::{LABEL_VARIABLE, Label, Running},
 };
-use crate::local_cluster::programs::{BOOTSTRAP_VARIABLE, first_error, other_version, path_of, run};
+use crate::{
+    local_cluster::programs::{BOOTSTRAP_VARIABLE, first_error, other_version, path_of, run},
+    output::advice::path_word,
+    system::shares_namespace,
+};
 
+/// The environment variable with the data directory, by which scripts find the processes of a cluster.
+const DATA_VARIABLE: &str = "BAZAAR_CLUSTER";
 /// How much of the end of a log is searched for the last error.
 const LOG_END_BYTES: u64 = 8_192;
 
@@ -31,6 +43,7 @@ pub(crate) struct Server {
     pub(crate) name: Name,
     /// The program and its arguments.
     command: Vec<OsString>,
+    config: PathBuf,
     pub(crate) listeners: Vec<Listener>,
 }
 
@@ -58,61 +71,112 @@ impl Server {
             Name::Frontend(number) => ("bazaar-frontend", vec!["--instance".into(), number.to_string().into()]),
         };
         let program = path_of(program)?;
-        let of_folder = folder.map_or(Ok(Vec::new()), |folder| folder.arguments(name))?;
-        let config = ["--config".into(), std::path::absolute(file)?.into()];
-        let command: Vec<OsString> =
-            [program.clone().into()].into_iter().chain(own).chain(config).chain(of_folder).collect();
+        let config = std::path::absolute(file)?;
+        let mut command: Vec<OsString> = vec![program.clone().into()];
+        command.extend(own.into_iter().chain(["--config".into(), config.clone().into()]));
+        if let Some(folder) = folder {
+            command.extend(folder.arguments(name)?);
+            command.extend(Credentials::of(folder).iter().flat_map(Credentials::server_arguments));
+        }
         let checked = run(&program, &[&command[1..], &["--check".into()]].concat()).await?;
         ensure!(checked.status.success(), "{name} cannot start: {}", first_error(&checked));
         let listeners = Listener::parse_all(name, String::from_utf8_lossy(&checked.stdout).lines());
         let listeners = listeners.filter(|listeners| !listeners.is_empty());
-        Ok(Self { name, command, listeners: listeners.with_context(|| other_version(&program))? })
+        Ok(Self { name, command, config, listeners: listeners.with_context(|| other_version(&program))? })
     }
 
     /// Fails if another process uses one of its ports.
-    pub(crate) fn must_have_ports(&self, folder: &Folder, file: &Path) -> Result<()> {
-        let mut own = Vec::new();
-        if folder.running(self.name)?.is_some() {
-            own = folder.record(self.name)?.map(|record| record.listeners).unwrap_or_default();
-        }
-        let is_own = |listener: &&Listener| own.iter().any(|own| own.address.port() == listener.address.port());
-        for listener in self.listeners.iter().filter(|listener| !is_own(listener)) {
+    pub(crate) fn must_have_ports(&self, folder: &Folder) -> Result<()> {
+        let file = self.config.display();
+        for listener in &self.listeners {
             let Listener { process, name, address } = listener;
-            match TcpListener::bind((address.host(), address.port())) {
-                Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::AddrInUse => bail!(
-                    "port {} is already in use, but {process} needs it for its {name} listener; stop the other \
-                     program or cluster, or change the port in {}",
-                    address.port(),
-                    file.display()
+            let port = address.port();
+            let Err(error) = TcpListener::bind((address.host(), port)) else { continue };
+            if error.kind() != ErrorKind::AddrInUse {
+                bail!("{listener} cannot use {address}: {error}; change the address in {file}");
+            }
+            let mut users = Running::all()?;
+            let overlaps = |used: &Listener| used.is_reached_at(address) || listener.is_reached_at(&used.address);
+            users.retain(|user| shares_namespace(user.pid, "net") && user.label.listeners.iter().any(overlaps));
+            // A restart stops this one first.
+            if users.iter().any(|user| user.label.data == folder.path && user.label.name == self.name) {
+                continue;
+            }
+            let stop = match users.first() {
+                None => "stop the other program".to_owned(),
+                Some(Running { pid, label }) => format!(
+                    "stop the cluster whose {} has it (pid {pid}) with: bazaar cluster stop --data {} --config {}",
+                    label.name,
+                    path_word(&label.data),
+                    path_word(&label.config)
                 ),
-                Err(error) => {
-                    bail!("{listener} cannot use {address}: {error}; change the address in {}", file.display())
-                }
+            };
+            bail!(
+                "port {port} is already in use, but {process} needs it for its {name} listener; change the port in {file}, \
+                 or {stop}"
+            );
+        }
+        Ok(())
+    }
+
+    /// Fails if a running process would look for this one at an address from an earlier configuration.
+    pub(crate) fn must_be_reachable_from(&self, other: &Running) -> Result<()> {
+        let Ok(earlier) = ClusterConfig::parse(&other.label.config_text) else { return Ok(()) };
+        for listener in &self.listeners {
+            if let Some(old) = listener.configured_address(&earlier).filter(|old| !listener.is_reached_at(old)) {
+                bail!(
+                    "{listener} has moved to {}, but {} still uses {old}; restart all processes with: bazaar cluster restart",
+                    listener.address,
+                    other.label.name
+                );
             }
         }
         Ok(())
     }
 
-    /// Starts the process in a new session, so that it survives the end of this program and its terminal.
-    pub(crate) fn launch(&self, folder: &Folder) -> Result<Running> {
+    /// The label that the process would get if it started now.
+    pub(crate) fn label(&self, folder: &Folder) -> Result<Label> {
+        Ok(Label {
+            name: self.name,
+            data: folder.path.clone(),
+            data_inode: fs::metadata(&folder.path)?.ino(),
+            config: self.config.clone(),
+            config_text: read_config_file(&self.config)?,
+            program_modified: fs::metadata(&self.command[0])?.modified()?,
+            listeners: self.listeners.clone(),
+        })
+    }
+
+    /// Starts the process in its own process group, so that Ctrl-C and the end of the terminal do not reach it.
+    pub(crate) async fn launch(&self, folder: &Folder) -> Result<Running> {
         let name = self.name;
         let log = folder.log_file(name);
         let opened = File::options().create(true).append(true).mode(0o600).open(&log);
         let log = opened.with_context(|| format!("cannot write the log {}", log.display()))?;
-        let mut command = Command::new("setsid");
-        command.args(&self.command).env(DATA_VARIABLE, &folder.path).env_remove(BOOTSTRAP_VARIABLE);
+        let mut command = Command::new(&self.command[0]);
+        command.args(&self.command[1..]).process_group(0).env_remove(BOOTSTRAP_VARIABLE);
+        command.env(DATA_VARIABLE, &folder.path).env(LABEL_VARIABLE, serde_json::to_string(&self.label(folder)?)?);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        let mut child =
-            command.spawn().map_err(|error| anyhow!("cannot run setsid: {error}; install the package util-linux"))?;
+        let mut child = command.spawn().with_context(|| format!("cannot start {name}"))?;
         let pid = child.id().context("a running child has a pid")?;
-        let Ok(record) = Record::new(pid, self.listeners.clone()) else { bail!(did_not_start(name, folder)) };
-        if let Err(error) = folder.keep(name, &record) {
-            // Without its record, no command could stop it.
-            let _ = child.start_kill();
-            return Err(error);
+        let found = async {
+            folder.note_started(name, pid, &self.config)?;
+            // The system shows the label only after it has loaded the program.
+            let deadline = Instant::now() + READY_TIMEOUT;
+            loop {
+                if let Some(process) = Running::find(pid)? {
+                    return Ok(process);
+                }
+                ensure!(child.try_wait()?.is_none(), did_not_start(name, folder));
+                ensure!(Instant::now() < deadline, "cannot read the environment of {name} (pid {pid})");
+                sleep(PAUSE).await;
+            }
         }
-        Running::find(&record)?.with_context(|| did_not_start(name, folder))
+        .await;
+        if found.is_err() {
+            let _ = child.start_kill();
+        }
+        found
     }
 }
 

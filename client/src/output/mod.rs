@@ -1,5 +1,6 @@
 //! Results as tables or as JSON.
 
+pub mod advice;
 pub mod chart;
 pub mod exit;
 pub mod terminal;

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use bazaar_service::process::{output::is_dumb_terminal, start};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -16,7 +16,13 @@ use tokio::{
     sync::oneshot,
 };
 
-use crate::output::exit::{CliError, Exit};
+use crate::{
+    output::{
+        advice,
+        exit::{CliError, Exit},
+    },
+    system::ignores_hangup,
+};
 
 pub use bazaar_service::process::output::print_line;
 
@@ -63,9 +69,10 @@ impl Colour {
 
 /// Writes an error to standard error, in one line.
 pub fn print_error(format: Format, error: &anyhow::Error) {
+    let message = advice::complete(&format!("{error:#}"));
     match format {
-        Format::Table => start::print_error(error),
-        Format::Json => print_json_error(Exit::of(error), error.downcast_ref(), &format!("{error:#}")),
+        Format::Table => start::print_error(&anyhow!(message)),
+        Format::Json => print_json_error(Exit::of(error), error.downcast_ref(), &message),
     }
 }
 
@@ -77,12 +84,12 @@ pub fn print_json_error(exit: Exit, cause: Option<&CliError>, message: &str) {
     for (name, value) in cause.iter().flat_map(|cause| cause.fields.iter()) {
         error[name] = value.clone();
     }
-    print_note(&json!({ "error": error }).to_string());
+    let _ = writeln!(io::stderr(), "{}", json!({ "error": error }));
 }
 
 /// Writes a note to standard error. Ignores write errors: the work that the note is about must go on.
 pub fn print_note(text: &str) {
-    let _ = writeln!(io::stderr(), "{text}");
+    let _ = writeln!(io::stderr(), "{}", advice::complete(text));
 }
 
 /// Writes a note only if standard error is a terminal.
@@ -146,6 +153,7 @@ pub(crate) struct Signals {
 
 impl Signals {
     pub(crate) fn handle() -> Result<Self> {
+        // A handler would undo `nohup`.
         let hangup = if ignores_hangup() { None } else { Some(signal(SignalKind::hangup())) };
         Ok(Self {
             interrupt: signal(SignalKind::interrupt()).context("cannot handle SIGINT")?,
@@ -173,14 +181,6 @@ impl Signals {
 pub async fn interrupted() -> Result<()> {
     Signals::handle()?.next().await;
     Ok(())
-}
-
-/// Whether SIGHUP is ignored, as under `nohup`. A handler would override that.
-fn ignores_hangup() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    // Bit 0 stands for signal 1, SIGHUP.
-    ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
 }
 
 /// Runs `work`. Ctrl-C, SIGTERM and SIGHUP cancel it with an error, so that the caller can clean up.

@@ -105,6 +105,7 @@ async fn experiments_trade_only_their_own_stocks_and_remove_them() {
 
 /// `script` gives the commands a terminal. They have no configuration, so they cannot add stocks.
 #[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs script of util-linux")]
 async fn on_a_terminal_existing_stocks_are_traded_only_after_a_yes() {
     let fake = Fake::start().await;
     for (command, reply, code) in [("bench", "n", 2), ("sweep", "", 2), ("workload", "no", 2), ("workload", "y", 0)] {
@@ -331,6 +332,7 @@ async fn failover_needs_a_cluster_of_bazaar_cluster() {
     assert!(text(&output.stderr).contains("no cluster in"), "{}", text(&output.stderr));
     // A cluster is there, but it is not the running one.
     fs::create_dir_all(data.join("run")).unwrap();
+    fs::write(data.join("run/lock"), "").unwrap();
     let output = bazaar(&fake, &["failover", "--config", &config, "--data", data.to_str().unwrap()]).await;
     assert_eq!(output.status.code(), Some(3));
     assert!(text(&output.stderr).contains("is not running in"), "{}", text(&output.stderr));
@@ -347,7 +349,7 @@ async fn errors_are_one_line_with_the_next_step() {
     assert_eq!(unknown.status.code(), Some(5));
     // On a busy machine, the command also says that it waits.
     assert_eq!(text(&unknown.stderr).lines().filter(|line| !line.starts_with("waiting for ")).count(), 1);
-    let (_socket, address) = closed_port();
+    let (_socket, address) = closed_port().await;
     let refused = bazaar(&fake, &["order", "1", "--url", &format!("http://{address}")]).await;
     assert!(!refused.status.success());
 }

@@ -63,7 +63,7 @@ async fn errors_are_json_if_the_output_is() {
 async fn every_command_has_the_same_exit_code_if_the_cluster_is_down() {
     let fake = Fake::start().await;
     let folder = tempfile::tempdir().unwrap();
-    let ports = [closed_port(), closed_port(), closed_port(), closed_port()];
+    let ports = [closed_port().await, closed_port().await, closed_port().await, closed_port().await];
     let addresses = ports.each_ref().map(|(_, address)| *address);
     let config = write_config(folder.path(), addresses);
     let url = format!("http://{}", addresses[0]);
@@ -210,6 +210,7 @@ async fn completions_and_manual_pages_are_available_as_text_and_json() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /dev/full")]
 async fn a_full_disk_is_an_error_but_a_closed_pipe_is_not() {
     let fake = Fake::start().await;
     ended(&bazaar(&fake, &["trade", "buy", "BoarCo", "1"]).await, 0, "");
@@ -240,12 +241,13 @@ async fn a_full_disk_is_an_error_but_a_closed_pipe_is_not() {
 #[tokio::test]
 async fn a_retry_that_cannot_connect_names_its_key_for_the_shell() {
     let fake = Fake::start().await;
-    let (_socket, address) = closed_port();
+    let (_socket, address) = closed_port().await;
     let args = ["trade", "buy", "BoarCo", "1", "--key=-it's", "--url", &format!("http://{address}")];
     ended(&bazaar(&fake, &args).await, 4, r"--key='-it'\''s'");
 }
 
 #[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /dev/full")]
 async fn a_trade_whose_result_cannot_be_written_names_its_key() {
     let fake = Fake::start().await;
     let full = File::options().write(true).open("/dev/full").unwrap();

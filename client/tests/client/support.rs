@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::net::TcpSocket;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::fake::Fake;
 
@@ -35,12 +35,15 @@ pub(crate) async fn bazaar(fake: &Fake, args: &[&str]) -> Output {
     in_time(command(fake, args).output()).await.unwrap()
 }
 
-/// An address that refuses connections. The port is reserved until the socket is dropped.
-pub(crate) fn closed_port() -> (TcpSocket, SocketAddr) {
+/// An address that refuses connections. The port is reserved until the sockets are dropped.
+pub(crate) async fn closed_port() -> ((TcpStream, TcpListener), SocketAddr) {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    // macOS does not answer on a port that is only bound, but refuses on a connected one.
+    let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = socket.connect(peer.local_addr().unwrap()).await.unwrap();
     let address = socket.local_addr().unwrap();
-    (socket, address)
+    ((socket, peer), address)
 }
 
 pub(crate) fn text(bytes: &[u8]) -> String {
@@ -63,6 +66,7 @@ pub(crate) fn write_config(folder: &Path, [catalog, service, peers, admin]: [Soc
     );
     // Marks the directory as one of 'bazaar cluster'.
     fs::create_dir_all(folder.join("run")).unwrap();
+    fs::write(folder.join("run/lock"), "").unwrap();
     let path = folder.join("cluster.toml");
     fs::write(&path, text).unwrap();
     path.to_str().unwrap().to_owned()

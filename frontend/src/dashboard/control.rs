@@ -18,6 +18,7 @@ use axum::{
 use bazaar_domain::{ErrorKind, api::Data};
 use bazaar_service::{ApiFailure, Json, JsonResponse};
 use serde::{Deserialize, Serialize};
+use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};
 use tokio::{process::Command, sync::Mutex, time::timeout};
 
 use super::Ui;
@@ -60,9 +61,8 @@ impl Playground {
     }
 
     fn command(&self, body: &ControlBody) -> Command {
-        // A new session, so that the restarted process does not end with this one.
-        let mut command = Command::new("setsid");
-        command.arg(&self.program).args(["cluster", body.verb.as_str(), &body.name]);
+        let mut command = Command::new(&self.program);
+        command.args(["cluster", body.verb.as_str(), &body.name]);
         command.arg("--data").arg(&self.data).arg("--config").arg(&self.config);
         command.stdin(Stdio::null());
         command
@@ -163,11 +163,20 @@ impl Control {
     /// The commands that can work on `replica-2` or `catalog` now. This asks the operating system, because over the
     /// network a paused process looks like a slow one.
     pub(crate) fn verbs(&self, process: &str) -> &'static [Verb] {
-        let pid = fs::read_to_string(self.playground.data.join(format!("run/{process}.pid")));
-        let status = pid.and_then(|pid| fs::read_to_string(format!("/proc/{}/status", pid.trim()))).unwrap_or_default();
-        match status.lines().find_map(|line| line.strip_prefix("State:")?.split_whitespace().nth(1)) {
-            None | Some("(zombie)" | "(dead)") => &[Verb::Restart],
-            Some("(stopped)") => &[Verb::Kill, Verb::Resume, Verb::Restart],
+        let status = || {
+            let pid = fs::read_to_string(self.playground.data.join(format!("run/{process}.pid")))
+                .ok()?
+                .trim()
+                .parse()
+                .ok()?;
+            let mut system = System::new().ok()?;
+            let details = ProcessRefreshKind::nothing().without_tasks();
+            system.refresh_processes_specifics(ProcessesToUpdate::Some(&[pid]), true, details);
+            Some(system.process(pid)?.status())
+        };
+        match status() {
+            None | Some(ProcessStatus::Zombie | ProcessStatus::Dead) => &[Verb::Restart],
+            Some(ProcessStatus::Stop) => &[Verb::Kill, Verb::Resume, Verb::Restart],
             Some(_) => &[Verb::Kill, Verb::Pause, Verb::Restart],
         }
     }

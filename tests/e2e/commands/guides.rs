@@ -139,3 +139,12 @@ fn tokens_certificates_and_the_authority_are_replaced_while_a_client_trades() ->
     println!("{}", output.lines().find(|line| line.starts_with("trades: ")).context("the trader has not ended")?);
     Ok(())
 }
+
+#[test]
+fn the_commands_of_the_guide_to_a_local_cluster_work() -> Result<()> {
+    let text = fs::read_to_string(project().join("docs/guides/local-cluster.md"))?;
+    let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
+    // On a busy machine, a link or a lease can be late for a moment.
+    let commands = commands.replace("bazaar cluster status", "until bazaar cluster status; do sleep 0.1; done");
+    Checkout::new()?.run(&commands).map(drop)
+}

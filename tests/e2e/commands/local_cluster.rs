@@ -68,7 +68,7 @@ impl Local {
     }
 
     /// Runs a command that must fail; returns its error output.
-    fn fails(&self, arguments: &[&str]) -> Result<String> {
+    pub(crate) fn fails(&self, arguments: &[&str]) -> Result<String> {
         fails(self.command(arguments))
     }
 
@@ -97,7 +97,7 @@ impl Local {
         Ok(pids.filter(is_ours).collect())
     }
 
-    fn pid(&self, name: &str) -> Result<u32> {
+    pub(crate) fn pid(&self, name: &str) -> Result<u32> {
         // Scripts read this file: it must hold nothing else.
         Ok(fs::read_to_string(self.data().join(format!("run/{name}.pid")))?.trim().parse()?)
     }
@@ -160,7 +160,7 @@ fn commands_that_cannot_succeed_stop_no_process() -> Result<()> {
     ensure!(error.contains("frontend cannot start") && error.contains("many"), "{error}");
     let good = fs::read_to_string(&config)?;
     fs::write(&config, good.replace("[frontend]", "[frontend]\ntrade_deadline_ms = \"5s\""))?;
-    for arguments in [&["restart", "3"][..], &["replace", "3"], &["start"]] {
+    for arguments in [&["restart", "3"][..], &["restart"], &["replace", "3"], &["start"]] {
         let error = cluster.fails(arguments)?;
         let place = "frontend.trade_deadline_ms: expected milliseconds as a whole number, got \"5s\"";
         ensure!(
@@ -171,7 +171,7 @@ fn commands_that_cannot_succeed_stop_no_process() -> Result<()> {
     fs::write(&config, &good)?;
     cluster.succeeds(&["pause", "1"])?;
     let error = cluster.fails(&["start"])?;
-    ensure!(error.contains("replica-1 is paused; resume it with: bazaar cluster resume 1"), "{error}");
+    ensure!(error.contains("replica-1 is paused") && error.contains("bazaar cluster resume 1"), "{error}");
     // Without replica 2, only one replica would be left.
     let error = cluster.fails(&["replace", "2"])?;
     ensure!(error.contains("only 1 of 3 replicas would remain"), "{error}");
@@ -228,14 +228,11 @@ fn clusters_are_found_through_symlinks_and_old_pid_files() -> Result<()> {
     let running = processes.iter().filter(|process| process["state"] == "running").count();
     ensure!(running == PROCESSES, "{shown}");
 
-    let record = cluster.data().join("run/replica-1.process");
     let pid = cluster.pid("replica-1")?;
     let killed = cluster.succeeds(&["kill", "1"])?;
     ensure!(killed.trim() == format!("killed replica-1 (pid {pid})"), "{killed}");
-    // Now the record names the process of this test.
-    let kept = fs::read_to_string(cluster.data().join("run/replica-2.process"))?;
-    let stale = kept.replacen(&cluster.pid("replica-2")?.to_string(), &std::process::id().to_string(), 1);
-    fs::write(&record, stale)?;
+    // As if the system had given the pid to another process.
+    fs::write(cluster.data().join("run/replica-1.pid"), cluster.pid("replica-2")?.to_string())?;
     ensure!(cluster.fails(&["kill", "1"])?.contains("replica-1 is not running"), "'kill' trusted the process id alone");
     cluster.succeeds(&["restart", "1"])?;
     ensure!(cluster.pids()?.len() == PROCESSES, "a process is missing");
@@ -286,17 +283,6 @@ fn a_failed_start_names_the_reason_and_leaves_no_process() -> Result<()> {
 }
 
 #[test]
-fn restart_leader_restarts_the_leader_that_was_killed() -> Result<()> {
-    let cluster = Local::start()?;
-    let killed = cluster.succeeds(&["kill", "leader"])?;
-    let killed = killed.split(' ').nth(1).context("no name")?;
-    let restarted = cluster.succeeds(&["restart", "leader"])?;
-    ensure!(restarted.trim() == format!("restarted {killed}"), "killed {killed}, but {restarted}");
-    ensure!(cluster.pids()?.len() == PROCESSES, "a process is missing");
-    Ok(())
-}
-
-#[test]
 fn restart_without_a_majority_says_how_to_start_the_others() -> Result<()> {
     let cluster = Local::start()?;
     for replica in ["1", "2", "3"] {
@@ -304,7 +290,7 @@ fn restart_without_a_majority_says_how_to_start_the_others() -> Result<()> {
     }
     for name in ["catalog", "1"] {
         let done = run(cluster.command(&["restart", name]))?;
-        ensure!(done.status.success() && done.err.contains("start it with: bazaar cluster start"), "{done:?}");
+        ensure!(done.status.success() && done.err.contains("bazaar cluster start"), "{done:?}");
     }
     cluster.succeeds(&["stop", "catalog"])?;
     let copy = cluster.data().join("catalog/copy");

@@ -2,8 +2,10 @@
 
 mod backup;
 mod baskets;
+mod cluster_table;
 mod follow;
 mod guides;
+mod laptop;
 pub(crate) mod local_cluster;
 mod stocks;
 mod tour;

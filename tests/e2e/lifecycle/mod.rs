@@ -2,5 +2,6 @@
 
 mod bootstrap;
 mod members;
+mod processors;
 mod released;
 mod upgrade;

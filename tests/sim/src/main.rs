@@ -155,6 +155,7 @@ fn processor_seconds() -> Option<f64> {
 }
 
 /// Only one thread of a run works at a time, and a switch is much faster within a core. Children inherit this.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn use_one_core(job: usize) {
     #[cfg(target_os = "linux")]
     if let Ok(allowed) = rustix::thread::sched_getaffinity(None) {

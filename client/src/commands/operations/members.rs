@@ -116,6 +116,9 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
     let cluster = Cluster::new(context)?;
     // Also before a change: it fails at once if no replica answers or permits it, while a change would wait for a leader.
     let listed = cluster.list().await?;
+    if !matches!(args.command, MembersCommand::List) {
+        context.must_match_url().await?;
+    }
     let (done, members) = match args.command {
         MembersCommand::List => {
             context.printer.print(&listed);

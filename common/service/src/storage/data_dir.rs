@@ -15,9 +15,9 @@ pub const CLUSTER_ID_FILE: &str = "cluster-id";
 /// If this file exists beside them, `bazaar cluster` does not bootstrap the cluster again.
 pub const BOOTSTRAPPED_FILE: &str = "bootstrapped";
 /// The file with the kind of the process and the format of the data, such as `catalog format 1`.
-const MARKER: &str = "BAZAAR";
+pub const MARKER: &str = "BAZAAR";
 /// The file that a running process locks.
-const LOCK: &str = "LOCK";
+pub const LOCK: &str = "LOCK";
 /// Only the owner can read the data.
 const PRIVATE: u32 = 0o700;
 

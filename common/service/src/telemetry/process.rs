@@ -91,6 +91,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /proc")]
     fn a_process_has_cpu_time_memory_threads_and_open_files() {
         record_start();
         let mut out = String::new();

@@ -96,6 +96,9 @@ async fn without_a_listener_a_call_is_refused() {
     // The socket does not listen, but keeps other tests from getting its port.
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    // macOS does not answer on a port that is only bound, but refuses on a connected one.
+    let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let socket = socket.connect(peer.local_addr().unwrap()).await.unwrap();
     let caller = Caller::new();
     let refused = caller.post_json::<u64>(&caller.url(socket.local_addr().unwrap(), "/"), &(), TIMEOUT).await;
     assert!(matches!(refused, Err(CallError::Refused)), "{refused:?}");

@@ -279,6 +279,7 @@ async fn connect_from(host: u8, listening: &Listening, bytes: &[u8]) -> TcpStrea
 const LAST_REQUEST: &[u8] = b"GET /routed HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
 
 #[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs the address 127.0.0.2")]
 async fn idle_connections_make_room_for_new_ones_of_their_address() {
     let routed = "GET /routed HTTP/1.1\r\nhost: x\r\n\r\n";
     for sent in ["", "GET /rou", routed, &format!("{routed}GET /rou")] {
@@ -296,6 +297,7 @@ async fn idle_connections_make_room_for_new_ones_of_their_address() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs the address 127.0.0.2")]
 async fn an_address_whose_connections_are_all_busy_is_rejected_and_others_are_served() {
     let listening = listening(HttpLimits { connections_max: 8, ..HttpLimits::default() }).await;
     let request = b"GET /routed HTTP/1.1\r\nhost: x\r\n\r\n";

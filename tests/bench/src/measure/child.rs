@@ -66,12 +66,14 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(60);
 
     #[tokio::test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs setpriv")]
     async fn a_child_has_only_the_given_variables() {
         let printed = succeeds(&wrapper(None), Path::new("A=b"), ["/usr/bin/env"], LIMIT).await.unwrap();
         assert_eq!(printed, "A=b\n");
     }
 
     #[tokio::test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs setpriv")]
     async fn a_child_exits_if_its_parent_has_ended() {
         let mut words = wrapper(None);
         *words.last_mut().unwrap() = "1".into();
@@ -79,6 +81,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs setpriv")]
     async fn the_error_of_a_failed_program_has_its_output() {
         let error = succeeds(&wrapper(None), Path::new("/bin/sh"), ["-c", "echo no luck >&2; exit 3"], LIMIT).await;
         let error = error.unwrap_err().to_string();

@@ -102,6 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /proc")]
     fn all_facts_of_this_machine_are_detected() {
         let machine = Machine::detect().unwrap();
         assert!(machine.cores > 0 && machine.memory_mib > 0, "{machine:?}");

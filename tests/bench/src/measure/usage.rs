@@ -191,6 +191,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /proc")]
     fn an_ended_child_counts_as_the_client() {
         let own = [Group { name: "driver", pids: vec![std::process::id()] }];
         let before = Snapshot::take(&own).unwrap();

@@ -107,6 +107,7 @@ mod tests {
     use crate::report::{document::Figure, point::tests::one};
 
     #[test]
+    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs /proc")]
     fn the_text_has_figures_goals_ratios_and_failures_but_no_empty_tables() {
         let mut document = Document::new(Timing::QUICK).unwrap();
         let point = |name, rate| Point::new(name, 64, vec![one(rate, 0.03, 50.0)]);

@@ -195,6 +195,9 @@ mod tests {
     async fn answers_of_an_exited_process_are_not_checked() {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        // macOS does not answer on a port that is only bound, but refuses on a connected one.
+        let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = socket.connect(peer.local_addr().unwrap()).await.unwrap();
         forget(socket.local_addr().unwrap());
         let url: Url = format!("http://{}/stocks", socket.local_addr().unwrap()).parse().unwrap();
         let client = bazaar_service::security::tls::http_client().build().unwrap();

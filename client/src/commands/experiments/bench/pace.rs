@@ -5,17 +5,12 @@
 
 use std::{
     io,
-    os::fd::OwnedFd,
     time::{Duration, Instant},
 };
 
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
-};
-use tokio::{
-    io::{Interest, unix::AsyncFd},
-    sync::Mutex,
-};
+use tokio::sync::Mutex;
+
+use crate::system::Timer;
 
 const NANOS_PER_S: u128 = 1_000_000_000;
 /// Shortest wait for the next request. Above 20,000 requests per second, a thread therefore sends them in small groups.
@@ -98,27 +93,6 @@ impl OpenLoop {
         }
         next.index += 1;
         due
-    }
-}
-
-/// A timer of the operating system. Those of the runtime have a resolution of one millisecond, which is too coarse.
-#[derive(Debug)]
-struct Timer(AsyncFd<OwnedFd>);
-
-impl Timer {
-    #[expect(deprecated, reason = "the replacement is unsafe, and this is sound for an owned descriptor")]
-    fn new() -> io::Result<Self> {
-        let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
-        Ok(Self(AsyncFd::with_interest(timer, Interest::READABLE)?))
-    }
-
-    async fn wait(&self, delay: Duration) {
-        let never = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let once = Timespec::try_from(delay).expect("a delay is shorter than centuries");
-        let setting = Itimerspec { it_interval: never, it_value: once };
-        // Setting the timer also resets it, so it need not be read.
-        timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &setting).expect("the timer is open and the delay valid");
-        self.0.readable().await.expect("the runtime outlives its tasks").clear_ready();
     }
 }
 

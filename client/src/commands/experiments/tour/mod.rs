@@ -22,9 +22,10 @@ use tokio::{process::Command, time::sleep};
 use super::stocks::{Policy, StockArgs};
 use crate::{
     api::admin::{Replica, must_be_permitted, wait_healthy},
-    context::{CONFIG_DEFAULT, Context},
+    context::Context,
     load::record::Record,
-    local_cluster::{LocalArgs, LocalCluster, Name, Verb, fault_guard::FaultGuard},
+    local_cluster::{LocalArgs, LocalCluster, Name, Verb, command_line, fault_guard::FaultGuard},
+    location::CONFIG_DEFAULT,
     output::{
         Report,
         exit::{CliError, Exit},
@@ -61,7 +62,7 @@ pub struct TourArgs {
     #[command(flatten)]
     stocks: StockArgs,
     #[command(flatten)]
-    cluster: LocalArgs,
+    pub(crate) cluster: LocalArgs,
 }
 
 struct Tour<'a> {
@@ -217,14 +218,14 @@ impl Tour<'_> {
 
     async fn kill(&self, id: ReplicaId) -> Result<()> {
         let Some(guard) = &self.guard else { return self.wait_for_user(id, false).await };
-        self.console.command(&guard.cluster().command_line(Verb::Kill, Name::Replica(id)));
+        self.console.command(&command_line(Verb::Kill, Name::Replica(id)));
         self.console.output(&guard.inject(id, Verb::Kill).await?);
         Ok(())
     }
 
     async fn restart(&self, id: ReplicaId) -> Result<()> {
         let Some(guard) = &self.guard else { return self.wait_for_user(id, true).await };
-        self.console.command(&guard.cluster().command_line(Verb::Restart, Name::Replica(id)));
+        self.console.command(&command_line(Verb::Restart, Name::Replica(id)));
         self.console.output(&guard.restore(id).await?);
         Ok(())
     }

@@ -38,6 +38,8 @@ pub struct RecoverArgs {
 #[derive(Debug, Serialize)]
 struct RecoverReport {
     data: PathBuf,
+    #[serde(skip)]
+    next_steps: String,
     #[serde(flatten)]
     recovered: Recovered,
 }
@@ -63,7 +65,7 @@ impl Report for RecoverReport {
             notes.join("\n"),
             format!("recovered {}", created(restored, &self.data)),
             missing(&self.recovered),
-            next_steps(&self.data),
+            self.next_steps.clone(),
         ];
         parts.retain(|part| !part.is_empty());
         parts.join("\n\n")
@@ -101,7 +103,7 @@ pub async fn run(context: &Context, args: RecoverArgs) -> Result<()> {
     let mut job = vec!["recover".into(), "--".into(), context.config_path().into(), data.clone().into()];
     job.extend(directories.into_iter().map(PathBuf::into_os_string));
     let recovered = context.printer.wait_for("the recovery", run_job(&job)).await?;
-    let report = RecoverReport { data, recovered };
+    let report = RecoverReport { next_steps: next_steps(context, &data), data, recovered };
     context.printer.print(&report);
     ensure!(
         report.recovered.lost_through.is_none(),

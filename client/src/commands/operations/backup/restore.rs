@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use crate::{
     context::Context,
-    local_cluster::programs::run_job,
-    output::{Report, counted},
+    local_cluster::{advise_on_running_cluster, local_credentials, programs::run_job},
+    output::{Report, advice, counted},
 };
 
 const EXAMPLES: &str = "\
@@ -30,13 +30,15 @@ pub struct RestoreArgs {
 #[derive(Debug, Serialize)]
 struct RestoreReport {
     data: PathBuf,
+    #[serde(skip)]
+    next_steps: String,
     #[serde(flatten)]
     restored: Restored,
 }
 
 impl Report for RestoreReport {
     fn to_text(&self, _colour: bool) -> String {
-        format!("restored {}\n\n{}", created(&self.restored, &self.data), next_steps(&self.data))
+        format!("restored {}\n\n{}", created(&self.restored, &self.data), self.next_steps)
     }
 }
 
@@ -53,19 +55,22 @@ pub(crate) fn created(restored: &Restored, data: &Path) -> String {
     )
 }
 
-pub(crate) fn next_steps(data: &Path) -> String {
-    format!(
+pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
+    advise_on_running_cluster(context);
+    // The credentials are in the old data directory. Without the flag, the new cluster would be open to everybody.
+    let secure = if local_credentials(context).is_some() { " --secure" } else { "" };
+    advice::complete(&format!(
         "stop the old cluster:   bazaar cluster stop\n\
-         start the new cluster:  bazaar cluster start --data {}\n\
+         start the new cluster:  bazaar cluster start --data {}{secure}\n\
          with systemd:           stop the services, and move each replica-N to /var/lib/bazaar, owned by bazaar",
-        data.display()
-    )
+        advice::path_word(data)
+    ))
 }
 
 pub async fn run(context: &Context, args: RestoreArgs) -> Result<()> {
     let RestoreArgs { file, data } = args;
     let job = ["restore".into(), "--".into(), context.config_path().into(), file.into(), data.clone().into()];
     let restored = context.printer.wait_for("the backup to be restored", run_job(&job)).await?;
-    context.printer.print(&RestoreReport { data, restored });
+    context.printer.print(&RestoreReport { next_steps: next_steps(context, &data), data, restored });
     Ok(())
 }

@@ -142,6 +142,19 @@ pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
     Ok(())
 }
 
+/// Gives every process of the configuration a new certificate. Creates the authority if `dir` has none.
+pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
+    // The listener of a frontend on all addresses names no host, and is reached through loopback.
+    let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
+    let args = IssueArgs { folder: FolderArgs { dir: dir.to_owned() }, hosts, days: DAYS_DEFAULT };
+    if dir.join(AUTHORITY_KEY).exists() {
+        renew(config, &args)?
+    } else {
+        init(config, &args)?
+    };
+    Ok(())
+}
+
 fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.folder.dir;
     let subjects = subjects(config, &args.hosts);

@@ -1,33 +1,29 @@
 //! `bazaar cluster`: runs all processes of the configuration on this machine.
 
 mod replace;
+mod secure;
 mod start;
 
-use std::{
-    collections::BTreeSet,
-    os::unix::process::CommandExt,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeSet, os::unix::process::CommandExt};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use tokio::{net::TcpStream, time::timeout};
 
 use self::start::StartArgs;
 use crate::{
     commands::operations::{status, status::StatusReport},
-    context::{Context, reachable},
-    local_cluster::{DATA_DEFAULT, Folder, LocalCluster, Name, TARGETS, Target, Verb, processes},
+    context::Context,
+    local_cluster::{
+        LocalArgs, LocalCluster, Name, TARGETS, Target, Verb, command_line, credentials::Credentials, processes,
+        running_data,
+    },
     output::{
-        Report,
+        Report, advice,
         exit::{CliError, Exit},
-        terminal::print_hint,
+        terminal::{confirm, is_interactive, print_hint, print_note},
     },
 };
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -39,9 +35,8 @@ Examples:
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct ClusterArgs {
-    /// Directory for the data and logs of all processes.
-    #[arg(long, global = true, value_name = "DIR", default_value = DATA_DEFAULT)]
-    data: PathBuf,
+    #[command(flatten)]
+    pub(crate) cluster: LocalArgs,
     #[command(subcommand)]
     command: ClusterCommand,
 }
@@ -72,19 +67,28 @@ enum ClusterCommand {
         name: Target,
     },
     /// Resume a paused process (SIGCONT).
-    #[command(after_help = "Examples:\n  bazaar cluster resume 3")]
+    #[command(
+        after_help = "Examples:\n  bazaar cluster resume 3\n  bazaar cluster resume leader     after 'pause leader': the paused replica"
+    )]
     Resume {
         #[arg(help = format!("The process: {TARGETS}"))]
         name: Target,
     },
-    /// Restart a process, and wait until it is ready.
+    /// Restart all processes, or one, and wait until they are ready.
     #[command(
         after_help = "Examples:\n  bazaar cluster restart 3\n  bazaar cluster restart leader     after 'kill leader': \
                             the killed replica"
     )]
     Restart {
-        #[arg(help = format!("The process: {TARGETS}"))]
-        name: Target,
+        #[arg(help = format!("The process: {TARGETS} [default: all]"))]
+        name: Option<Target>,
+    },
+    /// Stop all processes, and delete all orders, stocks and logs. Asks first.
+    #[command(after_help = "Examples:\n  bazaar cluster reset\n  bazaar cluster reset --yes")]
+    Reset {
+        /// Delete without asking.
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Replace a replica whose data is damaged or lost, and keep its old data directory.
     #[command(after_help = "Examples:\n  bazaar cluster replace 3")]
@@ -103,20 +107,6 @@ enum ClusterCommand {
     },
 }
 
-impl ClusterArgs {
-    /// Whether the command connects to a running process. The others also work with an invalid configuration.
-    pub(crate) fn needs_connection(&self) -> bool {
-        match &self.command {
-            ClusterCommand::Stop { name } => *name == Some(Target::Leader),
-            ClusterCommand::Kill { name }
-            | ClusterCommand::Pause { name }
-            | ClusterCommand::Resume { name }
-            | ClusterCommand::Logs { name, .. } => *name == Target::Leader,
-            _ => true,
-        }
-    }
-}
-
 #[derive(Debug, Serialize)]
 struct Done {
     done: String,
@@ -129,74 +119,89 @@ impl Report for Done {
 }
 
 pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
-    context.must_be_local()?;
-    let ClusterArgs { data, command } = args;
-    let (verb, target) = match command {
-        ClusterCommand::Start(args) => {
-            context.printer.print(&start::start(context, &data, &args).await?);
-            return Ok(());
-        }
-        ClusterCommand::Stop { name: None } => {
-            context.printer.print(&Done { done: stop_all(context, &data).await? });
-            return Ok(());
-        }
-        ClusterCommand::Status => return status(&LocalCluster::open(context, &data)?).await,
+    let ClusterArgs { cluster, command } = args;
+    let print = |done| context.printer.print(&Done { done });
+    match command {
+        ClusterCommand::Start(args) => start::start(&cluster.select(context)?, &args).await,
+        ClusterCommand::Restart { name: None } => start::restart_all(&cluster.open(context)?).await,
+        ClusterCommand::Status => status(&cluster.open(context)?.connected()?).await,
         ClusterCommand::Replace { name } => {
-            let cluster = LocalCluster::open(context, &data)?;
+            let cluster = cluster.open(context)?.connected()?;
             let Name::Replica(id) = cluster.resolve(name).await? else {
                 bail!(CliError::new(Exit::Usage, "only a replica can be replaced"))
             };
-            return replace::replace(&cluster, id).await;
+            replace::replace(&cluster, id).await
         }
         ClusterCommand::Logs { name, follow } => {
-            let cluster = LocalCluster::open(context, &data)?;
-            return logs(&cluster, cluster.resolve(name).await?, follow);
+            let cluster = cluster.open(context)?;
+            logs(&cluster, cluster.resolve(name).await?, follow)
         }
-        ClusterCommand::Stop { name: Some(name) } => (Verb::Stop, name),
-        ClusterCommand::Kill { name } => (Verb::Kill, name),
-        ClusterCommand::Pause { name } => (Verb::Pause, name),
-        ClusterCommand::Resume { name } => (Verb::Resume, name),
-        ClusterCommand::Restart { name } => (Verb::Restart, name),
-    };
-    let cluster = LocalCluster::open(context, &data)?;
-    let name = match verb {
-        Verb::Restart => cluster.resolve_restart(target).await?,
-        _ => cluster.resolve(target).await?,
-    };
-    let done = context.printer.wait_for(&format!("{name} to {verb}"), cluster.act(verb, name)).await?;
-    context.printer.print(&Done { done });
-    if verb == Verb::Kill {
-        print_hint(&format!("restart it with: bazaar cluster restart {name}"));
+        ClusterCommand::Stop { name: Some(name) } => act(&cluster.open(context)?, Verb::Stop, name).await,
+        ClusterCommand::Kill { name } => act(&cluster.open(context)?, Verb::Kill, name).await,
+        ClusterCommand::Pause { name } => act(&cluster.open(context)?, Verb::Pause, name).await,
+        ClusterCommand::Resume { name } => act(&cluster.open(context)?, Verb::Resume, name).await,
+        ClusterCommand::Restart { name: Some(name) } => act(&cluster.open(context)?, Verb::Restart, name).await,
+        ClusterCommand::Stop { name: None } => stop(&cluster.select(context)?).await.map(print),
+        ClusterCommand::Reset { yes } => reset(&cluster.select(context)?, yes).await.map(print),
+    }
+}
+
+async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
+    let printer = cluster.context.printer;
+    let name = cluster.resolve_for(verb, target).await?;
+    let done = printer.wait_for(&format!("{name} to {verb}"), cluster.act(verb, name)).await?;
+    printer.print(&Done { done });
+    match verb {
+        Verb::Kill => print_hint(&format!("restart it with: {}", command_line(Verb::Restart, name))),
+        Verb::Pause => print_hint(&format!("resume it with: {}", command_line(Verb::Resume, name))),
+        Verb::Resume | Verb::Stop | Verb::Restart => {}
     }
     Ok(())
 }
 
-/// Stops all processes, also those that are no longer in the configuration.
-async fn stop_all(context: &Context, data: &Path) -> Result<String> {
-    let Some(folder) = Folder::find(data)? else { return Ok(not_running(context, data).await) };
-    let _lock = folder.lock().await?;
-    let running = folder.all_running()?;
-    if running.is_empty() {
-        return Ok(not_running(context, &folder.path).await);
-    }
-    for (name, process) in running.iter().rev() {
-        folder.stop(*name, process).await?;
-    }
-    Ok("stopped".into())
+/// Works without a valid configuration, and without the data directory.
+async fn stop(cluster: &LocalCluster) -> Result<String> {
+    let folder = &cluster.folder;
+    let _lock = if folder.exists()? { Some(folder.lock().await?) } else { None };
+    Ok(if folder.stop_all().await? > 0 { "stopped".into() } else { not_running(cluster) })
 }
 
-/// The message for a cluster that is not running. Mentions another program at the frontend's address, which may be the
-/// cluster that the user means.
-async fn not_running(context: &Context, data: &Path) -> String {
-    let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
-    let message = format!("no cluster is running in {}", data.display());
-    let frontend = context.cluster().map(|config| config.frontend).unwrap_or_default();
-    let public = reachable(frontend.public);
-    match timeout(CONNECT_TIMEOUT, TcpStream::connect(public)).await {
-        Ok(Ok(_)) => format!(
-            "{message}, but another program uses {public}; if it is your cluster, add the --data with which you started it"
+async fn reset(cluster: &LocalCluster, is_confirmed: bool) -> Result<String> {
+    let folder = &cluster.folder;
+    let data = cluster.data().display();
+    if !folder.exists()? && folder.data_directories()?.is_empty() {
+        return Ok(format!("{}; there is no data to delete", stop(cluster).await?));
+    }
+    if !is_confirmed {
+        let what = format!("stops the cluster in {data}, and deletes all its orders, stocks, logs and credentials");
+        ensure!(is_interactive(), CliError::new(Exit::Usage, format!("this {what}; confirm it with --yes")));
+        let agrees = confirm(&format!("This {what}. Continue?")).await?;
+        ensure!(agrees, CliError::new(Exit::Usage, "not confirmed; nothing changed"));
+    }
+    // A restored cluster that was never started has no folder for the lock yet.
+    folder.make()?;
+    let _lock = folder.lock().await?;
+    folder.stop_all().await?;
+    let was_secure = Credentials::of(folder).is_some();
+    if folder.clear()? == 0 {
+        return Ok(format!("there is no data to delete in {data}; nothing changed"));
+    }
+    if was_secure {
+        print_note(&format!("in shells that have loaded its certificates and its token, run: {}", secure::UNSET));
+    }
+    let start = advice::command(if was_secure { "cluster start --secure" } else { "cluster start" });
+    Ok(format!("deleted the cluster in {data}; start a new one with: {start}"))
+}
+
+/// The message for a cluster that is not running. Mentions another one that the user may mean.
+fn not_running(cluster: &LocalCluster) -> String {
+    let message = format!("no cluster is running in {}", cluster.data().display());
+    match running_data(&cluster.context) {
+        Some(other) => format!(
+            "{message}; for the one that runs with this configuration, add --data {}",
+            advice::path_word(&other)
         ),
-        _ => message,
+        None => message,
     }
 }
 
@@ -204,7 +209,7 @@ async fn not_running(context: &Context, data: &Path) -> String {
 struct Process {
     name: Name,
     state: &'static str,
-    pid: Option<i32>,
+    pid: Option<u32>,
 }
 
 #[derive(Debug, Serialize)]
@@ -243,14 +248,15 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
     }
     if running.is_empty() {
         context.printer.print(&ClusterStatus { processes, cluster: None });
-        bail!(CliError::new(Exit::Unavailable, not_running(context, &folder.path).await));
+        bail!(CliError::new(Exit::Unavailable, not_running(cluster)));
     }
     let mut frontends = Vec::new();
     for name in names.into_iter().filter(|name| matches!(name, Name::Frontend(_))) {
         frontends.push(cluster.url_of(name, "public", &config).await?);
     }
-    let report =
+    let mut report =
         status::collect(&context.at(&frontends[0])?, &config, status::FirstFrontend::Expected, &frontends[1..]).await;
+    report.complete_advice();
     let verdict = report.verdict();
     context.printer.print(&ClusterStatus { processes, cluster: Some(report) });
     verdict

@@ -9,7 +9,6 @@ use std::{
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_domain::{ReplicaId, config::ClusterConfig};
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -17,6 +16,7 @@ use crate::{
     commands::operations::members,
     local_cluster::{LocalCluster, Name, PAUSE, READY_TIMEOUT, did_not_start, is_joining},
     output::terminal::print_note,
+    system::is_mount_point,
 };
 
 /// Replaces a replica and prints the new members. If that fails, a running replica keeps running.
@@ -43,14 +43,14 @@ pub(super) async fn replace(cluster: &LocalCluster, id: ReplicaId) -> Result<()>
 async fn restart_empty(cluster: &LocalCluster, name: Name, config: &ClusterConfig) -> Result<()> {
     let folder = &cluster.folder;
     let server = cluster.check(&[name], config).await?.remove(0);
-    server.must_have_ports(folder, &cluster.context.config_path())?;
+    server.must_have_ports(folder)?;
     let backup = FolderMove::prepare(&folder.data_of(name))?;
     if let Some(process) = folder.running(name)? {
-        folder.stop(name, &process).await?;
+        folder.stop(&process).await?;
     }
     let moved = backup.map(FolderMove::run).transpose();
     // Also if the directory could not be moved: then the replica continues with its old data.
-    server.launch(folder)?;
+    server.launch(folder).await?;
     if let Some(old) = moved? {
         print_note(&format!("moved the old data of {name} to {}; delete it when you no longer need it", old.display()));
     }
@@ -85,8 +85,7 @@ impl FolderMove {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             from => from.with_context(|| format!("cannot read {shown}"))?,
         };
-        let status = statx(CWD, &from, AtFlags::empty(), StatxFlags::BASIC_STATS)?;
-        if status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT) {
+        if is_mount_point(&from)? {
             bail!(
                 "cannot rename {shown} because it is a mount point; stop the replica, empty the directory, start the replica \
                  and run 'bazaar members replace'"
@@ -129,7 +128,7 @@ mod tests {
 
     #[test]
     fn a_mount_point_is_rejected_before_anything_changes() {
-        let error = FolderMove::prepare(Path::new("/proc")).unwrap_err().to_string();
+        let error = FolderMove::prepare(Path::new("/dev")).unwrap_err().to_string();
         assert!(error.contains("mount point"), "{error}");
     }
 }

@@ -1,12 +1,12 @@
 //! `bazaar cluster start`.
 
 use std::{
-    collections::HashSet,
+    collections::{BTreeMap, HashSet},
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use bazaar_domain::{
     Listing, ReplicaId, StockName,
     config::{ClusterConfig, stocks_file::parse_stocks},
@@ -14,11 +14,12 @@ use bazaar_domain::{
 use clap::Args;
 use serde::Serialize;
 
+use super::secure;
 use crate::{
     api::admin::Replica,
     context::Context,
-    local_cluster::{FRONTENDS_MAX, Folder, LocalCluster, Name, leader, processes},
-    output::{Report, terminal},
+    local_cluster::{FRONTENDS_MAX, LocalCluster, Name, Running, Server, credentials::Credentials, processes},
+    output::{Report, advice, terminal},
 };
 
 const DASHBOARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,16 +35,24 @@ pub(super) struct StartArgs {
     /// Add buttons to the dashboard that kill, pause and restart processes.
     #[arg(long)]
     playground: bool,
+    /// Use TLS, and require a token that may trade and manage stocks. Both are created in the data directory, and stay on
+    /// until the cluster is reset.
+    #[arg(long)]
+    secure: bool,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct StartReport {
+struct StartReport {
+    /// The processes that were not running before.
+    started: Vec<Name>,
     leader: u64,
     urls: Vec<String>,
     data: PathBuf,
     raft_state: String,
     /// `None` if the dashboard is off.
     dashboard: Option<String>,
+    /// The folder with the certificates and the token of `--secure`.
+    credentials: Option<PathBuf>,
     /// Commands that add the stocks that were added to the stocks file after the first start.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unlisted_stocks: Vec<String>,
@@ -51,10 +60,17 @@ pub(super) struct StartReport {
 
 impl Report for StartReport {
     fn to_text(&self, _colour: bool) -> String {
-        let Self { leader, urls, data, raft_state, dashboard, unlisted_stocks } = self;
-        let mut text = format!("the cluster is ready, replica {leader} leads\n  frontend:      {}", urls.join(", "));
+        let Self { started, credentials, leader, urls, data, raft_state, dashboard, unlisted_stocks } = self;
+        let mut text = String::new();
+        if started.is_empty() {
+            text += "all processes are already running; nothing changed\n";
+        }
+        text += &format!("the cluster is ready, replica {leader} leads\n  frontend:      {}", urls.join(", "));
         dashboard.iter().for_each(|url| text += &format!("\n  dashboard:     {url}"));
         text += &format!("\n  Raft state:    {raft_state}\n  data and logs: {}", data.display());
+        if let Some(folder) = credentials {
+            text += &format!("\n{}", secure::instructions(folder, &urls[0], raft_state));
+        }
         if !unlisted_stocks.is_empty() {
             text += "\nsome stocks in the stocks file are not listed, because the file is used only at the first start; to \
                      list them, run:";
@@ -65,28 +81,50 @@ impl Report for StartReport {
 }
 
 /// Starts all processes that are not running, and waits until they are ready. If that fails, stops those that it started.
-pub(super) async fn start(context: &Context, data: &Path, args: &StartArgs) -> Result<StartReport> {
+pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()> {
+    let LocalCluster { context, folder } = cluster;
     let config = context.cluster()?;
-    let cluster = LocalCluster::new(context, Folder::make(data)?);
-    let folder = &cluster.folder;
+    folder.make()?;
     let lock = folder.lock().await?;
+    cluster.must_have_its_data()?;
     let running = folder.all_running()?;
+    if !folder.is_bootstrapped() {
+        folder.remove_stray_notes()?;
+    }
     let highest = if let Some((Name::Frontend(number), _)) = running.last_key_value() { *number } else { 1 };
     let frontends = args.frontends.unwrap_or_else(|| folder.frontends().max(highest));
     if highest > frontends {
         bail!("frontend-{highest} is still running; stop it first, or use --frontends {highest}");
     }
-    folder.add_cluster_header()?;
+    folder.choose_cluster_id()?;
     folder.set_playground(args.playground, running.contains_key(&Name::Frontend(1)))?;
     let names = processes(&config, frontends);
+    let is_complete = names.iter().all(|name| running.contains_key(name));
+    if !is_complete || Credentials::of(folder).is_none() {
+        prepare_credentials(cluster, &config, args, !running.is_empty())?;
+    }
+    let cluster = cluster.connected()?;
     let mut servers = cluster.check(&names, &config).await?;
+    note_outdated(&cluster, &servers, &running)?;
+    // With other addresses or TLS settings, neither this command nor a new process could reach those that run.
+    for other in running.values() {
+        servers.iter().try_for_each(|server| server.must_be_reachable_from(other))?;
+        let had_tls = ClusterConfig::parse(&other.label.config_text).is_ok_and(|earlier| earlier.tls.is_some());
+        ensure!(
+            had_tls == config.tls.is_some(),
+            "[tls] was added or removed; restart all processes with: bazaar cluster restart"
+        );
+    }
     servers.retain(|server| !running.contains_key(&server.name));
-    servers.iter().try_for_each(|server| server.must_have_ports(folder, &context.config_path()))?;
+    servers.iter().try_for_each(|server| server.must_have_ports(folder))?;
     let mut started = Vec::new();
-    let launched: Result<()> = servers.iter().try_for_each(|server| {
-        started.push((server.name, server.launch(folder)?));
+    let launched: Result<()> = async {
+        for server in &servers {
+            started.push(server.launch(folder).await?);
+        }
         Ok(())
-    });
+    }
+    .await;
     drop(lock);
     let ready = match launched {
         Ok(()) => context.printer.wait_for("all processes to be ready", cluster.wait_ready(&names, &config)).await,
@@ -94,9 +132,9 @@ pub(super) async fn start(context: &Context, data: &Path, args: &StartArgs) -> R
     };
     if let Err(why) = ready {
         let _lock = folder.lock().await;
-        for (name, process) in started.iter().rev() {
-            if let Err(error) = folder.stop(*name, process).await {
-                terminal::print_note(&format!("cannot stop {name}: {error:#}"));
+        for process in started.iter().rev() {
+            if let Err(error) = folder.stop(process).await {
+                terminal::print_note(&format!("cannot stop {}: {error:#}", process.label.name));
             }
         }
         return Err(why);
@@ -104,10 +142,72 @@ pub(super) async fn start(context: &Context, data: &Path, args: &StartArgs) -> R
     let lock = folder.lock().await?;
     folder.note_ready(frontends)?;
     drop(lock);
-    report(&cluster, frontends).await
+    let started = started.iter().map(|process| process.label.name).collect();
+    context.printer.print(&report(&cluster, frontends, started).await?);
+    Ok(())
 }
 
-async fn report(cluster: &LocalCluster, frontends: u16) -> Result<StartReport> {
+/// Stops all processes and starts them again, with the options of their last start.
+pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
+    let LocalCluster { context, folder } = cluster;
+    let config = context.cluster()?;
+    let lock = folder.lock().await?;
+    cluster.must_have_its_data()?;
+    // A mistake in the configuration must not stop a cluster that runs.
+    let args = StartArgs { frontends: None, playground: folder.token().is_some(), secure: false };
+    folder.choose_cluster_id()?;
+    prepare_credentials(cluster, &config, &args, true)?;
+    let names = processes(&config, folder.frontends());
+    cluster.connected()?.check(&names, &config).await?.iter().try_for_each(|server| server.must_have_ports(folder))?;
+    folder.stop_all().await?;
+    drop(lock);
+    start(cluster, &args).await
+}
+
+/// Applies `--secure`. It stays on without the flag, so that a forgotten flag does not open the cluster.
+fn prepare_credentials(
+    cluster: &LocalCluster,
+    config: &ClusterConfig,
+    args: &StartArgs,
+    is_running: bool,
+) -> Result<()> {
+    let is_secure = Credentials::of(&cluster.folder).is_some();
+    if !is_secure && !args.secure {
+        return Ok(());
+    }
+    ensure!(
+        is_secure || !is_running,
+        "the cluster already runs without --secure; stop it first with: bazaar cluster stop"
+    );
+    ensure!(
+        config.tls.is_none() && config.auth.is_none(),
+        "{} has [tls] or [auth], but a cluster with --secure uses {}; use only one of them",
+        cluster.context.config_path().display(),
+        cluster.folder.credentials().display()
+    );
+    secure::prepare(&cluster.folder.credentials(), config)
+}
+
+/// Says which running processes have an earlier configuration or program.
+fn note_outdated(cluster: &LocalCluster, servers: &[Server], running: &BTreeMap<Name, Running>) -> Result<()> {
+    let mut outdated = Vec::new();
+    for server in servers {
+        let Some(Running { label: then, .. }) = running.get(&server.name) else { continue };
+        let now = server.label(&cluster.folder)?;
+        if then.config_text != now.config_text || then.program_modified != now.program_modified {
+            outdated.push(server.name.to_string());
+        }
+    }
+    if !outdated.is_empty() {
+        terminal::print_note(&format!(
+            "the configuration or the program has changed since the start of {}; apply the change with: bazaar cluster restart",
+            outdated.join(", ")
+        ));
+    }
+    Ok(())
+}
+
+async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> Result<StartReport> {
     let LocalCluster { context, folder, .. } = cluster;
     let config = context.cluster()?;
     let caller = context.frontend.caller();
@@ -119,8 +219,10 @@ async fn report(cluster: &LocalCluster, frontends: u16) -> Result<StartReport> {
     let style = caller.http().get(format!("{}/ui/page.css", urls[0])).timeout(DASHBOARD_TIMEOUT).send().await;
     let has_dashboard = style.is_ok_and(|response| response.status().is_success());
     let token = folder.token().map(|token| format!("#token={token}")).unwrap_or_default();
-    let leader = leader(context).await?;
+    let leader = cluster.leader().await?;
     Ok(StartReport {
+        started,
+        credentials: Credentials::of(folder).map(|_| folder.credentials()),
         leader,
         unlisted_stocks: unlisted_stocks(context, &config, leader).await,
         data: folder.path.clone(),
@@ -142,5 +244,6 @@ async fn unlisted_stocks(context: &Context, config: &ClusterConfig, leader: Repl
     // Includes removed stocks, which were removed on purpose.
     let known: HashSet<StockName> = inventory.stocks.iter().map(|stock| stock.name).collect();
     let unlisted = stocks.iter().filter(|listing| !known.contains(&listing.name));
-    unlisted.take(UNLISTED_SHOWN_MAX).map(Listing::command_line).collect()
+    let commands = unlisted.take(UNLISTED_SHOWN_MAX).map(Listing::command_line);
+    commands.map(|command| advice::command(command.trim_start_matches("bazaar "))).collect()
 }

@@ -65,6 +65,7 @@ impl Report for InitReport {
 }
 
 pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
+    context.must_match_url().await?;
     let config = context.cluster()?;
     let replicas = Replica::all(&config, context.frontend.caller());
     let deadline = Instant::now() + Duration::from_secs(args.wait_s);

@@ -58,7 +58,7 @@ if [ $# -gt 1 ] || [ ! -f "${1:-$0}" ] || [ "$(id -u)" != 0 ]; then
   fail "usage: sudo $0 [PACKAGE.deb]"
 fi
 package=${1:+$(realpath "$1")}
-cd "$(dirname "$0")"
+CDPATH='' cd "$(dirname "$0")"
 umask 022
 
 # Prints each certificate of a file as one line.

@@ -30,8 +30,9 @@ use self::{
 use crate::{
     api::admin::{Replica, catalog_frontends, ready},
     context::Context,
+    local_cluster::advise_on_running_cluster,
     output::{
-        Report,
+        Report, advice,
         exit::{CliError, Exit, Failure},
         or_dash, table, table_text, verdict_cell, wrapped,
     },
@@ -111,6 +112,11 @@ pub struct StatusReport {
 }
 
 impl StatusReport {
+    /// Adds the user's flags to the commands in the report.
+    pub(crate) fn complete_advice(&mut self) {
+        self.next_steps.iter_mut().chain(&mut self.warnings).for_each(|text| *text = advice::complete(text));
+    }
+
     fn has_leader(&self) -> bool {
         let mut healths = self.replicas.iter().filter_map(|row| row.health.as_ref());
         healths.any(|health| health.role == Role::Leader && health.ready)
@@ -240,6 +246,10 @@ pub async fn run(context: &Context, args: StatusArgs) -> Result<()> {
     if report.has_leader() && report.frontends.iter().all(|row| row.outage.is_some()) {
         report.next_steps.push("or name another frontend with --url".into());
     }
+    if !report.next_steps.is_empty() {
+        advise_on_running_cluster(context);
+    }
+    report.complete_advice();
     context.printer.print(&report);
     report.verdict()
 }

@@ -339,6 +339,7 @@ struct Target {
 impl Target {
     /// The frontend if the token has the scope `manage`, and otherwise the catalog.
     async fn find(context: &Context) -> Result<Self> {
+        context.must_name_cluster()?;
         let frontend = &context.frontend;
         let access = frontend.access();
         if access.authorization().is_some() && !access.has_bundle_token() {
@@ -349,6 +350,7 @@ impl Target {
                 _ => {}
             }
         }
+        context.must_match_url().await?;
         Ok(Self { url: frontend.caller().url(&context.cluster()?.catalog.service, ""), explain: catalog_sentence })
     }
 }

@@ -1,0 +1,65 @@
+//! `bazaar cluster start --secure`: creates certificates and a token, and says how to use them.
+
+use std::{fs, path::Path};
+
+use anyhow::{Context as _, Result};
+use bazaar_domain::{KeyScope, config::ClusterConfig};
+use bazaar_service::security::auth::tokens::Permission;
+
+use crate::{
+    commands::operations::{
+        certs::{self, files, files::NewFile},
+        tokens,
+    },
+    local_cluster::credentials::{TOKEN_FILE, TOKENS_FILE, VARIABLES_FILE},
+    output::advice::{self, path_word},
+};
+
+/// The command that undoes [`VARIABLES_FILE`].
+pub(super) const UNSET: &str = "unset BAZAAR_CA BAZAAR_CERTIFICATE BAZAAR_CERTIFICATE_KEY BAZAAR_TOKEN";
+
+/// Creates the folder with an authority and a token, unless it exists. Issues new certificates each time, because the
+/// configuration may have a new replica or host.
+pub(super) fn prepare(folder: &Path, config: &ClusterConfig) -> Result<()> {
+    if !folder.exists() {
+        // The folder appears in one step, so that an interrupted start can be repeated.
+        let draft = folder.with_extension("new");
+        let _ = fs::remove_dir_all(&draft);
+        files::create_private_dir(&draft)?;
+        certs::provide(config, &draft)?;
+        let scopes = vec![Permission::Trade, Permission::Manage, Permission::Admin];
+        let made = tokens::made(&tokens::NewArgs { name: KeyScope::new("local")?, scopes, account: None, days: None });
+        files::create(
+            &draft,
+            &[
+                NewFile::secret(draft.join(TOKEN_FILE), made.token),
+                NewFile::secret(draft.join(TOKENS_FILE), made.entry),
+            ],
+        )?;
+        fs::rename(&draft, folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    } else {
+        certs::provide(config, folder)?;
+    }
+    let path = path_word(folder);
+    let variables = format!(
+        "export BAZAAR_CA={path}/authority.pem\n\
+         export BAZAAR_CERTIFICATE={path}/operator.pem\n\
+         export BAZAAR_CERTIFICATE_KEY={path}/operator.key\n\
+         export BAZAAR_TOKEN=\"$(cat {path}/{TOKEN_FILE})\"\n"
+    );
+    files::replace(&[NewFile::secret(folder.join(VARIABLES_FILE), variables)])
+}
+
+/// Commands that use the credentials. They do not show the token, because this output often ends up in logs.
+pub(super) fn instructions(folder: &Path, frontend: &str, raft_state: &str) -> String {
+    let path = path_word(folder);
+    let stocks = advice::command("stocks");
+    format!(
+        r#"the cluster needs TLS and a token; load them into each shell with the first line, then try the others:
+  . {path}/{VARIABLES_FILE}
+  {stocks}
+  curl --cacert "$BAZAAR_CA" -H "Authorization: Bearer $BAZAAR_TOKEN" {frontend}/stocks
+  curl --cacert "$BAZAAR_CA" --cert "$BAZAAR_CERTIFICATE" --key "$BAZAAR_CERTIFICATE_KEY" {raft_state}
+the dashboard asks for the token in {path}/{TOKEN_FILE}"#
+    )
+}

@@ -1,0 +1,58 @@
+//! The certificates and the token that `bazaar cluster start --secure` keeps in the data directory.
+
+use std::{ffi::OsString, fs, path::PathBuf};
+
+use anyhow::{Context as _, Result};
+
+use super::Folder;
+use crate::{api::access::AccessArgs, output::advice::path_word};
+
+/// The file with the token itself.
+pub(crate) const TOKEN_FILE: &str = "client.token";
+/// The file with its hash, for the servers.
+pub(crate) const TOKENS_FILE: &str = "tokens.toml";
+/// The shell script that sets the variables for `bazaar`.
+pub(crate) const VARIABLES_FILE: &str = "env";
+
+#[derive(Debug)]
+pub(crate) struct Credentials(PathBuf);
+
+impl Credentials {
+    /// Returns `None` if the cluster was never started with `--secure`.
+    pub(crate) fn of(folder: &Folder) -> Option<Self> {
+        let path = folder.credentials();
+        if path.exists() { Some(Self(path)) } else { None }
+    }
+
+    /// The shell command that makes them known to `bazaar`.
+    pub(crate) fn load_command(&self) -> String {
+        format!(". {}", path_word(&self.0.join(VARIABLES_FILE)))
+    }
+
+    fn file(&self, name: &str) -> String {
+        self.0.join(name).to_string_lossy().into_owned()
+    }
+
+    /// The arguments of every server.
+    pub(super) fn server_arguments(&self) -> impl Iterator<Item = OsString> {
+        let files = [
+            ("--tls-authority", "authority.pem"),
+            ("--tls-certificate", "{process}.pem"),
+            ("--tls-key", "{process}.key"),
+            ("--tokens", TOKENS_FILE),
+        ];
+        files.into_iter().flat_map(|(flag, file)| [flag.into(), self.file(file).into()])
+    }
+
+    /// What the operator connects with.
+    pub(crate) fn access(&self) -> Result<AccessArgs> {
+        let file = self.file(TOKEN_FILE);
+        let token = fs::read_to_string(&file).with_context(|| format!("cannot read the token in {file}"))?;
+        Ok(AccessArgs {
+            ca: Some(self.file("authority.pem")),
+            certificate: Some(self.file("operator.pem")),
+            certificate_key: Some(self.file("operator.key")),
+            token: Some(token.trim().to_owned()),
+        })
+    }
+}

@@ -1,0 +1,103 @@
+//! Decides which cluster a command means: its configuration file, and the data directory of a local cluster.
+//!
+//! `--config` and `--data` each imply the other, so that no command combines the configuration of one cluster with the
+//! processes of another. With neither, a command means the cluster of its checkout.
+
+use std::{
+    env, fs,
+    io::ErrorKind,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use rustix::process::geteuid;
+
+/// The configuration in a checkout or in the unpacked tarball.
+pub const CONFIG_DEFAULT: &str = "config/cluster.toml";
+/// The configuration that the Debian package installs.
+const CONFIG_INSTALLED: &str = "/etc/bazaar/cluster.toml";
+/// `scripts/cluster` names its own checkout in this variable.
+const CHECKOUT_VARIABLE: &str = "BAZAAR_CHECKOUT";
+/// The file in a data directory that names the configuration of its last start. A relative path starts at the parent of
+/// the data directory, so that it stays right when a checkout is copied or moved.
+pub(crate) const CONFIG_NOTE: &str = "run/config";
+
+/// The configuration of a command without `--config`. The file may not exist.
+pub(crate) fn implied_config(data: Option<&Path>, has_url: bool) -> PathBuf {
+    let of_script = || Some(Path::new(&env::var_os(CHECKOUT_VARIABLE)?).join(CONFIG_DEFAULT));
+    data.and_then(config_of).or_else(of_script).unwrap_or_else(|| nearest_config(has_url))
+}
+
+/// The configuration of the checkout around the current folder, or around this program, or else the installed one.
+/// A command with a URL has named its cluster, so it does not search for a checkout.
+pub(crate) fn nearest_config(has_url: bool) -> PathBuf {
+    if Path::new(CONFIG_DEFAULT).exists() {
+        return CONFIG_DEFAULT.into();
+    }
+    if !has_url {
+        // Anybody can write to some folders on the way up, such as /tmp.
+        let is_own = |file: &PathBuf| fs::metadata(file).is_ok_and(|file| file.uid() == geteuid().as_raw());
+        for start in [env::current_dir(), env::current_exe()].into_iter().flatten() {
+            if let Some(file) = start.ancestors().map(|folder| folder.join(CONFIG_DEFAULT)).find(is_own) {
+                // A second cluster can have a folder within the checkout.
+                return Some(PathBuf::from("cluster.toml")).filter(is_own).unwrap_or(file);
+            }
+        }
+    }
+    if Path::new(CONFIG_INSTALLED).exists() { CONFIG_INSTALLED.into() } else { CONFIG_DEFAULT.into() }
+}
+
+/// The configuration with which the cluster in `data` was last started.
+pub(crate) fn config_of(data: &Path) -> Option<PathBuf> {
+    let noted = fs::read_to_string(data.join(CONFIG_NOTE)).ok()?;
+    Some(resolved(data).parent()?.join(noted))
+}
+
+/// The data directory of a command without `--data`: `data` beside the configuration, or beside its folder `config`.
+pub(crate) fn implied_data(config: &Path) -> PathBuf {
+    // Nobody expects data in /etc.
+    if config == Path::new(CONFIG_INSTALLED) {
+        return "data".into();
+    }
+    let config = std::path::absolute(config).unwrap_or_else(|_| config.to_owned());
+    match config.parent() {
+        Some(folder) if folder.ends_with("config") => folder.with_file_name("data"),
+        _ => config.with_file_name("data"),
+    }
+}
+
+/// The absolute path without symbolic links, also if the end of it does not exist.
+pub(crate) fn resolved(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    match (path.canonicalize(), path.parent(), path.file_name()) {
+        (Ok(found), ..) => found,
+        (Err(error), Some(parent), Some(name)) => match fs::read_link(&path) {
+            // A link to a deleted directory. A loop of links has another error.
+            Ok(target) if error.kind() == ErrorKind::NotFound => resolved(&parent.join(target)),
+            _ => resolved(parent).join(name),
+        },
+        (Err(_), ..) => path,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_lies_beside_its_configuration() {
+        assert_eq!(implied_data(Path::new("/a/config/cluster.toml")), Path::new("/a/data"));
+        assert_eq!(implied_data(Path::new("/a/copy/cluster.toml")), Path::new("/a/copy/data"));
+    }
+
+    #[test]
+    fn a_deleted_directory_keeps_its_resolved_path() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join("real/data")).unwrap();
+        std::os::unix::fs::symlink("real", root.path().join("link")).unwrap();
+        let data = root.path().join("link/data");
+        let before = data.canonicalize().unwrap();
+        fs::remove_dir(&data).unwrap();
+        assert_eq!(resolved(&data), before);
+    }
+}

@@ -1,0 +1,162 @@
+//! All that differs between operating systems. The rest of this program needs only POSIX.
+
+use std::{fs, io, os::unix::ffi::OsStrExt, path::Path, thread::sleep, time::Duration};
+
+use anyhow::{Context as _, Result};
+use rustix::process::{getpgid, test_kill_process};
+use sysinfo::{Pid, Process, ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System, UpdateKind};
+
+pub(crate) use self::timer::Timer;
+
+/// A process has no environment for a moment while it starts its program. It is read so often, with this pause.
+const ENVIRONMENT_READS_MAX: usize = 20;
+const ENVIRONMENT_PAUSE: Duration = Duration::from_millis(5);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProcessState {
+    Running,
+    Paused,
+    Exited,
+}
+
+fn read_processes(which: ProcessesToUpdate, environment: UpdateKind) -> Result<System> {
+    let mut system = System::new().context("cannot list the processes")?;
+    let details = ProcessRefreshKind::nothing().without_tasks().with_environ(environment);
+    system.refresh_processes_specifics(which, true, details);
+    Ok(system)
+}
+
+/// The ids of all processes.
+pub(crate) fn process_ids() -> Result<Vec<u32>> {
+    Ok(read_processes(ProcessesToUpdate::All, UpdateKind::Never)?.processes().keys().map(|pid| pid.as_u32()).collect())
+}
+
+fn is_exiting(pid: Pid) -> bool {
+    let listed = std::process::Command::new("/bin/ps").args(["-o", "stat=", "-p", &pid.to_string()]).output();
+    listed.is_ok_and(|listed| listed.stdout.trim_ascii().first().is_some_and(|state| *state != b'Z'))
+}
+
+pub(crate) fn process_state(pid: u32) -> Result<ProcessState> {
+    let pid = Pid::from_u32(pid);
+    // Linux reports the state of the main thread. Another one may still wait for the disk, and keeps the ports open.
+    let has_other_threads = || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1);
+    Ok(match read_processes(ProcessesToUpdate::Some(&[pid]), UpdateKind::Never)?.process(pid).map(Process::status) {
+        // macOS hides a process as soon as it begins to exit, before it has closed its ports.
+        None if cfg!(target_os = "macos") && is_exiting(pid) => ProcessState::Running,
+        None => ProcessState::Exited,
+        Some(ProcessStatus::Zombie | ProcessStatus::Dead) if !has_other_threads() => ProcessState::Exited,
+        Some(ProcessStatus::Stop) => ProcessState::Paused,
+        Some(_) => ProcessState::Running,
+    })
+}
+
+/// An environment variable of a process that leads its process group, and that this user may signal. Returns `None` for
+/// all other processes, such as the children that have inherited the variable.
+pub(crate) fn variable_of_group_leader(pid: u32, name: &str) -> Result<Option<String>> {
+    let Some(id) = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw) else { return Ok(None) };
+    // Linux also shows the processes of containers, for which the same path means another directory.
+    if !shares_namespace(pid, "pid") || test_kill_process(id).is_err() {
+        return Ok(None);
+    }
+    let pid = Pid::from_u32(pid);
+    let prefix = format!("{name}=");
+    for _ in 0..ENVIRONMENT_READS_MAX {
+        let system = read_processes(ProcessesToUpdate::Some(&[pid]), UpdateKind::Always)?;
+        let Some(process) = system.process(pid) else { break };
+        if let Some(value) = process.environ().iter().find_map(|variable| variable.to_str()?.strip_prefix(&prefix)) {
+            return Ok(if getpgid(Some(id)) == Ok(id) { Some(value.to_owned()) } else { None });
+        }
+        // Our servers start their program again after a restore or for a repair.
+        let is_server = process.name().as_bytes().starts_with(b"bazaar-");
+        if !is_server || !process.environ().is_empty() || process.status() == ProcessStatus::Zombie {
+            break;
+        }
+        sleep(ENVIRONMENT_PAUSE);
+    }
+    Ok(None)
+}
+
+/// Whether a process is in the same Linux namespace of a kind such as `net` as this one. Always true on other systems.
+pub(crate) fn shares_namespace(pid: u32, kind: &str) -> bool {
+    fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok() == fs::read_link(format!("/proc/self/ns/{kind}")).ok()
+}
+
+/// Whether SIGHUP is ignored, as under `nohup`.
+pub(crate) fn ignores_hangup() -> bool {
+    if cfg!(target_os = "linux") {
+        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+        let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        // Bit 0 stands for signal 1, SIGHUP.
+        ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+    } else {
+        // A child inherits ignored signals, so only then it survives this.
+        std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).status().is_ok_and(|end| end.success())
+    }
+}
+
+#[cfg(target_os = "linux")]
+pub(crate) fn is_mount_point(folder: &Path) -> io::Result<bool> {
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+
+    // Comparing devices would miss a bind mount within one disk.
+    let status = statx(CWD, folder, AtFlags::empty(), StatxFlags::BASIC_STATS)?;
+    Ok(status.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn is_mount_point(folder: &Path) -> io::Result<bool> {
+    use std::os::unix::fs::MetadataExt;
+
+    Ok(fs::metadata(folder)?.dev() != fs::metadata(folder.join(".."))?.dev())
+}
+
+#[cfg(target_os = "linux")]
+mod timer {
+    use std::{io, os::fd::OwnedFd, time::Duration};
+
+    use rustix::time::{
+        Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+    };
+    use tokio::io::{Interest, unix::AsyncFd};
+
+    /// A timer of the operating system. Those of the runtime have a resolution of one millisecond, which is too coarse.
+    #[derive(Debug)]
+    pub(crate) struct Timer(AsyncFd<OwnedFd>);
+
+    impl Timer {
+        #[expect(deprecated, reason = "the replacement is unsafe, and this is sound for an owned descriptor")]
+        pub(crate) fn new() -> io::Result<Self> {
+            let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?;
+            Ok(Self(AsyncFd::with_interest(timer, Interest::READABLE)?))
+        }
+
+        pub(crate) async fn wait(&self, delay: Duration) {
+            let never = Timespec { tv_sec: 0, tv_nsec: 0 };
+            let once = Timespec::try_from(delay).expect("a delay is shorter than centuries");
+            let setting = Itimerspec { it_interval: never, it_value: once };
+            // Setting the timer also resets it, so it need not be read.
+            timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &setting)
+                .expect("the timer is open and the delay valid");
+            self.0.readable().await.expect("the runtime outlives its tasks").clear_ready();
+        }
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod timer {
+    use std::{io, time::Duration};
+
+    /// Sleeps on a thread, because the timers of the runtime have a resolution of one millisecond.
+    #[derive(Debug)]
+    pub(crate) struct Timer;
+
+    impl Timer {
+        pub(crate) fn new() -> io::Result<Self> {
+            Ok(Self)
+        }
+
+        pub(crate) async fn wait(&self, delay: Duration) {
+            tokio::task::spawn_blocking(move || std::thread::sleep(delay)).await.expect("sleeping does not panic");
+        }
+    }
+}
