@@ -177,12 +177,6 @@ impl Signals {
     }
 }
 
-/// Waits for Ctrl-C, SIGTERM or SIGHUP. After the first call, none of them ends the process any more.
-pub async fn interrupted() -> Result<()> {
-    Signals::handle()?.next().await;
-    Ok(())
-}
-
 /// Runs `work`. Ctrl-C, SIGTERM and SIGHUP cancel it with an error, so that the caller can clean up.
 pub async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     let mut signals = Signals::handle()?;
@@ -194,9 +188,11 @@ pub async fn interruptible<T>(work: impl Future<Output = Result<T>>) -> Result<T
 
 /// Runs an endless task. Ctrl-C, SIGTERM and SIGHUP end it successfully.
 pub async fn until_interrupted(endless: impl Future<Output = Result<()>>) -> Result<()> {
+    // Before the task is first polled: it can print for a while without yielding, and a signal would then kill the process.
+    let mut signals = Signals::handle()?;
     tokio::select! {
         result = endless => result,
-        result = interrupted() => result,
+        _ = signals.next() => Ok(()),
     }
 }
 
