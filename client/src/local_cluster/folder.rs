@@ -70,7 +70,7 @@ impl Folder {
         let mut folders = Vec::new();
         for (path, _, extension) in named_after_processes(&self.path)? {
             let is_replaced = extension.strip_prefix("replaced-").is_some_and(|number| number.parse::<u32>().is_ok());
-            let is_ours = [MARKER, LOCK, DAMAGE_NOTE].iter().any(|file| path.join(file).is_file());
+            let is_ours = [MARKER, DAMAGE_NOTE].iter().any(|file| path.join(file).is_file());
             if is_ours && (extension.is_empty() || is_replaced) {
                 folders.push(path);
             }

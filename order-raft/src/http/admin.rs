@@ -116,6 +116,10 @@ fn store_failed(fault: Fault) -> ApiFailure {
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
 async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailure> {
+    // On another thread, so that a slow disk does not delay heartbeats.
+    let shared = Arc::clone(&admin);
+    let measured = spawn_blocking(move || disk(&shared)).await;
+    let disk = measured.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))??;
     let metrics = admin.node.raft_metrics();
     let status = admin.node.status();
     let totals = admin.state.totals();
@@ -159,7 +163,7 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
         quorum_ack_age_ms: status.quorum_ack_age_ms(Instant::now()),
         released: leads.then(|| admin.gate.released()),
         catalog_exposed: leads.then(|| admin.gate.catalog_exposed()),
-        disk: disk(&admin)?,
+        disk,
         digest: DigestView { number: totals.orders, digest: totals.digest.to_string(), orders: totals.orders },
         events: admin.events.all(),
     };

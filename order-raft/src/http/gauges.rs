@@ -34,7 +34,7 @@ fn update_status(admin: &Admin) {
     APPLIED_INDEX.gauge().set(health.applied.unwrap_or(0) as f64);
     READY.gauge().set(f64::from(u8::from(health.ready)));
     NO_SPACE.gauge().set(f64::from(health.no_space));
-    LEADER_ID.gauge().set(admin.node.present_leader(&status).unwrap_or(0) as f64);
+    LEADER_ID.gauge().set(health.leader.unwrap_or(0) as f64);
     LAST_INDEX.gauge().set(status.last_log_index.unwrap_or(0) as f64);
     COMMITTED_INDEX.gauge().set(health.committed.unwrap_or(0) as f64);
     SNAPSHOT_INDEX.gauge().set(status.snapshot.map_or(0, |id| id.index) as f64);

@@ -110,8 +110,8 @@ async fn compare(node: &Node, id: RaftId, newest: Summary) -> Result<(), Fault> 
 fn is_replaced(id: RaftId, own: &StoredMembership, committed: &StoredMembership, ports: &ConfiguredPorts) -> bool {
     // A new learner replays memberships from before it was added.
     let Some(addresses) = own.membership().get_node(&id) else { return false };
-    // The addresses must be the same, apart from ports that the configuration has changed. A replica that was removed, or replaced on another machine, must not take its
-    // place back by itself.
+    // The addresses must be the same, apart from ports that the configuration has changed. A replica that was removed,
+    // or replaced on another machine, must not take its place back by itself.
     committed.log_id() > own.log_id()
         && committed.membership().get_node(&id).is_none()
         && committed.nodes().any(|(other, member)| {

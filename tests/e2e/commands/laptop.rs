@@ -70,8 +70,9 @@ fn a_reset_asks_first_and_deletes_only_the_clusters_own_files() -> Result<()> {
     let cluster = Local::start()?;
     buy(&cluster)?;
     fs::create_dir(cluster.data().join("replica-9"))?;
-    let foreign = ["orders.backup", "replica-1.tar", "1", "catalog.log", "log/notes.log", "replica-9/thesis"]
-        .map(|file| cluster.data().join(file));
+    let foreign =
+        ["orders.backup", "replica-1.tar", "1", "catalog.log", "log/notes.log", "replica-9/thesis", "replica-9/LOCK"]
+            .map(|file| cluster.data().join(file));
     foreign.iter().try_for_each(|file| fs::write(file, ""))?;
     ensure!(cluster.fails(&["reset"])?.contains("--yes") && buy(&cluster)? == 2);
     cluster.succeeds(&["pause", "1"])?;

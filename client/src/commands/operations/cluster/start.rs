@@ -35,8 +35,8 @@ pub(super) struct StartArgs {
     /// Add buttons to the dashboard that kill, pause and restart processes.
     #[arg(long)]
     playground: bool,
-    /// Use TLS, and require a token that may trade and manage stocks. Both are created in the data directory, and stay on
-    /// until the cluster is reset.
+    /// Use TLS, and require a token. Creates the certificates, and a token that may trade, manage stocks and administer
+    /// the cluster. The cluster stays secure until it is reset.
     #[arg(long)]
     secure: bool,
 }
