@@ -51,9 +51,10 @@ services:
     cap_drop: [ALL]
     cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
     command: [install, --directory, --owner=bazaar, --group=bazaar, --mode=0700,
-      /data/order-1, /data/order-2, /data/order-3, /data/catalog, /data/operator]
+      /data/order-1, /data/order-2, /data/order-3, /data/operator, /catalog]
     volumes:
       - ${BAZAAR_DATA:-./data/compose}:/data
+      - catalog:/catalog
     logging: *logging
 
   order-1:
@@ -81,12 +82,13 @@ services:
   init:
     <<: *process
     restart: on-failure:3
-    command: [bazaar, init, --wait-s, "60"]
+    command: [bazaar, init, --unattended, --wait-s, "60"]
     environment: *environment
     depends_on:
       order-1: { condition: service_started }
       order-2: { condition: service_started }
       order-3: { condition: service_started }
+      catalog: { condition: service_started }
     volumes:
       - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
 
@@ -98,7 +100,7 @@ services:
     volumes:
       - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
       - ./config/stocks.toml:/etc/bazaar/stocks.toml:ro
-      - ${BAZAAR_DATA:-./data/compose}/catalog:/var/lib/bazaar
+      - catalog:/var/lib/bazaar:nocopy
     healthcheck:
       test: [CMD, bazaar, ready, "http://127.0.0.1:8087"]
       interval: ${BAZAAR_PROBE_INTERVAL:-5s}
@@ -137,6 +139,11 @@ services:
     volumes:
       - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
       - ${BAZAAR_DATA:-./data/compose}/operator:/var/lib/bazaar
+
+volumes:
+  # Kept apart from the replicas' folders. If those are missing, the catalog still remembers the cluster, and no empty one
+  # takes its place. To start afresh on purpose: docker compose down --volumes
+  catalog: {}
 
 networks:
   # No connections to or from other networks.

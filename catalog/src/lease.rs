@@ -99,6 +99,9 @@ async fn serve_replica(
                 Some((ReplicaToCatalog::Inventory(snapshot), _)) => {
                     changes.push(catalog.replace(Arc::clone(link.cluster()), snapshot).boxed());
                 }
+                Some((ReplicaToCatalog::DiscardCopy, _)) => {
+                    changes.push(catalog.discard(Arc::clone(link.cluster())).boxed());
+                }
             },
         }
     }

@@ -5,8 +5,8 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use anyhow::{Context, Result};
 use bazaar_domain::{Listing, config::ClusterConfig};
 use bazaar_service::{
-    Auth, Clock, HttpLimits, Tls, link::replicas::Replicas, offload, security::tls::Identity, serve,
-    storage::data_dir::DataDir,
+    Auth, Clock, HttpLimits, Tls, link::replicas::Replicas, offload, process::start::Replaced, security::tls::Identity,
+    serve, storage::data_dir::DataDir,
 };
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -14,7 +14,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     catalog::Catalog,
     http, initial, lease,
-    ledger::Ledger,
+    ledger::{Change, Ledger},
     metrics,
     store::{RocksStore, Store},
 };
@@ -81,9 +81,9 @@ pub async fn run(
     shutdown.cancel();
     tasks.wait().await;
     catalog.close().await;
-    if replicas.directory().is_replaced() {
+    if let Some(Replaced { successor }) = result.as_ref().err().and_then(|error| error.downcast_ref()) {
         // The new cluster has other log indexes, and its leader will send the inventory.
-        store.clear()?;
+        store.write(successor, &Change::to_empty())?;
     }
     result.and(store.flush().map_err(Into::into))
 }

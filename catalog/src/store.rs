@@ -98,16 +98,6 @@ impl RocksStore {
         Ok(Some((position.cluster_id, InventoryCopy { applied: position.applied, stocks })))
     }
 
-    /// Forgets the copy and its cluster, so that the next start begins without them.
-    pub fn clear(&self) -> Result<(), StoreError> {
-        let _writing = self.failure.lock();
-        *self.unwritten.lock() = None;
-        let mut batch = WriteBatch::default();
-        batch.delete_range_cf(self.family(STOCKS), &[][..], AFTER_ALL_NAMES);
-        batch.delete_cf(self.family(META), POSITION);
-        self.db.write(batch).map_err(|cause| self.failed("write", cause))
-    }
-
     fn family(&self, name: &str) -> &ColumnFamily {
         self.db.cf_handle(name).expect("opening the database creates both column families")
     }

@@ -1,6 +1,6 @@
 # The pod for operators: kubectl --namespace bazaar exec deployment/toolbox -- bazaar status
-# It also creates the cluster when all three replicas are new, and changes nothing otherwise (ADR 0010). A Job could do
-# that too, but Kubernetes rejects a new image or configuration for a Job.
+# It also creates the cluster when all replicas and the catalog are new, and changes nothing otherwise (ADR 0027).
+# A Job could do that too, but Kubernetes rejects a new image or configuration for a Job.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -27,7 +27,7 @@ spec:
           image: stock-bazaar
           imagePullPolicy: IfNotPresent
           # Not in an init container, because operators need this pod most when the replicas are down.
-          command: [sh, -c, "until bazaar init --wait-s 300; do sleep 5; done; exec sleep infinity"]
+          command: [sh, -c, "until bazaar init --unattended --wait-s 300; do sleep 5; done; exec sleep infinity"]
           envFrom: [configMapRef: { name: environment }]
           resources:
             requests: { cpu: 10m, memory: 32Mi }

@@ -19,7 +19,11 @@ use bazaar_domain::{
 use bazaar_service::{
     Clock, RequestContext, RequestId, offload,
     process::supervise::AbortOnPanic,
-    telemetry::{request_log, traces::Span},
+    telemetry::{
+        request_log,
+        traces::Span,
+        warnings::{self, Topic},
+    },
 };
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
@@ -157,6 +161,26 @@ impl Catalog {
     ) -> Result<Published, ApiError> {
         let catalog = Arc::clone(self);
         self.detached(async move { catalog.apply_inventory(cluster, snapshot).await }).await
+    }
+
+    /// Empties the copy, and returns once no cache has anything from it.
+    pub(crate) async fn discard(self: &Arc<Self>, cluster: Arc<str>) -> Result<Published, ApiError> {
+        let catalog = Arc::clone(self);
+        self.detached(async move {
+            let store = catalog.store.lock().await;
+            let store = store.as_ref().ok_or_else(stopping)?;
+            let warning = format!(
+                "its copy at log index {} did not match the order log, and was replaced; if the replicas were set back \
+                 to old disks, the later orders are lost, so give the cluster a new id with 'bazaar recover'",
+                catalog.read().applied()
+            );
+            warnings::set(Topic::Cluster, "copy", Some(warning));
+            let change = catalog.update(|ledger, _, now| ledger.discard(now));
+            store.write(&cluster, &change).map_err(|error| catalog.fail(error.into()))?;
+            let waited = catalog.expose(change).await;
+            Ok((catalog.reply(), waited))
+        })
+        .await
     }
 
     /// Runs a change in its own task, so that it completes even if the leader disconnects. A change that was

@@ -146,6 +146,9 @@ pub(super) async fn list(
     extensions(("x-errors" = json!([READ_ERRORS]))),
 )]
 pub(super) async fn ready(State(app): State<AppState>) -> Result<(StatusCode, &'static str), ApiFailure> {
+    if let Some(problem) = app.replicas.directory().lasting_problem() {
+        return Err(ApiFailure::new(ErrorKind::NoLeader, problem));
+    }
     app.catalog.read().serving(app.catalog.clock.now()).check()?;
     if !app.catalog.has_first_stocks.load(Ordering::Acquire) {
         return Err(ApiFailure::new(ErrorKind::CatalogUnavailable, "the initial stocks are not listed yet"));

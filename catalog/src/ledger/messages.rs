@@ -29,6 +29,13 @@ pub struct Change {
     pub update: StockUpdate,
 }
 
+impl Change {
+    /// Leaves no stocks, as before the first log entry.
+    pub fn to_empty() -> Self {
+        Self { through: 0, update: StockUpdate::All(BTreeMap::new()) }
+    }
+}
+
 impl From<InventorySnapshot> for Change {
     fn from(inventory: InventorySnapshot) -> Self {
         let stocks = inventory.stocks.into_iter().map(|stock| (stock.name, stock)).collect();

@@ -20,6 +20,7 @@ use bazaar_domain::{
     MonotonicTime, Stock, StockName,
     api::stock_list::{StockList, StockPage},
     config::LeaseConfig,
+    digest::StocksChecksum,
     internal::{Fetch, InvalidatedStocks, LeaseGrant, PublishReply},
 };
 
@@ -38,6 +39,8 @@ pub struct Ledger {
     exposed: u64,
     /// The stocks as of `exposed`.
     stocks: BTreeMap<StockName, Stock>,
+    /// Of `stocks`.
+    checksum: StocksChecksum,
     /// The change that is applied but not exposed yet.
     pending: Option<StockUpdate>,
     grants: Grants,
@@ -53,6 +56,7 @@ impl Ledger {
             leases,
             applied: copy.applied,
             exposed: copy.applied,
+            checksum: StocksChecksum::of(copy.stocks.values()),
             stocks: copy.stocks,
             pending: None,
             grants: Grants::default(),
@@ -125,6 +129,18 @@ impl Ledger {
         invalidations
     }
 
+    /// Gives up the copy (R11), and returns the change that empties it and all caches.
+    ///
+    /// The catalog then behaves as after a start with an empty disk (R6). So even a false alarm cannot make a lookup
+    /// return an older value.
+    pub fn discard(&mut self, now: MonotonicTime) -> Change {
+        assert!(self.pending.is_none(), "a change is exposed before the next one begins");
+        self.silent_until = now.plus(self.leases.granted(self.leases.ttl()));
+        self.applied = 0;
+        self.exposed = 0;
+        Change::to_empty()
+    }
+
     /// Handles an acknowledgement. [`Self::take_prefetches`] returns the stocks in `prefetch` later.
     pub fn acknowledge(&mut self, cache: CacheId, prefetch: Vec<StockName>) {
         self.caches.acknowledge(cache);
@@ -154,10 +170,16 @@ impl Ledger {
         self.exposed = self.applied;
         match self.pending.take().expect("a change is pending") {
             StockUpdate::Changed(stocks) => {
-                self.stocks.extend(stocks.into_iter().map(|stock| (stock.name, stock)));
+                for stock in stocks {
+                    let before = self.stocks.insert(stock.name, stock);
+                    self.checksum.replace(before.as_ref(), &stock);
+                }
                 Advance::Exposed(None)
             }
-            StockUpdate::All(stocks) => Advance::Exposed(Some(std::mem::replace(&mut self.stocks, stocks))),
+            StockUpdate::All(stocks) => {
+                self.checksum = StocksChecksum::of(stocks.values());
+                Advance::Exposed(Some(std::mem::replace(&mut self.stocks, stocks)))
+            }
         }
     }
 
@@ -248,6 +270,6 @@ impl Ledger {
     /// The reply to a publish request. While the catalog is silent after its start, it reports nothing as exposed (R6).
     pub fn reply(&self, now: MonotonicTime) -> PublishReply {
         let exposed = if now < self.silent_until { 0 } else { self.exposed };
-        PublishReply { applied: self.applied, exposed, needs_inventory: false }
+        PublishReply { applied: self.applied, exposed, checksum: self.checksum, needs_inventory: false }
     }
 }

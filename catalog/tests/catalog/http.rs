@@ -191,14 +191,14 @@ async fn after_a_restart_the_copy_is_served_as_current_only_after_the_silence() 
 }
 
 #[tokio::test]
-async fn the_catalog_starts_afresh_when_its_replicas_belong_to_another_cluster() {
+async fn the_catalog_starts_afresh_when_its_replicas_belong_to_a_restored_cluster() {
     let cluster = Cluster::start().await;
     let folder = tempfile::tempdir().unwrap();
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;
     cluster.leader.buy("GameStart", 30).await;
     assert_eq!(quantity(&catalog, "/stocks/GameStart").await, 70);
-    cluster.leader.switch_cluster("c2");
+    cluster.leader.switch_cluster("restored-2");
     assert!(catalog.failure().await.is::<Replaced>());
     let catalog = cluster.catalog(folder.path()).await;
     catalog.until_listed().await;

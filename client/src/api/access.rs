@@ -89,14 +89,18 @@ impl AccessArgs {
     }
 }
 
-/// The `[tls]` section for a process, with the same environment variables applied as in the servers. `None` if the
-/// configuration cannot be read.
-pub(crate) fn tls_of(path: &Path, process: &str) -> Option<TlsConfig> {
+/// The configuration with the same environment variables applied as in the servers. `None` if it cannot be read.
+pub(crate) fn config_of_servers(path: &Path) -> Option<ClusterConfig> {
     let text = std::fs::read_to_string(path).ok()?;
     let mut config = ClusterConfig::parse(&text).ok()?;
     let folder = path.parent().unwrap_or(Path::new("."));
     SecurityArgs::from_environment().ok()?.apply(&mut config, |file| folder.join(file)).ok()?;
-    let mut tls = config.tls?;
+    Some(config)
+}
+
+/// The `[tls]` section for a process.
+pub(crate) fn tls_of(path: &Path, process: &str) -> Option<TlsConfig> {
+    let mut tls = config_of_servers(path)?.tls?;
     for file in tls.files_mut() {
         *file = file.replace("{process}", process);
     }

@@ -408,8 +408,7 @@ impl Frontend {
     /// `GET /events`. The page can be short although more follow.
     pub async fn events(&self, wanted: &FindEvents) -> Result<EventPage, Failure> {
         let FindEvents { name, account, after, since, limit } = wanted;
-        let filter =
-            parameter("&name", *name) + &parameter("&account", account.as_ref()) + &parameter("&since", *since);
+        let filter = parameter("&name", *name) + &parameter("&account", account.named()) + &parameter("&since", *since);
         self.get(&format!("/events?after={after}&limit={limit}{filter}")).await
     }
 

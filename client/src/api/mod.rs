@@ -2,7 +2,6 @@
 
 pub mod access;
 pub mod admin;
-pub mod connection;
 mod explain;
 pub mod frontend;
 pub mod operator;

@@ -1,14 +1,16 @@
-//! A hash chain over all orders. Replicas with equal digests at the same order number have the same orders.
+//! The hashes with which processes compare their data: a chain over all orders, and a checksum of all stocks.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{codec, order::Order};
+use crate::{codec, inventory::Stock, order::Order};
 
 /// Fits a digest and an order with a key of usual length.
 const CHAINED_BYTES: usize = 256;
 
+/// Replicas with equal digests at the same order number have the same orders.
+///
 /// `digest(n) = BLAKE3(digest(n - 1) || order n)`, with 32 zero bytes at number 0.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct Digest([u8; 32]);
@@ -45,4 +47,56 @@ impl fmt::Debug for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
+}
+
+/// A checksum of all stocks, by which the leader verifies the catalog's copy. It finds accidents, not forgeries.
+///
+/// It is the sum of one hash for each stock, so a change costs the same however many stocks there are.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StocksChecksum(u64);
+
+impl StocksChecksum {
+    pub fn of<'a>(stocks: impl IntoIterator<Item = &'a Stock>) -> Self {
+        Self(stocks.into_iter().map(hash_stock).fold(0, u64::wrapping_add))
+    }
+
+    /// Accounts for a changed stock, or for a new one if there is no `before`.
+    pub fn replace(&mut self, before: Option<&Stock>, after: &Stock) {
+        self.0 = self.0.wrapping_sub(before.map_or(0, hash_stock)).wrapping_add(hash_stock(after));
+    }
+}
+
+/// Does not use the trait `Hash`, whose results may differ between machines and between versions of Rust.
+fn hash_stock(stock: &Stock) -> u64 {
+    let Stock {
+        name,
+        price,
+        on_hand,
+        trade_volume,
+        version,
+        max_quantity,
+        is_removed,
+        held,
+        sellers,
+        max_per_account,
+        is_open,
+        counted_version,
+    } = stock;
+    let numbers = [
+        price.get(),
+        *on_hand,
+        *trade_volume,
+        *version,
+        max_quantity.unwrap_or(u64::MAX),
+        u64::from(*is_removed),
+        *held,
+        *sellers as u64,
+        max_per_account.unwrap_or(u64::MAX),
+        u64::from(*is_open),
+        *counted_version,
+    ];
+    // Fibonacci hashing moves each bit into the higher ones, and the rotation brings those down again.
+    let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+    let of_name = name.as_bytes().iter().map(|byte| u64::from(*byte)).fold(0, mix);
+    numbers.into_iter().fold(of_name, mix)
 }

@@ -216,6 +216,10 @@ pub struct ApiError {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<u64>)]
     pub leader: Option<ReplicaId>,
+    /// Between processes: the cluster of the responding process, for `wrong_cluster`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub cluster_id: Option<Box<str>>,
     /// For lookups: whether `consistency=stale` would get an older value.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub stale_available: bool,
@@ -253,6 +257,7 @@ impl ApiError {
             kind,
             outcome: None,
             leader: None,
+            cluster_id: None,
             stale_available: false,
             available: None,
             price: None,

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     api::{Role, ServiceAddress},
+    digest::StocksChecksum,
     error::{ApiError, CommitStatus, ErrorKind},
     inventory::{Stock, StockChange},
     limits::{INTERNAL_BODY_BYTES_MAX, STOCK_NAME_BYTES_MAX},
@@ -145,6 +146,8 @@ pub struct PublishReply {
     pub applied: u64,
     /// The last log index visible to readers (R8).
     pub exposed: u64,
+    /// Of the stocks in the copy. The leader believes the reply only if it had the same stocks at `applied` (R11).
+    pub checksum: StocksChecksum,
     /// The batch started at the right log index, but a change was invalid or did not continue the version in the copy.
     /// The catalog applied nothing, and cannot get past that change without an [`InventorySnapshot`] (R9).
     pub needs_inventory: bool,
@@ -188,6 +191,8 @@ pub enum ReplicaToCatalog {
         commit_time: Duration,
     },
     Inventory(InventorySnapshot),
+    /// The copy does not come from this log (R11). The catalog empties it, and replies as to a batch.
+    DiscardCopy,
 }
 
 /// Leader to a joining replica, `POST /admin/join` on its admin listener.

@@ -44,12 +44,41 @@ pub struct StocksFrom {
     pub limit: usize,
 }
 
+/// Whose orders, events or holds a query finds.
+///
+/// The leader applies the filter before it cuts a page. If a frontend left items out afterwards, the cursor of the page
+/// would reveal them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccountFilter {
+    #[default]
+    Any,
+    /// Only those that belong to no account.
+    NoAccount,
+    Account(AccountId),
+}
+
+impl AccountFilter {
+    pub fn matches(&self, account: Option<&AccountId>) -> bool {
+        *self == Self::Any || self.named() == account
+    }
+
+    pub fn named(&self) -> Option<&AccountId> {
+        if let Self::Account(account) = self { Some(account) } else { None }
+    }
+}
+
+impl From<Option<AccountId>> for AccountFilter {
+    fn from(named: Option<AccountId>) -> Self {
+        named.map_or(Self::Any, Self::Account)
+    }
+}
+
 /// Up to `limit` orders with numbers between `after` and `before`, both exclusive. The output is `None` while the
 /// leader's index is far behind its orders.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindOrders {
     pub name: Option<StockName>,
-    pub account: Option<AccountId>,
+    pub account: AccountFilter,
     pub after: u64,
     pub before: u64,
     pub newest_first: bool,
@@ -72,7 +101,7 @@ pub struct BasketById(pub u64);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindEvents {
     pub name: Option<StockName>,
-    pub account: Option<AccountId>,
+    pub account: AccountFilter,
     pub after: u64,
     /// Skips the events before the first one with this time or a later one.
     pub since: Option<Timestamp>,
@@ -82,6 +111,9 @@ pub struct FindEvents {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundEvents {
     pub events: Vec<Event>,
+    /// The time of the event after which the search began. By this, a frontend notices that its copy of the feed does not
+    /// come from this log.
+    pub previous_time: Option<Timestamp>,
     /// The `after` of the next page; `None` on the last page.
     pub next: Option<u64>,
     /// The end of the feed.
@@ -97,7 +129,7 @@ pub struct RejectedLinesOf(pub IdempotencyKey);
 pub struct OpenHolds {
     /// The name of the token that made them. If it is given, the account is ignored.
     pub token: Option<String>,
-    pub account: Option<AccountId>,
+    pub account: AccountFilter,
     pub after: u64,
     pub limit: usize,
 }
@@ -195,12 +227,12 @@ impl Query {
         match self {
             Self::Order(_) | Self::Outcome(_) | Self::Newest(_) => 1,
             Self::Orders(OrdersAfter { limit, .. }) | Self::Stocks(StocksFrom { limit, .. }) => (*limit).max(1),
-            Self::Find(FindOrders { name: Some(_), account: Some(_), .. }) => READS_ORDERS_MAX,
+            Self::Find(FindOrders { name: Some(_), account, .. }) if *account != AccountFilter::Any => READS_ORDERS_MAX,
             Self::Find(FindOrders { limit, .. }) | Self::Positions(PositionsOf { limit, .. }) => (*limit).max(1),
             // There can be more, so it gets a request to itself.
             Self::Changed(_) => READS_ORDERS_MAX,
             Self::Basket(_) | Self::Rejected(_) => BASKET_ITEMS,
-            Self::Events(FindEvents { name: None, account: None, since: None, limit, .. }) => {
+            Self::Events(FindEvents { name: None, account: AccountFilter::Any, since: None, limit, .. }) => {
                 (*limit).max(8 * BASKET_ITEMS)
             }
             // It may search.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, error::Error, fmt::Display, sync::Arc, time::Duration};
 
 use axum::http::{HeaderMap, header};
-use bazaar_domain::{Address, ApiError, api::ErrorBody};
+use bazaar_domain::{Address, ApiError, ErrorKind, api::ErrorBody};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::security::tls::{Connector, Tls};
@@ -148,6 +148,17 @@ async fn send(request: reqwest::RequestBuilder) -> Result<reqwest::Response, Cal
 }
 
 impl CallError {
+    /// Whether waiting will not help: a certificate, a setting or a data directory is wrong.
+    pub fn needs_operator(&self) -> bool {
+        match self {
+            Self::Untrusted(_) => true,
+            Self::Api(error) => {
+                matches!(error.kind, ErrorKind::WrongCluster | ErrorKind::Forbidden | ErrorKind::InvalidRequest)
+            }
+            Self::Refused | Self::Timeout | Self::Broken(_) => false,
+        }
+    }
+
     pub(crate) fn of_response(status: u16, body: &[u8]) -> Self {
         match serde_json::from_slice::<ErrorBody>(body) {
             Ok(body) => Self::Api(body.error),

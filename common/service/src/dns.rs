@@ -8,17 +8,18 @@ use std::{
     io,
     net::SocketAddr,
     sync::Arc,
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
-use bazaar_domain::Address;
 use futures::{
     FutureExt, TryFutureExt,
     future::{BoxFuture, Shared},
 };
+use hyper_util::client::legacy::connect;
 use parking_lot::{Mutex, MutexGuard};
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 
 const FRESH_FOR: Duration = Duration::from_secs(1);
 /// How long a caller waits for a new answer before it uses the old one.
@@ -107,17 +108,6 @@ async fn resolve(host: String) -> io::Result<Addresses> {
     Ok(tokio::net::lookup_host((host, 0)).await?.collect())
 }
 
-/// Connects to `host:port`.
-pub async fn connect(address: &str) -> io::Result<TcpStream> {
-    let address: Address = address.parse().map_err(io::Error::other)?;
-    if let Some(ip) = address.ip() {
-        return TcpStream::connect((ip, address.port())).await;
-    }
-    let mut addresses = NAMES.find(address.host(), resolve).await?.to_vec();
-    addresses.iter_mut().for_each(|found| found.set_port(address.port()));
-    TcpStream::connect(&addresses[..]).await
-}
-
 /// Sends a request without a time limit on the first lookup of the name, for programs that do not retry.
 pub async fn send(request: reqwest::RequestBuilder) -> reqwest::Result<reqwest::Response> {
     let (client, request) = request.build_split();
@@ -134,15 +124,31 @@ pub async fn prefetch(url: &reqwest::Url) {
     }
 }
 
-/// Uses the cache in HTTP clients.
+/// Lets hyper and reqwest use the cache.
+#[derive(Clone)]
 pub(crate) struct Resolver;
+
+impl tower_service::Service<connect::dns::Name> for Resolver {
+    type Response = Addrs;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Addrs>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: connect::dns::Name) -> Self::Future {
+        Box::pin(async move { addresses_of(name.as_str()).await })
+    }
+}
+
+async fn addresses_of(host: &str) -> io::Result<Addrs> {
+    Ok(Box::new(Vec::from(&*NAMES.find(host, resolve).await?).into_iter()))
+}
 
 impl Resolve for Resolver {
     fn resolve(&self, name: Name) -> Resolving {
-        Box::pin(async move {
-            let addresses = Vec::from(&*NAMES.find(name.as_str(), resolve).await?);
-            Ok(Box::new(addresses.into_iter()) as Addrs)
-        })
+        Box::pin(async move { Ok(addresses_of(name.as_str()).await?) })
     }
 }
 

@@ -6,6 +6,7 @@
 
 pub mod backup;
 pub mod client;
+pub mod connection;
 pub mod dns;
 pub mod link;
 pub mod openapi;

@@ -303,7 +303,7 @@ pub(super) async fn holds(
     Query(query): Query<HoldsQuery>,
 ) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.basket_read);
-    let account = sender.choose_account(query.account)?;
+    let account = sender.account_filter(query.account)?;
     let token = query.token;
     if let Some(name) = &token {
         KeyScope::new(name)?;
@@ -318,8 +318,8 @@ pub(super) async fn holds(
         .query(OpenHolds { token, account: account.clone(), after: query.after.unwrap_or(0), limit })
         .await?;
     let next_after = if page.more { page.items.last().map(|basket| basket.id) } else { None };
-    let visible = page.items.into_iter().filter(|basket| sender.sees(basket.account.as_ref()));
-    let visible = visible.filter(|basket| account.is_none() || basket.account == account);
+    // With a token's name, which only an admin may give, the leader ignores the account.
+    let visible = page.items.into_iter().filter(|basket| account.matches(basket.account.as_ref()));
     let data = visible.map(|basket| BasketView::seen_by(basket, sender.scope())).collect();
     Ok(large_json(memory, &BasketPage { data, next_after }))
 }

@@ -57,10 +57,9 @@ pub(super) async fn page(
     let reader = Reader::new(&app, &sender, &headers)?;
     let EventQuery { after, limit, name, account, since } = query;
     let limit = page_limit(limit)?;
-    let wanted = FindEvents { name, account: sender.choose_account(account)?, after: after.unwrap_or(0), since, limit };
+    let wanted = FindEvents { name, account: sender.account_filter(account)?, after: after.unwrap_or(0), since, limit };
     let memory = app.pages.reserve(2 * limit * ORDER_BYTES + 2 * BASKET_BYTES_MAX).await?;
     let FoundEvents { events, next, .. } = reader.read(wanted).await?;
-    let visible = events.iter().filter(|event| sender.sees(event.account()));
-    let data = visible.map(|event| EventView::seen_by(event, sender.scope(), sender.sees_all())).collect();
+    let data = events.iter().map(|event| EventView::seen_by(event, sender.scope(), sender.sees_all())).collect();
     Ok(reader.add_cluster_header(large_json(memory, &EventPage { data, next_after: next })))
 }

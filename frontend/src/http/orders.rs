@@ -19,8 +19,8 @@ use bazaar_domain::{
     limits::{BASKET_LINES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},
     order::Outcome,
     query::{
-        BasketById, FindOrders, FoundOrders, NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey, Page,
-        RejectedLinesOf, TypedQuery,
+        AccountFilter, BasketById, FindOrders, FoundOrders, NewestOrder, OrderByNumber, OrdersAfter, OutcomeByKey,
+        Page, RejectedLinesOf, TypedQuery,
     },
 };
 use bazaar_service::{
@@ -205,7 +205,7 @@ pub(super) async fn page(
     let _timer = Timer::start(&app.timings.order_page);
     let wanted = FindOrders {
         name: query.name,
-        account: sender.choose_account(query.account)?,
+        account: sender.account_filter(query.account)?,
         after: query.after.unwrap_or(0),
         before: query.before.unwrap_or(u64::MAX),
         newest_first: query.order == Some(Direction::Desc),
@@ -213,8 +213,7 @@ pub(super) async fn page(
     };
     let memory = app.pages.reserve(wanted.limit * ORDER_BYTES).await?;
     let FoundOrders { orders, next, log_index } = find(&reader, &wanted).await?;
-    let visible = orders.iter().filter(|order| sender.sees(order.account.as_ref()));
-    let data = visible.map(|order| OrderView::seen_by(order, sender.scope())).collect();
+    let data = orders.iter().map(|order| OrderView::seen_by(order, sender.scope())).collect();
     let (next_after, next_before) = if wanted.newest_first { (None, next) } else { (next, None) };
     let mut response = large_json(memory, &OrderPage { data, next_after, next_before });
     response.headers_mut().insert(headers::LOG_INDEX, HeaderValue::from(log_index));
@@ -222,7 +221,7 @@ pub(super) async fn page(
 }
 
 async fn find(reader: &Reader<'_>, wanted: &FindOrders) -> Result<FoundOrders, ApiFailure> {
-    let is_filtered = wanted.name.is_some() || wanted.account.is_some();
+    let is_filtered = wanted.name.is_some() || wanted.account != AccountFilter::Any;
     // Without a result, the leader's index is far behind.
     if (is_filtered || wanted.newest_first)
         && let Some(found) = reader.read(wanted.clone()).await?
@@ -250,7 +249,7 @@ async fn scan(reader: &Reader<'_>, wanted: &FindOrders, count: usize) -> Result<
     orders.retain(|order| {
         order.number <= last
             && wanted.name.is_none_or(|name| order.name == name)
-            && (wanted.account.is_none() || order.account == wanted.account)
+            && wanted.account.matches(order.account.as_ref())
     });
     if orders.len() > wanted.limit {
         orders.truncate(wanted.limit);

@@ -36,7 +36,8 @@ pub(super) struct StreamQuery {
 ///
 /// Sends each order as a server-sent event, in order and without gaps. The event has the type `order`, the order number
 /// and the cluster as `id`, and the same `data` as `GET /orders/{number}`, without `returned`. The stream continues
-/// during a failover. It ends when the frontend stops; reconnect with the last `id`. The first event, `start`, only carries an `id`. The
+/// during a failover. It ends when the frontend stops, or has reached no leader for ten seconds; reconnect with the last
+/// `id`, to another frontend if there is one. A comment means that nothing has happened. The first event, `start`, only carries an `id`. The
 /// event `reset` means that the cluster was restored from a backup or replaced. Discard the earlier orders; all orders
 /// of the cluster follow.
 #[utoipa::path(
@@ -105,7 +106,7 @@ async fn respond(
     let named = named_cluster(headers)?;
     let after = from_header.transpose()?.or(from_query);
     let after = after.map(|Position { number, cluster }| Position { number, cluster: cluster.or(named) });
-    let account = Some(sender.choose_account(query.account)?).filter(|account| account.is_some() || !sender.sees_all());
+    let account = sender.account_filter(query.account)?;
     let filter = Filter { view, account, scope: sender.scope().cloned(), is_restricted: !sender.sees_all() };
     let may_read = app.auth.still_permits(headers, sender);
     let chunks = app.streams.subscribe(after, filter, may_read).await?.into_chunks();

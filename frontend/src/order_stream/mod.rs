@@ -15,7 +15,6 @@ use std::{sync::Arc, time::Duration};
 use ::metrics::{Counter, Gauge};
 use bazaar_domain::{
     ApiError, ErrorKind, Order, Position,
-    feed::Progress,
     limits::PAGE_ORDERS_MAX,
     query::{FindEvents, FoundEvents, OrdersAfter, Page},
 };
@@ -82,12 +81,10 @@ impl Streams {
         let Some(slot) = self.slots.try_take_one(&Client::current()) else {
             return Err(ApiError::new(ErrorKind::Overloaded, "too many open order streams; try again later"));
         };
-        let is_new = after.is_none();
-        let after = match after {
-            Some(position) => position,
-            None => Position { number: filter.view.position(self.end().await?), cluster: self.gateway.cluster() },
-        };
-        Ok(Subscription::new(Arc::clone(self), after, is_new, filter, Box::new(may_read), slot))
+        // Also for a client that has a position. A frontend without a leader must refuse, so that the client tries another.
+        let end = filter.view.position(self.end().await?.end);
+        let first = subscription::first_chunk(after, end, filter.view, self.gateway.cluster());
+        Ok(Subscription::new(Arc::clone(self), first, filter, Box::new(may_read), slot))
     }
 
     /// Makes the poller read now, because there are probably new orders.
@@ -97,9 +94,9 @@ impl Streams {
         }
     }
 
-    /// The end of the feed.
-    async fn end(&self) -> Result<Progress, ApiError> {
-        Ok(self.gateway.query(FindEvents { after: u64::MAX, ..FindEvents::default() }).await?.end)
+    /// The empty page at the end of the feed.
+    async fn end(&self) -> Result<FoundEvents, ApiError> {
+        self.gateway.query(FindEvents { after: u64::MAX, ..FindEvents::default() }).await
     }
 
     /// The events after a number, without gaps.

@@ -1,6 +1,9 @@
 //! Reads new events from the leader for all subscriptions.
 
-use std::{convert::Infallible, time::Duration};
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant},
+};
 
 use bazaar_domain::query::FoundEvents;
 use tokio::time::{sleep, timeout};
@@ -30,16 +33,42 @@ impl Streams {
     }
 
     async fn poll(&self) -> Infallible {
-        let mut last = self.start_ring().await;
+        let mut rollbacks = 0;
+        loop {
+            let start = self.wait_for_end().await;
+            let mut ring = Ring::starting_after(start.end, self.gateway.cluster());
+            ring.rollbacks = rollbacks;
+            self.ring.send_replace(Some(ring));
+            self.follow(start).await;
+            tracing::error!("the leader lacks events that it has sent before; the replicas were set back to old disks");
+            rollbacks += 1;
+        }
+    }
+
+    /// Fills the buffer. Returns if its last event is no longer in the leader's feed.
+    async fn follow(&self, start: FoundEvents) {
+        let mut last = start.end.events;
+        let mut last_time = start.previous_time;
         let mut pause = PAUSE_MIN;
         loop {
+            let asked_at = Instant::now();
             match self.events(last).await {
+                Ok(found) if found.end.events < last || found.previous_time != last_time => return,
                 Ok(FoundEvents { events, next, .. }) => {
-                    pause = if events.is_empty() { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
+                    let has_news = !events.is_empty();
+                    pause = if has_news { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
                     if let Some(newest) = events.last() {
                         last = newest.number();
-                        self.ring.send_modify(|ring| ring.as_mut().expect("start_ring has set it").extend(events));
+                        last_time = Some(newest.time());
                     }
+                    self.ring.send_if_modified(|ring| {
+                        let ring = ring.as_mut().expect("poll has set it");
+                        ring.extend(events);
+                        if next.is_none() {
+                            ring.current_at = Some(asked_at);
+                        }
+                        has_news
+                    });
                     if next.is_some() {
                         continue;
                     }
@@ -56,14 +85,10 @@ impl Streams {
         }
     }
 
-    /// Creates an empty buffer for the events after the newest one, and returns its number.
-    async fn start_ring(&self) -> u64 {
+    async fn wait_for_end(&self) -> FoundEvents {
         loop {
             match self.end().await {
-                Ok(end) => {
-                    self.ring.send_replace(Some(Ring::starting_after(end, self.gateway.cluster())));
-                    return end.events;
-                }
+                Ok(found) => return found,
                 Err(error) => tracing::debug!(%error, "cannot read the newest order"),
             }
             sleep(PAUSE_MAX).await;

@@ -3,12 +3,14 @@
 use std::{
     collections::VecDeque,
     sync::{Arc, OnceLock},
+    time::Instant,
 };
 
 use bazaar_domain::{
-    AccountId, KeyScope, Position,
+    KeyScope, Position,
     api::{OrderView, events::EventView},
     feed::{Event, Progress},
+    query::AccountFilter,
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use serde_json::json;
@@ -40,8 +42,7 @@ impl View {
 #[derive(Debug, Default)]
 pub(crate) struct Filter {
     pub(crate) view: View,
-    /// Only the events of this account, or those without one.
-    pub(crate) account: Option<Option<AccountId>>,
+    pub(crate) account: AccountFilter,
     /// The name of the reader's token. It sees its own keys.
     pub(crate) scope: Option<KeyScope>,
     /// The reader may not see all accounts, and so sees no names of other tokens.
@@ -82,12 +83,16 @@ pub(super) struct Ring {
     start: Progress,
     events: VecDeque<Buffered>,
     weight: usize,
+    /// When the leader was last asked, and had no newer events.
+    pub(super) current_at: Option<Instant>,
+    /// How often the poller has found that the replicas were set back, and has begun a new buffer.
+    pub(super) rollbacks: u64,
 }
 
 impl Ring {
     /// An empty buffer for the events after `start`.
     pub(super) fn starting_after(start: Progress, cluster: Option<Arc<str>>) -> Self {
-        Self { cluster, start, events: VecDeque::new(), weight: 0 }
+        Self { cluster, start, events: VecDeque::new(), weight: 0, current_at: None, rollbacks: 0 }
     }
 
     pub(super) fn last(&self, view: View) -> u64 {
@@ -140,7 +145,7 @@ fn chunk<'a>(
     let mut count = 0;
     for Buffered { event, shared } in events {
         let is_in_view = view == View::Events || matches!(event, Event::Order(_));
-        if !is_in_view || filter.account.as_ref().is_some_and(|wanted| wanted.as_ref() != event.account()) {
+        if !is_in_view || !filter.account.matches(event.account()) {
             continue;
         }
         let is_own = filter.scope.as_ref().is_some_and(|own| event.token() == Some(own.as_str()));

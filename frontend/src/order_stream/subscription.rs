@@ -3,13 +3,17 @@
 //! The HTTP server requests the next chunk after it has sent the previous one, so slow clients do not use up memory.
 //! `HttpLimits::write_stall_max` disconnects clients that stop reading.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bazaar_domain::{
     Position,
     api::position::is_own,
     feed::Event,
-    query::{FindEvents, FindOrders},
+    query::{AccountFilter, FindEvents, FindOrders},
 };
 use bazaar_service::server::fair::Share;
 use bytes::Bytes;
@@ -27,6 +31,8 @@ use super::{
 /// Interval between comments on an idle stream. Well below the 5 seconds after which httpx gives up by default.
 pub(crate) const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(2);
 const KEEP_ALIVE: Bytes = Bytes::from_static(b": keep-alive\n\n");
+/// A stream ends if it could not learn for this long whether anything has happened. A failover takes far less.
+const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
 /// Pause after a failed read.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -35,12 +41,10 @@ pub(crate) struct Subscription {
     streams: Arc<Streams>,
     ring: watch::Receiver<Option<Ring>>,
     after: u64,
-    /// The cluster that the client has named for its first position.
-    named: Option<Arc<str>>,
-    /// Whether the position was checked against this cluster.
-    is_started: bool,
-    /// The event `start`, if it needs no check and was not sent yet.
+    /// The event `start` or `reset`, until it is sent.
     first: Option<Chunk>,
+    /// The [`Ring::rollbacks`] that the client was told of.
+    rollbacks: u64,
     may_read: MayRead,
     filter: Filter,
     slot: Share,
@@ -50,24 +54,15 @@ pub(crate) struct Subscription {
 pub(super) type MayRead = Box<dyn Fn() -> bool + Send + Sync>;
 
 impl Subscription {
-    /// `is_new` means that the position comes from the leader. The client has none, and must get it without delay.
-    pub(super) fn new(
-        streams: Arc<Streams>,
-        after: Position,
-        is_new: bool,
-        filter: Filter,
-        may_read: MayRead,
-        slot: Share,
-    ) -> Self {
+    pub(super) fn new(streams: Arc<Streams>, first: Chunk, filter: Filter, may_read: MayRead, slot: Share) -> Self {
         let ring = streams.ring.subscribe();
         streams.open.increment(1);
         streams.wakeup.notify_one();
-        let first = if is_new { Some(start(&after)) } else { None };
-        let Position { number: after, cluster } = after;
-        Self { streams, ring, after, named: cluster, is_started: is_new, first, may_read, filter, slot }
+        let rollbacks = ring.borrow().as_ref().map_or(0, |ring| ring.rollbacks);
+        Self { streams, ring, after: first.last, first: Some(first), rollbacks, may_read, filter, slot }
     }
 
-    /// The stream's body. It ends when the frontend stops or the client loses its permission.
+    /// The stream's body. It ends when the frontend stops or finds no leader, or the client loses its permission.
     pub(crate) fn into_chunks(self) -> impl Stream<Item = Result<Bytes, Infallible>> {
         stream::unfold(self, async |mut subscription| Some((Ok(subscription.next().await?), subscription)))
     }
@@ -76,21 +71,33 @@ impl Subscription {
     async fn next(&mut self) -> Option<Bytes> {
         let keep_alive_every = self.streams.keep_alive_every;
         let shutdown = self.streams.shutdown.clone();
-        // The body is sent after the handler has returned, outside the scope of the client's token.
-        let client = self.slot.client().clone();
-        let chunk = tokio::select! {
-            biased;
-            () = shutdown.cancelled() => return None,
-            chunk = timeout(keep_alive_every, client.scope(self.chunk())) => chunk,
-        };
-        if !(self.may_read)() {
-            return None;
+        let began = Instant::now();
+        let position = self.after;
+        while began.elapsed() < UNCONFIRMED_MAX {
+            // The body is sent after the handler has returned, outside the scope of the client's token.
+            let client = self.slot.client().clone();
+            let chunk = shutdown.run_until_cancelled(timeout(keep_alive_every, client.scope(self.chunk()))).await?;
+            if !(self.may_read)() {
+                return None;
+            }
+            if let Ok(chunk) = chunk {
+                let Chunk { bytes, last, count } = chunk?;
+                self.after = last;
+                self.streams.sent.increment(count);
+                return Some(bytes);
+            }
+            // A comment says that nothing has happened, so the leader must have said so. Either it had no new events,
+            // or the filter has left them all out.
+            if self.after > position || self.was_current_after(began) {
+                return Some(KEEP_ALIVE);
+            }
         }
-        let Ok(chunk) = chunk else { return Some(KEEP_ALIVE) };
-        let Chunk { bytes, last, count } = chunk?;
-        self.after = last;
-        self.streams.sent.increment(count);
-        Some(bytes)
+        None
+    }
+
+    fn was_current_after(&self, time: Instant) -> bool {
+        let ring = self.ring.borrow();
+        ring.as_ref().is_some_and(|ring| ring.current_at > Some(time) && self.after >= ring.last(self.filter.view))
     }
 
     /// Waits for the next orders. `None` if the poller has stopped.
@@ -103,9 +110,14 @@ impl Subscription {
                 .ring
                 .borrow_and_update()
                 .as_ref()
-                .map(|ring| (ring.last(self.filter.view), ring.after(self.after, &self.filter)));
+                .map(|ring| (ring.rollbacks, ring.after(self.after, &self.filter)));
             let chunk = match next {
-                Some((last, _)) if !self.is_started => self.start(last).await,
+                Some((rollbacks, _)) if rollbacks > self.rollbacks => {
+                    self.rollbacks = rollbacks;
+                    let noun = self.filter.view.noun();
+                    let message = format!("the cluster was set back to an earlier state; all of its {noun}s follow");
+                    Some(reset(self.streams.gateway.cluster(), &message))
+                }
                 Some((_, RingRead::Chunk(chunk))) => Some(chunk),
                 Some((_, RingRead::Behind)) => self.catch_up().await,
                 Some((_, RingRead::UpToDate)) | None => {
@@ -122,41 +134,6 @@ impl Subscription {
         }
     }
 
-    /// The first chunk. `last` is the newest order in the buffer. If the client's position is not in this cluster, the client gets all orders from
-    /// the start. `None` if the leader cannot be reached now.
-    async fn start(&mut self, mut last: u64) -> Option<Chunk> {
-        let cluster = self.streams.gateway.cluster();
-        let is_other_cluster = self.named.is_some() && self.named != cluster;
-        if self.after > last {
-            // The client can be ahead of the buffer, but not of the leader.
-            last = self.filter.view.position(self.streams.end().await.ok()?);
-        }
-        let after = self.after;
-        let noun = self.filter.view.noun();
-        let message = if is_other_cluster {
-            Some(format!("the cluster was restored from a backup or replaced; all of its {noun}s follow"))
-        } else if after > last {
-            // Waiting for this number would silently skip all orders up to it.
-            Some(format!(
-                "{noun} {after} does not exist in this cluster, whose last {noun} is {last}; all of its {noun}s follow"
-            ))
-        } else if after > 0 && !is_own(self.named.as_deref(), cluster.as_deref()) {
-            // The client can hold orders that the restore has lost, and whose numbers were issued again (ADR 0016).
-            Some(format!(
-                "position {after} names no cluster, and this one was restored from a backup; all of its {noun}s follow"
-            ))
-        } else {
-            None
-        };
-        // The timeout in `next` can cancel this function at any await. The state changes only after the last one,
-        // or the client could miss the reset.
-        self.is_started = true;
-        Some(match message {
-            Some(message) => reset(cluster, &message),
-            None => start(&Position { number: after, cluster }),
-        })
-    }
-
     /// Reads orders from the leader that are no longer in the buffer. `None` if that fails.
     async fn catch_up(&self) -> Option<Chunk> {
         let after = self.after;
@@ -164,14 +141,14 @@ impl Subscription {
         let cluster = self.streams.gateway.cluster();
         let _turn = self.streams.page_reads.take(1).await?;
         if self.filter.view == View::Events {
-            let account = self.filter.account.clone().flatten();
+            let account = self.filter.account.clone();
             let query = FindEvents { account, after, limit: CHUNK_ORDERS_MAX, ..FindEvents::default() };
             let found = self.streams.gateway.query(query).await.ok()?;
             return Some(chunk_of(found.next.unwrap_or(found.end.events), cluster, found.events, &self.filter));
         }
         // A client resumes at its account's last order, which can be millions of orders ago. The index skips them.
-        if let Some(account @ Some(_)) = &self.filter.account {
-            let account = account.clone();
+        if self.filter.account != AccountFilter::Any {
+            let account = self.filter.account.clone();
             let query = FindOrders {
                 name: None,
                 account,
@@ -202,6 +179,27 @@ impl Subscription {
             }
         }
     }
+}
+
+/// The event with which a stream begins, if the leader is at `end`. A client whose position is not in this cluster gets
+/// everything from the start.
+pub(super) fn first_chunk(position: Option<Position>, end: u64, view: View, cluster: Option<Arc<str>>) -> Chunk {
+    let Some(Position { number: after, cluster: named }) = position else {
+        return start(&Position { number: end, cluster });
+    };
+    let noun = view.noun();
+    let reason = if named.is_some() && named != cluster {
+        "the cluster was restored from a backup or replaced".to_owned()
+    } else if after > end {
+        // Waiting for this number would silently skip all orders up to it.
+        format!("{noun} {after} does not exist in this cluster, whose last {noun} is {end}")
+    } else if after > 0 && !is_own(named.as_deref(), cluster.as_deref()) {
+        // The client can hold orders that the restore has lost, and whose numbers were issued again (ADR 0016).
+        format!("position {after} names no cluster, and this one was restored from a backup")
+    } else {
+        return start(&Position { number: after, cluster });
+    };
+    reset(cluster, &format!("{reason}; all of its {noun}s follow"))
 }
 
 impl Drop for Subscription {

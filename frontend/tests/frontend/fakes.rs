@@ -584,6 +584,11 @@ impl World {
                 let end = Progress { events: self.orders.len() as u64, orders: self.orders.len() as u64 };
                 query.encode_output(&FoundEvents {
                     events: page.items.into_iter().map(Event::Order).collect(),
+                    previous_time: self
+                        .orders
+                        .iter()
+                        .rfind(|order| order.number <= query.after)
+                        .map(|order| order.time),
                     next,
                     end,
                 })

@@ -303,3 +303,23 @@ async fn streams_end_when_the_frontend_stops() {
     timeout(WAIT_MAX, ending).await.expect("the end in time");
     stopping.await.unwrap();
 }
+
+#[tokio::test]
+async fn a_frontend_without_a_leader_ends_its_streams_and_opens_none() {
+    let bazaar = bazaar().await;
+    let follower = Follower::open(&bazaar, "").await;
+    bazaar.lose_leader().await;
+    timeout(WAIT_MAX, follower.response.text()).await.expect("the stream ends").unwrap();
+    assert_eq!(bazaar.impatient_frontend().await.get("/orders/stream?after=0").await.status, 503);
+}
+
+#[tokio::test]
+async fn a_stream_starts_again_if_the_leader_has_other_orders_under_the_same_numbers() {
+    let bazaar = bazaar().await;
+    let mut follower = Follower::open(&bazaar, "").await;
+    trade(&bazaar, 2).await;
+    assert_eq!(follower.numbers(2).await, [1, 2]);
+    bazaar.shared.world().orders[1].time = bazaar_domain::Timestamp::from_millis(12_345);
+    while !follower.block().await.starts_with("event: reset") {}
+    assert_eq!(follower.numbers(2).await, [1, 2]);
+}

@@ -170,9 +170,10 @@ impl CatalogHolder {
         let has_rival = self.has_rival();
         let known = self.known.lock();
         match known.link.as_ref().filter(|link| link.is_open()) {
-            Some(_) if has_rival => {
-                HolderStatus { round_trip_micros: None, problem: Some("a second catalog is running; stop one".into()) }
-            }
+            Some(link) if has_rival => HolderStatus {
+                problem: Some("a second catalog is running; stop one".into()),
+                ..known.budget.status(link.round_trip(), self.clock.now())
+            },
             Some(link) => known.budget.status(link.round_trip(), self.clock.now()),
             None => HolderStatus { round_trip_micros: None, problem: Some("not connected to the leader".into()) },
         }

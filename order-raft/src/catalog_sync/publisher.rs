@@ -3,8 +3,11 @@
 //! The catalog's log position decides what is sent. The publisher asks for the position first and then sends the
 //! stocks that have changed since, or the whole inventory if it no longer knows which ones did. Committed entries never
 //! change, so nothing here depends on the term.
+//!
+//! That holds only within one log. If all replicas are set back to old disks, they use indexes and terms a second time. So
+//! a reply counts only if its checksum is that of this replica's stocks at the same index (R11).
 
-use bazaar_domain::{MonotonicTime, internal::PublishReply};
+use bazaar_domain::{MonotonicTime, digest::StocksChecksum, internal::PublishReply};
 
 /// The input of [`Publisher::step`].
 #[derive(Debug)]
@@ -13,8 +16,11 @@ pub enum Event {
     Leading(bool),
     /// Entries up to this index are applied here.
     Applied(u64),
-    /// The catalog responded to the call.
-    Replied(PublishReply),
+    /// The catalog responded to the call. `expected` is this replica's checksum at the index in the reply; `None` if it
+    /// has not applied that index yet, or no longer remembers it.
+    Replied { reply: PublishReply, expected: Option<StocksChecksum> },
+    /// This leader has applied all entries of earlier terms, and a quorum has acknowledged what it sent at this time.
+    Confirmed(MonotonicTime),
     /// The entries to send are no longer in memory.
     Missing,
     /// The catalog has opened a new connection, or has none any more. Either ends the call in flight.
@@ -30,6 +36,8 @@ pub enum Effect {
     SendAfter { previous: u64 },
     /// Send the whole inventory.
     SendInventory,
+    /// Tell the catalog to empty its copy.
+    DiscardCopy,
     /// The catalog has exposed everything up to this index.
     Exposed(u64),
 }
@@ -43,6 +51,10 @@ enum CatalogCopy {
     At(u64),
     /// Changes cannot bring the copy up to date.
     NeedsInventory,
+    /// The copy was at an index that this replica had not applied. That is usual right after an election.
+    Ahead { index: u64, since: MonotonicTime },
+    /// The copy does not come from this log.
+    Foreign,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -87,17 +99,12 @@ impl Publisher {
                 self.in_flight = None;
             }
             Event::Applied(index) => self.applied = self.applied.max(index),
-            Event::Replied(reply) => {
-                let call = self.in_flight.take().expect("each call ends once");
-                // An inventory can take minutes, so what was current when it was sent says little.
-                let current =
-                    if matches!(self.copy, CatalogCopy::NeedsInventory) { self.applied } else { call.applied };
-                self.caught_up |= reply.exposed >= current;
-                // The position need not be the end of our batch, because a late call of another leader may have moved
-                // it on. The next batch starts where the catalog is (R9).
-                self.copy =
-                    if reply.needs_inventory { CatalogCopy::NeedsInventory } else { CatalogCopy::At(reply.applied) };
-                effects.push(Effect::Exposed(reply.exposed));
+            Event::Replied { reply, expected } => effects.extend(self.replied(&reply, expected, now)),
+            Event::Confirmed(at) => {
+                // No successor existed when the catalog replied, so no leader of this log has published that index.
+                if matches!(self.copy, CatalogCopy::Ahead { index, since } if since < at && index > self.applied) {
+                    self.copy = CatalogCopy::Foreign;
+                }
             }
             Event::Missing => {
                 self.copy = CatalogCopy::NeedsInventory;
@@ -107,6 +114,33 @@ impl Publisher {
         }
         effects.extend(self.next_call(now));
         effects
+    }
+
+    fn replied(
+        &mut self,
+        reply: &PublishReply,
+        expected: Option<StocksChecksum>,
+        now: MonotonicTime,
+    ) -> Option<Effect> {
+        let call = self.in_flight.take().expect("each call ends once");
+        if expected != Some(reply.checksum) {
+            // A copy that is not verified gets no lease, and releases no trade.
+            self.caught_up = false;
+            self.copy = match expected {
+                Some(_) => CatalogCopy::Foreign,
+                None if reply.applied > self.applied => CatalogCopy::Ahead { index: reply.applied, since: now },
+                // It is too old to be verified. The inventory replaces all of it.
+                None => CatalogCopy::NeedsInventory,
+            };
+            return None;
+        }
+        // An inventory can take minutes, so what was current when it was sent says little.
+        let current = if matches!(self.copy, CatalogCopy::NeedsInventory) { self.applied } else { call.applied };
+        self.caught_up |= reply.exposed >= current;
+        // The position need not be the end of our batch, because a late call of another leader may have moved it on. The
+        // next batch starts where the catalog is (R9).
+        self.copy = if reply.needs_inventory { CatalogCopy::NeedsInventory } else { CatalogCopy::At(reply.applied) };
+        Some(Effect::Exposed(reply.exposed))
     }
 
     /// When the call in flight was sent, if there is one.
@@ -128,8 +162,10 @@ impl Publisher {
             CatalogCopy::Unknown => Effect::AskPosition,
             CatalogCopy::NeedsInventory => Effect::SendInventory,
             CatalogCopy::At(index) if index < self.applied => Effect::SendAfter { previous: index },
-            // The copy is current, or even ahead: another leader published entries that this one has not applied yet.
-            CatalogCopy::At(_) => return None,
+            // The reply to this batch can be verified.
+            CatalogCopy::Ahead { index, .. } if index <= self.applied => Effect::SendAfter { previous: index },
+            CatalogCopy::Foreign => Effect::DiscardCopy,
+            CatalogCopy::At(_) | CatalogCopy::Ahead { .. } => return None,
         };
         self.in_flight = Some(Call { sent_at: now, applied: self.applied });
         Some(effect)
@@ -141,7 +177,11 @@ mod tests {
     use super::*;
 
     fn reply(applied: u64) -> Event {
-        Event::Replied(PublishReply { applied, exposed: applied, needs_inventory: false })
+        Event::Replied { reply: at_index(applied), expected: Some(StocksChecksum::default()) }
+    }
+
+    fn at_index(applied: u64) -> PublishReply {
+        PublishReply { applied, exposed: applied, checksum: StocksChecksum::default(), needs_inventory: false }
     }
 
     fn leading(applied: u64) -> Publisher {
@@ -180,9 +220,29 @@ mod tests {
     #[test]
     fn the_inventory_is_sent_if_the_catalog_asks_for_it() {
         let mut publisher = leading(3);
-        let reply = PublishReply { applied: 2, exposed: 2, needs_inventory: true };
-        let effects = publisher.step(Event::Replied(reply), MonotonicTime::ZERO);
+        let reply = PublishReply { needs_inventory: true, ..at_index(2) };
+        let effects = publisher.step(Event::Replied { expected: Some(reply.checksum), reply }, MonotonicTime::ZERO);
         assert_eq!(effects, [Effect::Exposed(2), Effect::SendInventory]);
+    }
+
+    #[test]
+    fn a_copy_that_is_ahead_counts_for_nothing_and_is_discarded_once_a_quorum_has_confirmed_the_leader() {
+        let at = MonotonicTime::from_millis;
+        let mut publisher = leading(3);
+        assert_eq!(publisher.step(Event::Replied { reply: at_index(9), expected: None }, at(10)), []);
+        assert_eq!(publisher.acknowledged_until(at(11)), None);
+        assert_eq!(publisher.step(Event::Confirmed(at(9)), at(11)), [], "a successor may have published it");
+        assert_eq!(publisher.step(Event::Confirmed(at(11)), at(12)), [Effect::DiscardCopy]);
+    }
+
+    #[test]
+    fn a_copy_that_the_log_has_reached_must_have_the_same_stocks() {
+        let now = MonotonicTime::ZERO;
+        let mut publisher = leading(3);
+        publisher.step(Event::Replied { reply: at_index(9), expected: None }, now);
+        assert_eq!(publisher.step(Event::Applied(9), now), [Effect::SendAfter { previous: 9 }]);
+        let expected = Some(serde_json::from_str("7").unwrap());
+        assert_eq!(publisher.step(Event::Replied { reply: at_index(9), expected }, now), [Effect::DiscardCopy]);
     }
 
     #[test]

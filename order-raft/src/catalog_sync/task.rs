@@ -38,6 +38,8 @@ pub struct PublishTask {
     pub holder: Arc<CatalogHolder>,
     /// Grants a lease that ends at most one TTL after the given time, if this replica may (R1).
     pub grant: Box<dyn Fn(MonotonicTime) -> Option<LeaseGrant> + Send + Sync>,
+    /// If this replica accepts trades: when it sent the newest message that a quorum has acknowledged.
+    pub confirmed_at: Box<dyn Fn() -> Option<Instant> + Send + Sync>,
     pub clock: Clock,
 }
 
@@ -97,8 +99,12 @@ impl PublishTask {
 }
 
 impl Driver {
-    fn tick(&self) {
+    fn tick(&mut self) {
         self.task.holder.tick();
+        if let Some(at) = self.leads.and_then(|_| (self.task.confirmed_at)()) {
+            self.step(Event::Applied(self.task.state.applied_index()));
+            self.step(Event::Confirmed(self.task.clock.at(at)));
+        }
         if self.link.is_none() && self.waiting_since.is_some() {
             metrics::PUBLISH_FAILURES.counter().increment(1);
         }
@@ -145,7 +151,8 @@ impl Driver {
         }
         // The catalog logs which stock differs.
         metrics::DIVERGENCES.counter().increment(u64::from(reply.needs_inventory));
-        self.step(Event::Replied(reply));
+        let expected = self.task.state.checksum_at(reply.applied);
+        self.step(Event::Replied { reply, expected });
     }
 
     fn step(&mut self, event: Event) {
@@ -162,6 +169,11 @@ impl Driver {
                     None => self.step(Event::Missing),
                 },
                 Effect::SendInventory => self.send_inventory(),
+                Effect::DiscardCopy => {
+                    tracing::error!("the catalog's copy does not come from this log; replacing it");
+                    metrics::DIVERGENCES.counter().increment(1);
+                    self.link().send(&ReplicaToCatalog::DiscardCopy, None);
+                }
             }
         }
         if self.leads.is_some() && self.task.gate.catalog_exposed() < self.task.state.applied_index() {

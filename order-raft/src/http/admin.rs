@@ -381,7 +381,16 @@ async fn bootstrap_view(State(admin): Shared) -> JsonResponse<Data<BootstrapView
     let id = admin.node.id();
     let incarnation = admin.node.raft_id().incarnation;
     let cluster_id = Some(admin.node.cluster_id().to_owned());
-    JsonResponse(Data { data: BootstrapView { id, incarnation, cluster_id, prepared: None } })
+    JsonResponse(Data {
+        data: BootstrapView {
+            id,
+            incarnation,
+            cluster_id,
+            prepared: None,
+            expected_cluster_id: None,
+            hears_catalog: false,
+        },
+    })
 }
 
 // The derived schema of `BootstrapStep` would match nothing, because `BootstrapPlan` forbids the field `step`.
@@ -433,6 +442,10 @@ async fn transfer(
     State(admin): Shared,
     Json(body): Json<Transfer, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<Data<Transfer>>, ApiFailure> {
+    // The request is a repetition, and has reached the former leader.
+    if admin.node.hears_leader() && admin.node.status().leader == Some(body.to) {
+        return Ok(JsonResponse(Data { data: body }));
+    }
     admin.node.admit()?;
     let report = admin.node.raft_metrics();
     // During a membership change, a replica number may have two incarnations. Use the newer configuration's.
@@ -440,7 +453,10 @@ async fn transfer(
     let to = newest.and_then(|voters| voters.iter().find(|voter| voter.replica == body.to).copied());
     let to = to.ok_or_else(|| ApiFailure::invalid(format!("replica {} is not a voter", body.to)))?;
     if to == admin.node.raft_id() {
-        return Err(ApiFailure::invalid(format!("replica {} already leads", body.to)));
+        return Ok(JsonResponse(Data { data: body }));
+    }
+    if let Some(problem) = admin.node.why_not_working(&report, to) {
+        return Err(ApiFailure::new(ErrorKind::TransferFailed, problem));
     }
     // In a separate task, so that it continues if the client disconnects.
     let transfer = tokio::spawn(async move { admin.node.hand_over_to(to, "requested by an operator").await });

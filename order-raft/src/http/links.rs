@@ -59,6 +59,7 @@ async fn accept_catalog(State(links): State<Arc<Links>>, request: Request) -> Re
 
 async fn accept_client(State(links): State<Arc<Links>>, request: Request) -> Result<Response, ApiFailure> {
     let node = Arc::clone(&links.node);
+    node.witnesses.note(&request, node.id());
     let hello = Hello::<ClientHello>::of(&request, Identity::Replica(node.id()), node.cluster_id())?;
     let Some(slot) = links.slots.try_take_one(&Client::current()) else {
         return Err(ApiFailure::new(ErrorKind::Overloaded, "too many frontends are connected"));

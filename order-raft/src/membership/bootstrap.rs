@@ -14,7 +14,10 @@ use openraft::{
 };
 
 use crate::{
-    membership::identity::Identity,
+    membership::{
+        identity::Identity,
+        witnesses::{Witness, Witnesses},
+    },
     raft::{
         log_store::{LogPositions, LogStore},
         types::{Entry, LogId, Member, RaftId, Vote},
@@ -68,12 +71,14 @@ pub fn check_step(identity: &Identity, step: &BootstrapStep) -> Result<Action, A
 }
 
 /// What `bazaar init` needs to begin a bootstrap, or to continue an interrupted one.
-pub fn view(identity: &Identity) -> BootstrapView {
+pub(crate) fn view(identity: &Identity, witnesses: &Witnesses) -> BootstrapView {
     BootstrapView {
         id: identity.replica_id,
         incarnation: identity.incarnation,
         cluster_id: identity.cluster_id.clone(),
         prepared: if identity.cluster_id.is_none() { identity.bootstrap_plan.clone() } else { None },
+        expected_cluster_id: witnesses.expected(),
+        hears_catalog: witnesses.hears(Witness::Catalog),
     }
 }
 
@@ -167,7 +172,7 @@ mod tests {
 
         // The plan survives a restart, and other plans are rejected.
         let identity = replica_2(&folder);
-        assert_eq!(view(&identity).prepared, Some(own.clone()));
+        assert_eq!(view(&identity, &Witnesses::default()).prepared, Some(own.clone()));
         assert_eq!(check_step(&identity, &prepare).unwrap(), Action::Nothing);
         for step in [BootstrapStep::Prepare(other.clone()), BootstrapStep::Begin(other)] {
             assert_eq!(kind(check_step(&identity, &step)), ErrorKind::MembershipConflict);
@@ -195,7 +200,7 @@ mod tests {
         assert_eq!(check_step(&identity, &BootstrapStep::Begin(own)).unwrap(), Action::Nothing);
         let other = BootstrapStep::Prepare(plan("d", [11, identity.incarnation, 13]));
         assert_eq!(kind(check_step(&identity, &other)), ErrorKind::WrongCluster);
-        assert_eq!(view(&identity).prepared, None);
+        assert_eq!(view(&identity, &Witnesses::default()).prepared, None);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 pub mod bootstrap;
 pub mod identity;
 pub(crate) mod joining;
+pub(crate) mod witnesses;
 
 use std::collections::BTreeSet;
 

@@ -66,16 +66,21 @@ impl Node {
         }
         // A learner cannot lead, and in an idle cluster a dead follower has the whole log too. A damaged one would hand
         // the leadership straight back. Of the others, take the smallest lag, and then the highest id.
-        let is_intact = |id| !self.peers.get(id).status().is_some_and(|status| status.is_damaged || status.is_full());
         let followers = report.membership_config.voter_ids().filter(|id| *id != self.raft_id);
         let best = followers
             .filter(|id| self.answered_recently(&report, *id))
-            .filter_map(|id| Some((is_intact(id), Reverse(lag_entries(&report, id)?), id)))
+            .filter_map(|id| Some((self.is_fit_to_lead(&report, id), Reverse(lag_entries(&report, id)?), id)))
             .max();
         let Some((_, _, to)) = best else {
             return Err(ApiError::new(ErrorKind::TransferFailed, "no other voter answers"));
         };
         self.hand_over_to(to, why).await
+    }
+
+    /// Whether a follower works, and can read all its data.
+    pub(super) fn is_fit_to_lead(&self, report: &RaftMetrics, id: RaftId) -> bool {
+        self.why_not_working(report, id).is_none()
+            && !self.peers.get(id).status().is_some_and(|status| status.is_damaged)
     }
 
     /// Offers the leader to take over, because a frontend reaches this replica but not the leader. The leader accepts

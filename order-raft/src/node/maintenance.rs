@@ -102,6 +102,7 @@ async fn hand_over_to_reachable(node: &Node, report: &RaftMetrics) {
     // The replica may have been removed since its offer.
     if let Some(to) = node.frontends.successor(Instant::now())
         && report.membership_config.voter_ids().any(|voter| voter == to)
+        && node.why_not_working(report, to).is_none()
     {
         // A failure is recorded as an event, and the frontend asks again.
         let _ = node.hand_over_to(to, "no frontend reaches the leader, but one reaches that replica").await;
@@ -247,8 +248,8 @@ fn preferred(node: &Node, report: &RaftMetrics) -> Option<RaftId> {
 /// Whether a follower is healthy, and not known to be out of the frontends' reach.
 fn can_lead(node: &Node, report: &RaftMetrics, id: RaftId) -> bool {
     lag_entries(report, id).is_some_and(|lag| lag <= PREFERRED_LAG_ENTRIES_MAX)
-        && node.answered_recently(report, id)
-        && !node.peers.get(id).status().is_some_and(|status| status.is_damaged || status.is_full())
+        && id != report.id
+        && node.is_fit_to_lead(report, id)
         && !node.frontends.is_avoided(id, Instant::now())
 }
 

@@ -3,7 +3,7 @@
 //! the Raft paper).
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -14,13 +14,12 @@ use bazaar_domain::{
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
     status::events::EventDetails,
 };
-use bazaar_service::CallError;
+use bazaar_service::{CallError, connection::connect};
 use futures::future::join_all;
 use openraft::{
     ChangeMembers,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
-use tokio::net::TcpStream;
 
 use super::{Node, handover::lag_entries};
 use crate::{
@@ -35,7 +34,6 @@ use crate::{
 /// A learner that lacks more log entries than this is not promoted, because commits could have to wait for it.
 const PROMOTE_LAG_ENTRIES_MAX: u64 = 1_000;
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A voter that takes longer to answer a heartbeat counts as down.
 const VOTER_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the caller waits for a step. The step continues after that.
@@ -104,6 +102,24 @@ impl Node {
         } else {
             None
         }
+    }
+
+    /// Why the leader cannot count on a member; `None` if it *works*: it answers, stores what it is sent, and has room for
+    /// more. Every step that gives a voter up or makes one the leader asks this.
+    pub(crate) fn why_not_working(&self, report: &RaftMetrics, member: RaftId) -> Option<String> {
+        let is_own = member == self.raft_id;
+        if !is_own && !self.answered_recently(report, member) {
+            return Some(self.why_silent(report, member));
+        }
+        let is_full = if is_own {
+            self.audit.is_full()
+        } else {
+            self.peers.get(member).status().is_some_and(|status| status.is_full())
+        };
+        if is_full {
+            return Some(format!("the disk of replica {} is full", member.replica));
+        }
+        self.why_stalled(report, member)
     }
 
     /// Why an entry of this leader would not be committed now. A quorum that answers heartbeats is not enough: it must
@@ -201,6 +217,10 @@ impl Node {
         match change {
             MemberChange::Add { id, service, peers, admin } => self.add(id, Member { peers, service, admin }).await,
             MemberChange::Promote { id } => self.promote(id).await,
+            MemberChange::CheckStop { id } => {
+                let voters = self.membership().voter_ids().collect();
+                self.check_majority(&voters, Some(id)).await
+            }
             MemberChange::Remove { id } => self.remove(id).await,
         }
     }
@@ -225,11 +245,7 @@ impl Node {
 
     /// A member that the leader cannot reach would never get the log.
     async fn check_reachable(&self, replica: ReplicaId, peers: &str) -> Result<(), ApiError> {
-        let why = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(peers)).await {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {CONNECT_TIMEOUT:?}"),
-        };
+        let Err(why) = connect(peers).await else { return Ok(()) };
         Err(conflict(format!(
             "cannot add replica {replica}: the leader (replica {}) cannot connect to its peers address {peers}: {why}",
             self.id()
@@ -281,27 +297,35 @@ impl Node {
         // between have a larger quorum with a voter that never returns.
         let others = membership.voter_ids().filter(|id| id.replica != replica);
         let voters: BTreeSet<RaftId> = others.chain([learner]).collect();
-        self.check_majority(&voters).await?;
+        self.check_majority(&voters, None).await?;
         self.events.note(report.current_term, EventDetails::Promoting { replica });
         self.change(Change::ReplaceAllVoters(voters)).await
     }
 
-    /// Checks that most of the new voters answer. Otherwise the cluster could not commit anything after the change, not
-    /// even another membership change.
-    async fn check_majority(&self, voters: &BTreeSet<RaftId>) -> Result<(), ApiError> {
-        let answers = join_all(voters.iter().map(|id| self.answers_within(VOTER_ANSWER_TIMEOUT, *id))).await;
+    /// Checks that trades would go on with these `voters`, also while one of them is `stopped`.
+    async fn check_majority(&self, voters: &BTreeSet<RaftId>, stopped: Option<ReplicaId>) -> Result<(), ApiError> {
+        let running: Vec<RaftId> = voters.iter().copied().filter(|id| Some(id.replica) != stopped).collect();
+        let answers = join_all(running.iter().map(|id| self.answers_within(VOTER_ANSWER_TIMEOUT, *id))).await;
         let report = self.raft_metrics();
-        let silent = voters.iter().zip(answers).filter(|(_, answered)| !answered);
-        let silent: Vec<String> = silent.map(|(id, _)| self.why_silent(&report, *id)).collect();
-        let count = voters.len() - silent.len();
-        if count > voters.len() / 2 {
+        let mut problems = BTreeMap::new();
+        for (id, has_answered) in running.iter().zip(&answers) {
+            let problem =
+                if *has_answered { self.why_not_working(&report, *id) } else { Some(self.why_silent(&report, *id)) };
+            problems.extend(problem.map(|problem| (*id, problem)));
+        }
+        let working = running.len() - problems.len();
+        let quorum = voters.len() / 2 + 1;
+        if working >= quorum {
             return Ok(());
         }
-        Err(conflict(format!(
-            "after this change, only {count} of {} voters would answer; start the others first: {}",
-            voters.len(),
-            silent.join("; ")
-        )))
+        // If most disks are full, a replica with a larger one is the way out. Its promotion commits from the reserve.
+        let present: BTreeSet<RaftId> = report.membership_config.voter_ids().collect();
+        let adds_working_voter = voters.difference(&present).any(|id| !problems.contains_key(id));
+        if adds_working_voter && answers.iter().filter(|has_answered| **has_answered).count() >= quorum {
+            return Ok(());
+        }
+        let reasons: String = problems.values().flat_map(|problem| ["; ", problem]).collect();
+        Err(conflict(format!("only {working} of {} voters would work, which is not a majority{reasons}", voters.len())))
     }
 
     async fn remove(&self, replica: ReplicaId) -> Result<(), ApiError> {
@@ -314,7 +338,7 @@ impl Node {
             if remaining.is_empty() {
                 return Err(conflict(format!("replica {replica} is the only voter; add another replica first")));
             }
-            self.check_majority(&remaining).await?;
+            self.check_majority(&remaining, None).await?;
             // Raft lets a leader remove itself, but the cluster then waits for an election. A transfer first avoids
             // that pause (Raft dissertation, section 4.2.2).
             if replica == self.id() {

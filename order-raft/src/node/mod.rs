@@ -23,7 +23,7 @@ use std::{
 
 use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, MonotonicTime, Operation, ReplicaId,
-    api::{Health, Role},
+    api::{Health, LOST_CLUSTER_ADVICE, Role},
     config::ClusterConfig,
     internal::{LeaseGrant, StatusReport, Submitted},
     query::{Query, QueryResult, TypedQuery},
@@ -43,7 +43,10 @@ use crate::{
         holder::CatalogHolder,
     },
     leadership::{followers::Followers, frontends::Frontends, roster::Roster},
-    membership::quorum_value,
+    membership::{
+        quorum_value,
+        witnesses::{Witness, Witnesses},
+    },
     network::{Liveness, Peers},
     proposer::{
         clock::ClusterClock,
@@ -90,6 +93,7 @@ pub struct Node {
     reported: watch::Sender<Option<StatusReport>>,
     /// The warnings of the frontends and the catalog that are connected, by process.
     pub(crate) heard_warnings: Mutex<BTreeMap<String, Vec<String>>>,
+    pub(crate) witnesses: Witnesses,
     /// The queue of the proposer.
     submissions: mpsc::Sender<Submission>,
     catalog: Arc<CatalogHolder>,
@@ -228,7 +232,19 @@ impl Node {
         // Even the newest acknowledgement is for a message that left one round trip ago.
         let round_trip_ms = self.peers.quorum_round_trip.lock().map_or(0, |time| time.as_millis() as u64);
         status.admit(self.config.raft.quorum_ack_age_max_ms.saturating_add(round_trip_ms), Instant::now())?;
+        if let Some(expected) = self.expected_cluster() {
+            let text =
+                format!("the replicas are empty, but the catalog remembers cluster {expected}; {LOST_CLUSTER_ADVICE}");
+            return Err(ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied));
+        }
         Ok(status)
+    }
+
+    /// The catalog's cluster, if this one was created in its place while the catalog was down. This one would then tell
+    /// every client that its stocks and orders do not exist. A cluster that has stocks is never stopped in this way.
+    fn expected_cluster(&self) -> Option<String> {
+        let expected = self.witnesses.expected_by(Witness::Catalog)?;
+        if expected != self.cluster_id && self.state.stock_count() == 0 { Some(expected) } else { None }
     }
 
     /// Submits operations to the log, and returns once they are committed, applied and released.
@@ -237,6 +253,7 @@ impl Node {
     /// `not_leader`, `no_leader`, `no_quorum`, `overloaded`, `upgrading`: nothing was proposed. `outcome_unknown`: retry
     /// with the same keys.
     pub async fn submit(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
+        self.clock.settle().await;
         self.admit()?;
         // An admitted leader has applied all entries of earlier terms, so it knows the version. That never falls, so the
         // check still holds when the entry is applied.
@@ -384,6 +401,7 @@ impl Node {
                 self.catalog.status_as_follower()
             }),
             cluster_id: Some(self.cluster_id.clone()),
+            expected_cluster_id: self.expected_cluster(),
             uptime_ms: self.roster().uptime().as_millis() as u64,
             frontends: self.roster().list(now),
             voters: status.voters,

@@ -56,6 +56,9 @@ fn compare_clocks(node: &Node, members: &StoredMembership) {
             node.clock.heard(voter.replica, status.time, *arrived);
         }
     }
+    if node.clock.is_in_doubt() {
+        return;
+    }
     let own = Timestamp::of(SystemTime::now());
     let seconds = node.clock.correction(own).map(|time| own.millis().abs_diff(time.millis()) / 1_000);
     // Readings that were delayed on their way look like a clock that is ahead, and a link closes after a few seconds.

@@ -94,10 +94,12 @@ async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
     Ok(())
 }
 
-/// Returns `id` if that voter promises to stay and has applied the entry `applied`. One that is stuck commits nothing.
+/// Returns `id` if that voter works and promises to stay. Only a leader knows what the others store
+/// ([`Node::why_not_working`]), so here the proof is that it has applied the entry `applied`.
 async fn stays(node: &Node, id: RaftId, applied: u64) -> Option<RaftId> {
     let peer = node.peers.get(id);
-    if index_of(peer.status()?.summary.position.last_applied) < applied {
+    let status = peer.status()?;
+    if status.is_full() || index_of(status.summary.position.last_applied) < applied {
         return None;
     }
     let reply = timeout(peer.timeout(ROUND_EVERY), peer.link(Lane::Control)?.call(ToPeer::Stays, None)).await;

@@ -18,6 +18,7 @@ use super::{Node, auditor, handover::Handover, maintenance, monitor, repair};
 use crate::{
     catalog_sync::{gate::Gate, holder::CatalogHolder, task::PublishTask},
     leadership::{detector::Detector, frontends::Frontends},
+    membership::witnesses::Witnesses,
     membership::{bootstrap, identity::Identity},
     network::{OnSnapshot, PeerNetwork, PeerServerConfig, Peers, serve_peers},
     proposer,
@@ -107,15 +108,18 @@ pub(crate) async fn start(
         handover: Handover::default(),
         followers: Mutex::default(),
         heard_warnings: Mutex::default(),
+        witnesses: Witnesses::default(),
         changing_members: tokio::sync::Mutex::new(()),
     });
     node.events.note(node.status().term, EventDetails::Started { starts: identity.starts });
     let granter = Arc::clone(&node);
+    let leader = Arc::clone(&node);
     let publish = PublishTask {
         state,
         gate: Arc::clone(&gate),
         holder: Arc::clone(&catalog),
         grant: Box::new(move |acknowledged_until| granter.grant(acknowledged_until)),
+        confirmed_at: Box::new(move || leader.admit().ok()?.quorum_ack),
         clock,
     };
     let mut tasks = JoinSet::new();

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    time::{Instant, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 use bazaar_domain::{ReplicaId, Timestamp};
@@ -12,10 +12,53 @@ use parking_lot::Mutex;
 /// time that they travel.
 const AGREEMENT_MS: u64 = 1_000;
 
-/// The last reading of each other replica's clock, and when it arrived. The monotonic clock advances a reading, so it stays
-/// useful while its replica is down.
+/// A reading that arrives this long after an event was not already under way at that event.
+const TRAVEL_MAX: Duration = Duration::from_millis(200);
+/// Readings arrive several times a second. If none does, there is no quorum, and nothing commits anyway.
+const DOUBT_MAX: Duration = Duration::from_secs(3);
+const SETTLE_PAUSE: Duration = Duration::from_millis(10);
+
 #[derive(Debug, Default)]
-pub struct ClusterClock(Mutex<BTreeMap<ReplicaId, (Timestamp, Instant)>>);
+pub struct ClusterClock(Mutex<Readings>);
+
+#[derive(Debug, Default)]
+struct Readings {
+    /// The last reading of each other replica's clock, and when it arrived. The monotonic clock advances a reading, so it
+    /// stays useful while its replica is down.
+    others: BTreeMap<ReplicaId, (Timestamp, Instant)>,
+    /// By how many milliseconds the own clock is ahead of the majority, and since when.
+    overruled: Option<(i64, Instant)>,
+}
+
+impl Readings {
+    /// The other clocks as they are `now`, each with the arrival of its reading.
+    fn advanced(&self, now: Instant) -> impl Iterator<Item = (Timestamp, Instant)> {
+        self.others.values().map(move |(time, arrived)| (time.plus(now.saturating_duration_since(*arrived)), *arrived))
+    }
+
+    fn correction(&self, own: Timestamp, now: Instant) -> Option<Timestamp> {
+        let median = median(own, self.advanced(now).map(|(time, _)| time).collect());
+        if agree(median, own) { None } else { Some(median) }
+    }
+
+    /// Whether the own clock is overruled only by old readings.
+    ///
+    /// Then either it has jumped, or all replicas have slept, as on a laptop: the monotonic clock stands still meanwhile,
+    /// so the old readings are behind. Only a new reading tells the two apart.
+    fn is_in_doubt(&mut self, own: Timestamp, now: Instant) -> bool {
+        let Some(majority) = self.correction(own, now) else {
+            self.overruled = None;
+            return false;
+        };
+        let ahead_ms = own.millis().cast_signed() - majority.millis().cast_signed();
+        // A clock that was wrong before can jump again.
+        self.overruled.take_if(|(before_ms, _)| before_ms.abs_diff(ahead_ms) > AGREEMENT_MS);
+        let (_, since) = *self.overruled.get_or_insert((ahead_ms, now));
+        let is_confirmed =
+            self.advanced(now).any(|(time, arrived)| arrived > since + TRAVEL_MAX && agree(time, majority));
+        !is_confirmed && now < since + DOUBT_MAX
+    }
+}
 
 impl ClusterClock {
     pub fn now(&self) -> Timestamp {
@@ -25,18 +68,33 @@ impl ClusterClock {
 
     /// The time of the majority, if it says that this reading of the own clock is wrong.
     pub fn correction(&self, own: Timestamp) -> Option<Timestamp> {
-        let others = self.0.lock().values().map(|(time, arrived)| time.plus(arrived.elapsed())).collect();
-        Some(median(own, others)).filter(|median| median.millis().abs_diff(own.millis()) > AGREEMENT_MS)
+        self.0.lock().correction(own, Instant::now())
+    }
+
+    /// Whether this machine's clock has just jumped, so that [`Self::now`] may be far off.
+    pub fn is_in_doubt(&self) -> bool {
+        self.0.lock().is_in_doubt(Timestamp::of(SystemTime::now()), Instant::now())
+    }
+
+    /// Waits until the time is not in doubt. Otherwise a new hold could get a deadline that has already passed.
+    pub async fn settle(&self) {
+        while self.is_in_doubt() {
+            tokio::time::sleep(SETTLE_PAUSE).await;
+        }
     }
 
     pub fn heard(&self, replica: ReplicaId, time: Timestamp, arrived: Instant) {
-        self.0.lock().insert(replica, (time, arrived));
+        self.0.lock().others.insert(replica, (time, arrived));
     }
 
     /// Forgets the clocks of former members.
     pub fn retain(&self, is_member: impl Fn(ReplicaId) -> bool) {
-        self.0.lock().retain(|replica, _| is_member(*replica));
+        self.0.lock().others.retain(|replica, _| is_member(*replica));
     }
+}
+
+fn agree(one: Timestamp, other: Timestamp) -> bool {
+    one.millis().abs_diff(other.millis()) <= AGREEMENT_MS
 }
 
 /// Of an even number of clocks, this is the one of the middle two that is closer to `own`.
@@ -49,6 +107,22 @@ fn median(own: Timestamp, mut times: Vec<Timestamp>) -> Timestamp {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn after_a_jump_only_a_new_reading_decides_the_time() {
+        let start = Instant::now();
+        let later = start + Duration::from_millis(300);
+        let [before, after] = [0, 3_600_000].map(Timestamp::from_millis);
+        for (new_reading, is_own_clock_wrong) in [(after, false), (before, true)] {
+            let mut readings =
+                Readings { others: [(1, (before, start)), (2, (before, start))].into(), overruled: None };
+            assert!(!readings.is_in_doubt(before, start));
+            assert!(readings.is_in_doubt(after, start) && readings.is_in_doubt(after, later));
+            readings.others.insert(1, (new_reading, later));
+            assert!(!readings.is_in_doubt(after, later));
+            assert_eq!(readings.correction(after, later).is_some(), is_own_clock_wrong);
+        }
+    }
 
     #[test]
     fn only_a_majority_overrules_the_own_clock() {

@@ -6,7 +6,7 @@ use std::{net, os::fd::AsFd, path::PathBuf, sync::Arc};
 use anyhow::{Context, Result};
 use axum::{
     Router,
-    extract::State,
+    extract::{Request, State},
     routing::{get, post},
 };
 use bazaar_domain::{
@@ -31,6 +31,7 @@ use crate::{
         bootstrap::Action,
         identity::Identity,
         joining::{BOOTSTRAP_BODY_BYTES_MAX, join_reply},
+        witnesses::Witnesses,
     },
     network::messages::PeerHello,
     startup::run::Listeners,
@@ -42,6 +43,7 @@ const NOT_JOINED: &str = "this replica has a new data directory and has not join
 struct Waiting {
     identity: Mutex<Identity>,
     data: PathBuf,
+    witnesses: Witnesses,
     joined: CancellationToken,
 }
 
@@ -58,7 +60,12 @@ pub async fn wait(
 ) -> Result<Option<Identity>> {
     tracing::warn!(id = identity.replica_id, "{NOT_JOINED}");
     let joined = shutdown.child_token();
-    let waiting = Arc::new(Waiting { identity: Mutex::new(identity), data, joined: joined.clone() });
+    let waiting = Arc::new(Waiting {
+        identity: Mutex::new(identity),
+        data,
+        witnesses: Witnesses::default(),
+        joined: joined.clone(),
+    });
     let health = Router::new()
         .route("/health", get(health))
         .route("/readyz", get(not_joined))
@@ -72,7 +79,7 @@ pub async fn wait(
         .merge(tls.only(|who| who == ProcessIdentity::Operator, bootstrap))
         .with_state(Arc::clone(&waiting));
     let admin = health.clone().merge(joining);
-    let refuse = get(async || ApiFailure::new(ErrorKind::MembershipConflict, NOT_JOINED));
+    let refuse = get(refuse_link).with_state(Arc::clone(&waiting));
     let links = [ClientHello::PATH, CatalogHello::PATH, PeerHello::PATH];
     let service = links.into_iter().fold(health, |routes, path| routes.route(path, refuse.clone()));
     serve_without_raft(listeners, tls, service, admin, &joined).await?;
@@ -104,12 +111,22 @@ fn clone_listener(listener: &TcpListener) -> Result<TcpListener> {
 
 async fn health(State(waiting): Shared) -> JsonResponse<Data<Health>> {
     let id = waiting.identity.lock().replica_id;
-    JsonResponse(Data { data: empty_health(id) })
+    JsonResponse(Data { data: Health { expected_cluster_id: waiting.witnesses.expected(), ..empty_health(id) } })
+}
+
+async fn refuse_link(State(waiting): Shared, request: Request) -> ApiFailure {
+    waiting.witnesses.note(&request, waiting.identity.lock().replica_id);
+    ApiFailure::new(ErrorKind::MembershipConflict, NOT_JOINED)
 }
 
 /// The health of a replica that does not run Raft.
 pub(crate) fn empty_health(id: ReplicaId) -> Health {
-    Health::new(id, Role::Joining)
+    let mut health = Health::new(id, Role::Joining);
+    let warnings = bazaar_service::telemetry::warnings::all();
+    if !warnings.is_empty() {
+        health.warnings.insert(format!("replica {id}"), warnings);
+    }
+    health
 }
 
 async fn not_joined() -> ApiFailure {
@@ -135,7 +152,7 @@ async fn join(
 
 async fn bootstrap_view(State(waiting): Shared) -> JsonResponse<Data<BootstrapView>> {
     let identity = waiting.identity.lock();
-    JsonResponse(Data { data: bootstrap::view(&identity) })
+    JsonResponse(Data { data: bootstrap::view(&identity, &waiting.witnesses) })
 }
 
 async fn bootstrap_step(
@@ -152,5 +169,5 @@ async fn bootstrap_step(
         }
     };
     done.map_err(|error| ApiError::new(ErrorKind::Internal, format!("{error:#}")))?;
-    Ok(JsonResponse(Data { data: bootstrap::view(&identity) }))
+    Ok(JsonResponse(Data { data: bootstrap::view(&identity, &waiting.witnesses) }))
 }

@@ -10,7 +10,7 @@ use bazaar_domain::{
     StockChange, StockName, Timestamp, Trade,
     basket::RejectedLines,
     codec,
-    digest::Digest,
+    digest::{Digest, StocksChecksum},
     feed::{EventType, OtherEvent, Progress, UnitChange},
     inventory::{AccountPosition, Balances, decide_listing},
     order::{Decision, StoredOutcome},
@@ -58,16 +58,26 @@ pub struct Totals {
     pub digest: Digest,
 }
 
+/// The latest time of any event, and the number of the last event before the time fell from there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct TimePeak {
+    millis: u64,
+    event: u64,
+}
+
 /// The part of the replicated state that is kept in memory. Orders, outcomes, baskets and positions are in the store.
 #[derive(Clone, Default)]
 pub struct AppliedState {
     pub stocks: NameMap<Stock>,
+    /// Of `stocks`.
+    pub checksum: StocksChecksum,
     pub totals: Totals,
     pub holds: Holds,
     /// The id of the newest basket.
     pub last_basket: u64,
     /// How many events are not orders.
     pub other_events: u64,
+    pub time_peak: TimePeak,
     /// The highest version of all applied entries; 0 before the first one.
     pub version: ClusterVersion,
 }
@@ -134,6 +144,7 @@ impl<'a, S: Store> Applier<'a, S> {
     pub fn apply(&mut self, index: u64, command: &Command) -> Result<AppliedEntry, Fault> {
         self.index = index;
         self.time = command.time;
+        let previous_event = self.state.progress().events;
         // Entries that were proposed while the version was being raised still name the old one. It must not fall again.
         self.state.version = self.state.version.max(command.version);
         // Sweeps have entries of their own, so that no trade has to wait for more than one of them.
@@ -155,7 +166,24 @@ impl<'a, S: Store> Applier<'a, S> {
             .collect();
         self.changed.clear();
         self.changes.stocks.extend(changed.iter().map(|change| change.stock.name));
+        self.note_time(previous_event);
         Ok(AppliedEntry { decisions, changed })
+    }
+
+    /// Records where the times of events stop rising, for example because the next leader's clock is a little behind.
+    /// The search by time in `feed.rs` needs that. `previous_event` is the last one before this entry.
+    fn note_time(&mut self, previous_event: u64) {
+        let now = TimePeak { millis: self.time.millis(), event: self.state.progress().events };
+        if now.event == previous_event {
+            return;
+        }
+        let peak = self.state.time_peak;
+        let was_rising = peak.event == previous_event;
+        if now.millis > peak.millis || (now.millis == peak.millis && was_rising) {
+            self.state.time_peak = now;
+        } else if was_rising {
+            self.put_row(rows::numbered(rows::TIME_PEAK, peak.millis), &peak.event);
+        }
     }
 
     /// Executes an operation unless its key is known. `stored` is what the store has under the key.
@@ -323,8 +351,12 @@ impl<'a, S: Store> Applier<'a, S> {
     /// The only way to change a stock. It tells the store and the catalog, which invalidates the caches.
     fn put_stock(&mut self, stock: Stock) {
         let previous_version = match self.state.stocks.get_mut(&stock.name) {
-            Some(before) => Some(std::mem::replace(before, stock).version),
+            Some(before) => {
+                self.state.checksum.replace(Some(before), &stock);
+                Some(std::mem::replace(before, stock).version)
+            }
             None => {
+                self.state.checksum.replace(None, &stock);
                 self.state.stocks.insert(stock.name, stock);
                 None
             }

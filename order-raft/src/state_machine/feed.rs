@@ -6,14 +6,14 @@ use bazaar_domain::{
     Timestamp,
     feed::{Event, OtherEvent, Progress},
     limits::BASKET_LINES_MAX,
-    query::{FindEvents, FoundEvents},
+    query::{AccountFilter, FindEvents, FoundEvents},
 };
 use rocksdb::{Direction, IteratorMode};
 
 use super::{
     apply::Store,
     index::{self, Index, Listed, SEARCHED_ORDERS_MAX},
-    rows::{self, EVENT},
+    rows::{self, EVENT, TIME_PEAK},
     store::StateDb,
 };
 use crate::raft::fault::Fault;
@@ -24,17 +24,18 @@ type Events<'a> = Box<dyn Iterator<Item = Result<Event, Fault>> + 'a>;
 pub(super) fn find(db: &StateDb, index: &Index, query: &FindEvents, end: Progress) -> Result<FoundEvents, Fault> {
     let mut after = query.after.min(end.events);
     if let Some(since) = query.since {
-        after = last_before(db, since, after, end.events)?;
+        after = after.max(last_before(db, since, end.events)?);
     }
-    let mut found = FoundEvents { events: Vec::new(), next: None, end };
+    let previous_time = if after == 0 { None } else { Some(event(db, after)?.time()) };
+    let mut found = FoundEvents { events: Vec::new(), previous_time, next: None, end };
     if after == end.events {
         return Ok(found);
     }
-    let is_filtered = query.name.is_some() || query.account.is_some();
+    let is_filtered = query.name.is_some() || query.account != AccountFilter::Any;
     let start = progress_at(db, after)?;
     let (orders, others): (Events<'_>, Events<'_>) = if is_filtered && index.catch_up(db, end)? {
         let listed = |what, range| {
-            let prefix = index::prefix_of(what, query.account.as_ref(), query.name).expect("there is a filter");
+            let prefix = index::prefix_of(what, &query.account, query.name).expect("there is a filter");
             index::listed(db, &prefix, range, false)
         };
         (
@@ -59,7 +60,7 @@ pub(super) fn find(db: &StateDb, index: &Index, query: &FindEvents, end: Progres
         after = event.number();
         searched += event.weight();
         let has_name = query.name.is_none_or(|name| event.changes().iter().any(|change| change.name == name));
-        if has_name && (query.account.is_none() || event.account() == query.account.as_ref()) {
+        if has_name && query.account.matches(event.account()) {
             returned += event.weight();
             found.events.push(event);
         }
@@ -102,16 +103,24 @@ fn progress_at(db: &StateDb, number: u64) -> Result<Progress, Fault> {
     Ok(Progress { events: number, orders: last.orders + (number - last.events) })
 }
 
-/// The last number from `low` to `high` whose event is older than `time`, or `low`. Times rise with the numbers, unless
-/// the clocks of a majority were set back.
-fn last_before(db: &StateDb, time: Timestamp, mut low: u64, mut high: u64) -> Result<u64, Fault> {
+fn event(db: &StateDb, number: u64) -> Result<Event, Fault> {
+    match db.row(&rows::numbered(EVENT, number))? {
+        Some(event) => Ok(Event::Other(event)),
+        None => order(db, progress_at(db, number)?.orders),
+    }
+}
+
+/// The number before that of the first event with this time or a later one; `end` if there is no such event.
+fn last_before(db: &StateDb, time: Timestamp, end: u64) -> Result<u64, Fault> {
+    // Times can fall, for example at a failover. But from the wanted event they rise until the next peak, and all events
+    // before it are too old. So a binary search is right up to that peak.
+    let from = rows::numbered(TIME_PEAK, time.millis());
+    let peak = db.rows::<u64>(&[TIME_PEAK], IteratorMode::From(&from, Direction::Forward)).next().transpose()?;
+    let mut low = 0;
+    let mut high = peak.map_or(end, |(_, event)| event.min(end));
     while low < high {
         let middle = low + (high - low).div_ceil(2);
-        let event = match db.row(&rows::numbered(EVENT, middle))? {
-            Some(event) => Event::Other(event),
-            None => order(db, progress_at(db, middle)?.orders)?,
-        };
-        if event.time() < time { low = middle } else { high = middle - 1 }
+        if event(db, middle)?.time() < time { low = middle } else { high = middle - 1 }
     }
     Ok(low)
 }

@@ -6,7 +6,11 @@ use std::{
     time::Duration,
 };
 
-use bazaar_domain::{AccountId, Timestamp, limits::HOLDS_MAX, query::OpenHolds};
+use bazaar_domain::{
+    AccountId, Timestamp,
+    limits::HOLDS_MAX,
+    query::{AccountFilter, OpenHolds},
+};
 use serde::{Deserialize, Serialize};
 
 /// How far the time in the log may step back without ending holds, for example when another replica becomes the leader.
@@ -31,13 +35,13 @@ impl Hold {
     }
 }
 
-/// Invariant: the indexes contain exactly the holds of `by_id`, as far as these have an account or a token.
+/// Invariant: the indexes contain exactly the holds of `by_id`, as far as these have a token.
 #[derive(Debug, Clone, Default)]
 pub struct Holds {
     by_id: BTreeMap<u64, Hold>,
     by_deadline: BTreeSet<(Timestamp, u64)>,
     by_start: BTreeSet<(Timestamp, u64)>,
-    by_account: BTreeSet<(AccountId, u64)>,
+    by_account: BTreeSet<(Option<AccountId>, u64)>,
     by_token: BTreeMap<String, BTreeSet<u64>>,
 }
 
@@ -59,7 +63,7 @@ impl Holds {
         }
         self.by_deadline.insert((hold.expires, hold.id));
         self.by_start.insert((hold.made, hold.id));
-        self.by_account.extend(hold.account.clone().map(|account| (account, hold.id)));
+        self.by_account.insert((hold.account.clone(), hold.id));
         self.by_id.insert(hold.id, hold);
     }
 
@@ -67,9 +71,7 @@ impl Holds {
         let hold = self.by_id.remove(&id).expect("a hold ends once");
         self.by_deadline.remove(&(hold.expires, id));
         self.by_start.remove(&(hold.made, id));
-        if let Some(account) = hold.account {
-            self.by_account.remove(&(account, id));
-        }
+        self.by_account.remove(&(hold.account, id));
         if let Some(Entry::Occupied(mut ids)) = hold.token.map(|token| self.by_token.entry(token)) {
             ids.get_mut().remove(&id);
             if ids.get().is_empty() {
@@ -97,10 +99,11 @@ impl Holds {
             let ids = self.by_token.get(token).into_iter().flat_map(|ids| ids.range((Excluded(after), Unbounded)));
             return ids.copied().take(limit).collect();
         }
-        let Some(account) = &query.account else {
+        if query.account == AccountFilter::Any {
             return self.by_id.range((Excluded(after), Unbounded)).map(|(id, _)| *id).take(limit).collect();
-        };
-        let range = (Excluded((account.clone(), after)), Included((account.clone(), u64::MAX)));
+        }
+        let account = query.account.named().cloned();
+        let range = (Excluded((account.clone(), after)), Included((account, u64::MAX)));
         self.by_account.range(range).map(|(_, id)| *id).take(limit).collect()
     }
 }

@@ -9,7 +9,7 @@ use std::{collections::HashMap, ops::Range};
 use bazaar_domain::{
     AccountId, Order, StockName, codec,
     feed::{Event, Progress},
-    query::{FindOrders, FoundOrders},
+    query::{AccountFilter, FindOrders, FoundOrders},
 };
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
@@ -85,9 +85,7 @@ impl Index {
                 Event::Order(order) => add(BY_STOCK, order.name.as_bytes()),
                 Event::Other(other) => other.changes.iter().for_each(|change| add(BY_STOCK, change.name.as_bytes())),
             }
-            if let Some(account) = event.account() {
-                add(BY_ACCOUNT, account.as_str().as_bytes());
-            }
+            add(BY_ACCOUNT, account_name(event.account()));
         }
         if weight == 0 {
             return Ok(false);
@@ -124,7 +122,7 @@ impl Index {
         log_index: u64,
     ) -> Result<Option<FoundOrders>, Fault> {
         let range = query.after.saturating_add(1)..query.before.min(end.orders + 1);
-        let prefix = prefix_of(Listed::Orders, query.account.as_ref(), query.name);
+        let prefix = prefix_of(Listed::Orders, &query.account, query.name);
         let mut numbers: Numbers<'_> = match prefix {
             None if query.newest_first => Box::new(range.rev().map(Ok)),
             None => Box::new(range.map(Ok)),
@@ -154,11 +152,18 @@ fn progress(db: &StateDb) -> Result<Progress, Fault> {
 }
 
 /// The rows in which to search. An account usually has fewer orders than a stock.
-pub(super) fn prefix_of(what: Listed, account: Option<&AccountId>, name: Option<StockName>) -> Option<Vec<u8>> {
+pub(super) fn prefix_of(what: Listed, account: &AccountFilter, name: Option<StockName>) -> Option<Vec<u8>> {
     match account {
-        Some(account) => Some(prefix(what, BY_ACCOUNT, account.as_str().as_bytes())),
-        None => name.map(|name| prefix(what, BY_STOCK, name.as_bytes())),
+        AccountFilter::Account(_) | AccountFilter::NoAccount => {
+            Some(prefix(what, BY_ACCOUNT, account_name(account.named())))
+        }
+        AccountFilter::Any => name.map(|name| prefix(what, BY_STOCK, name.as_bytes())),
     }
+}
+
+/// What has no account is listed under the empty name.
+fn account_name(account: Option<&AccountId>) -> &[u8] {
+    account.map_or("", AccountId::as_str).as_bytes()
 }
 
 fn prefix(what: Listed, by: u8, name: &[u8]) -> Vec<u8> {

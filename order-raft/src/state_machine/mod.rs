@@ -8,6 +8,7 @@ mod feed;
 pub mod holds;
 mod index;
 pub mod invariants;
+mod options;
 mod reads;
 pub mod recent;
 pub mod rows;
@@ -21,7 +22,8 @@ use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use bazaar_domain::{
-    Operation, Timestamp, internal::InventorySnapshot, order::Decision, version, version::ClusterVersion,
+    Operation, Timestamp, digest::StocksChecksum, internal::InventorySnapshot, order::Decision, version,
+    version::ClusterVersion,
 };
 use bazaar_service::process::supervise::AbortOnPanic;
 use openraft::EntryPayload;
@@ -110,12 +112,13 @@ impl State {
         let inner = Inner::load(&db)?;
         let applied = inner.position.last_applied;
         let totals = inner.state.totals;
+        let recent = RecentEntries::starting_at(index_of(applied), inner.state.checksum);
         Ok(Arc::new(Self {
             generations,
             db: RwLock::new(Arc::new(db)),
             inner: RwLock::new(inner),
             totals: RwLock::new(totals),
-            recent: Mutex::new(RecentEntries::starting_at(index_of(applied))),
+            recent: Mutex::new(recent),
             applied: watch::Sender::new(applied),
             index: Index::default(),
             faults,
@@ -317,6 +320,11 @@ impl State {
         self.recent.lock().after(previous, changes_max)
     }
 
+    /// See [`RecentEntries::checksum_at`].
+    pub fn checksum_at(&self, index: u64) -> Option<StocksChecksum> {
+        self.recent.lock().checksum_at(index)
+    }
+
     /// Applies committed entries in order. Returns the response for the proposer of each entry. Errors are fatal.
     pub fn apply(&self, entries: &[&Entry]) -> Result<Vec<AppliedCommand>, Fault> {
         let db = self.current_db();
@@ -381,7 +389,7 @@ impl State {
         let applied = inner.position.last_applied;
         let totals = inner.state.totals;
         let mut db = Arc::new(db);
-        let mut recent = RecentEntries::starting_at(index_of(applied));
+        let mut recent = RecentEntries::starting_at(index_of(applied), inner.state.checksum);
         {
             // Swap, because freeing the old state takes long and must happen after the locks are released.
             let mut current = self.inner.write();
@@ -433,7 +441,15 @@ pub fn apply_entry(
                 Fault::new(FaultKind::Incompatible, format_args!("cannot apply log entry {index}: {error}"))
             })?;
             let AppliedEntry { decisions, changed } = applier.apply(index, &decoded)?;
-            Ok((decisions, Some(RecentEntry { index, changed, context: command.context.clone() })))
+            Ok((
+                decisions,
+                Some(RecentEntry {
+                    index,
+                    changed,
+                    checksum: applier.state.checksum,
+                    context: command.context.clone(),
+                }),
+            ))
         }
     }
 }

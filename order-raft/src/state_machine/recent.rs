@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use bazaar_domain::StockChange;
+use bazaar_domain::{StockChange, digest::StocksChecksum};
 use bazaar_service::RequestContext;
 
 /// In all kept entries together.
@@ -14,6 +14,8 @@ pub struct RecentEntry {
     /// The log index of the entry.
     pub index: u64,
     pub changed: Vec<StockChange>,
+    /// Of all stocks after the entry.
+    pub checksum: StocksChecksum,
     /// `None` if another replica proposed the entry.
     pub context: Option<Arc<RequestContext>>,
 }
@@ -26,6 +28,8 @@ pub struct RecentEntries {
     changes: usize,
     /// Invariant: `entries` has every entry in `(covers_after, applied]` that changed a stock.
     covers_after: u64,
+    /// Of all stocks at `covers_after`.
+    first_checksum: StocksChecksum,
     applied: u64,
 }
 
@@ -41,8 +45,8 @@ pub struct RecentRange {
 
 impl RecentEntries {
     /// Starts empty at an applied index.
-    pub fn starting_at(applied: u64) -> Self {
-        Self { entries: VecDeque::new(), changes: 0, covers_after: applied, applied }
+    pub fn starting_at(applied: u64, checksum: StocksChecksum) -> Self {
+        Self { entries: VecDeque::new(), changes: 0, covers_after: applied, first_checksum: checksum, applied }
     }
 
     /// Adds the next entries, up to the index `applied`, and forgets the oldest ones if there are too many.
@@ -58,6 +62,18 @@ impl RecentEntries {
             let oldest = self.entries.pop_front().expect("there is more than one");
             self.changes -= oldest.changed.len();
             self.covers_after = oldest.index;
+            self.first_checksum = oldest.checksum;
+        }
+    }
+
+    /// The checksum of all stocks at a log index; `None` if that is not applied yet, or no longer in memory.
+    pub fn checksum_at(&self, index: u64) -> Option<StocksChecksum> {
+        if index < self.covers_after || index > self.applied {
+            return None;
+        }
+        match self.entries.partition_point(|entry| entry.index <= index) {
+            0 => Some(self.first_checksum),
+            later => Some(self.entries[later - 1].checksum),
         }
     }
 
@@ -113,7 +129,7 @@ mod tests {
     }
 
     fn entry(index: u64, changed: &[StockChange]) -> RecentEntry {
-        RecentEntry { index, changed: changed.to_vec(), context: None }
+        RecentEntry { index, changed: changed.to_vec(), checksum: StocksChecksum::default(), context: None }
     }
 
     fn after(recent: &RecentEntries, previous: u64, changes_max: usize) -> Option<(Vec<StockChange>, u64)> {
@@ -122,14 +138,14 @@ mod tests {
 
     #[test]
     fn a_thousand_trades_on_ten_stocks_become_ten_changes() {
-        let mut recent = RecentEntries::starting_at(0);
+        let mut recent = RecentEntries::starting_at(0, StocksChecksum::default());
         recent.extend((0..1_000).map(|n| entry(n + 1, &[change(9 - n % 10, n / 10 + 1, n / 10 + 2)])), 1_000);
         assert_eq!(after(&recent, 0, 1_000), Some(((0..10).map(|stock| change(stock, 1, 101)).collect(), 1_000)));
     }
 
     #[test]
     fn a_range_also_covers_entries_without_changes() {
-        let mut recent = RecentEntries::starting_at(4);
+        let mut recent = RecentEntries::starting_at(4, StocksChecksum::default());
         recent.extend([entry(5, &[change(0, 1, 2)]), entry(6, &[]), entry(7, &[change(0, 2, 4)])], 9);
         assert_eq!(after(&recent, 4, 100), Some((vec![change(0, 1, 4)], 9)));
         assert_eq!(after(&recent, 5, 100), Some((vec![change(0, 2, 4)], 9)));
@@ -138,14 +154,14 @@ mod tests {
 
     #[test]
     fn a_range_limited_by_size_ends_between_two_entries() {
-        let mut recent = RecentEntries::starting_at(0);
+        let mut recent = RecentEntries::starting_at(0, StocksChecksum::default());
         recent.extend((1..=3).map(|n| entry(n, &[change(0, n, n + 1), change(1, n, n + 1)])), 3);
         assert_eq!(after(&recent, 0, 3), Some((vec![change(0, 1, 3), change(1, 1, 3)], 2)));
     }
 
     #[test]
     fn removed_entries_are_never_skipped() {
-        let mut recent = RecentEntries::starting_at(10);
+        let mut recent = RecentEntries::starting_at(10, StocksChecksum::default());
         assert_eq!(after(&recent, 9, 100), None);
         recent.extend([entry(11, &vec![change(0, 1, 2); RECENT_CHANGES_MAX]), entry(12, &[change(0, 2, 3)])], 12);
         assert_eq!(after(&recent, 10, 100), None);

@@ -18,6 +18,8 @@ pub const LINE_COUNT: u8 = b'l';
 pub const POSITION: u8 = b'p';
 /// Order number -> the quantity that has been returned, unless it is zero.
 pub const RETURNED: u8 = b'r';
+/// A time in milliseconds -> the number of an event that has the latest time so far, and is followed by an older one.
+pub const TIME_PEAK: u8 = b't';
 /// The rows of [`super::index`]. Unlike all others, they differ between replicas. They sort last.
 pub const INDEX: u8 = b'x';
 

@@ -100,7 +100,8 @@ impl Engine {
         let mut arguments: Vec<String> =
             ["--mount", "--pid", "--fork", "sh", "-c", ENTER, "sh"].map(str::to_owned).into();
         arguments.extend([text(root), own_root, binaries, text(self.folder.join("hosts"))]);
-        arguments.extend(service.volumes.iter().map(|volume| bind_mount(volume)).collect::<Result<Vec<_>>>()?);
+        arguments
+            .extend(service.volumes.iter().map(|volume| bind_mount(volume, &self.folder)).collect::<Result<Vec<_>>>()?);
         arguments.push("--".into());
         let user = service.user.clone().map_or_else(|| self.image.user.clone(), |user| user.replace("root", "0:0"));
         let enter_command = self.enter_command(service, &user)?;
@@ -162,11 +163,12 @@ impl Drop for Container {
 }
 
 /// Converts a volume to `SOURCE=TARGET`. Creates missing folders, like a container engine.
-fn bind_mount(volume: &str) -> Result<String> {
+/// Named volumes are in `folder`.
+fn bind_mount(volume: &str, folder: &Path) -> Result<String> {
     let mut parts = volume.split(':');
     let source = parts.next().context("the volume has no source")?;
     let target = parts.next().context("the volume has no target")?;
-    let source = project().join(source);
+    let source = if source.contains('/') { project().join(source) } else { folder.join("volumes").join(source) };
     if !source.exists() {
         fs::create_dir_all(&source)?;
     }

@@ -12,6 +12,8 @@ use bazaar_harness::{
 };
 use tempfile::TempDir;
 
+use super::block;
+
 /// The three hosts, a spare one that is a stranger at first, and the operator's machine.
 const MACHINES: [Host; 5] = [Host(1), Host(2), Host(3), Host(4), Host(9)];
 
@@ -63,8 +65,9 @@ scp -r other/host-3 10.0.0.2:
 says 'another host or cluster' ssh 10.0.0.2 host-3/install
 "#;
 
-/// The blocks for the installation, for the operator's shell, for an update, two for a new authority, and for a lost machine.
-fn guide() -> Result<[String; 6]> {
+/// The blocks for the installation, for the operator's shell, for an update, two for a new authority, for a lost machine,
+/// and for a restore.
+fn guide() -> Result<[String; 7]> {
     let text = fs::read_to_string(project().join("docs/guides/deploy.md"))?;
     let (_, section) = text.split_once("\n## Three machines\n").context("the section is missing")?;
     let (section, _) = section.split_once("\n### On AWS\n").context("the end of the section is missing")?;
@@ -101,7 +104,7 @@ fn as_operator(commands: &str) -> Result<()> {
 #[test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
 fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -> Result<()> {
-    let [install, shell, update, trust, retire, replace] = guide()?;
+    let [install, shell, update, trust, retire, replace, restore] = guide()?;
     ensure!(install.lines().count() <= 10 && !install.contains([';', '&', '|']), "more than ten commands:\n{install}");
     as_operator(&format!(
         r#"first=10.0.0.1
@@ -128,6 +131,11 @@ fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -
         bazaar buy GameStart 1
         ssh 10.0.0.$leader systemctl start bazaar-order-raft@$leader
 
+        bazaar backup orders.backup
+        {restore}
+        until says '"cluster_id": *"restored-' bazaar orders --output json; do sleep 0.2; done
+        until says Healthy bazaar status; do sleep 0.2; done
+
         # The first machine has the catalog and the first frontend of the operator's bundle.
         ssh 10.0.0.1 'ip link set eth0 down; systemctl kill bazaar-order-raft@1 bazaar-catalog bazaar-frontend'
         bazaar buy GameStart 1
@@ -152,5 +160,32 @@ fn bundles_work_with_ipv6_public_addresses_and_names_that_resolve_to_loopback() 
         fails grep -e loopback -e 'private key' $MACHINES/*/*.log
         ssh 10.0.0.3 'rm /etc/bazaar/listen.environment; systemctl restart bazaar-order-raft@3'
         until grep 'host3 resolves to the loopback address 127.0.1.1' $MACHINES/3/*.log; do sleep 0.1; done"
+    ))
+}
+
+#[test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+fn the_procedures_for_systemd_on_one_machine_work_twice() -> Result<()> {
+    let install = block("deploy.md", "enable --now bazaar-order-raft@")?;
+    let upgrade = block("operations.md", "for process in frontend:8080")?;
+    let replace = block("operations.md", "systemctl stop bazaar-order-raft@2")?;
+    let restore = block("operations.md", "sudo bazaar restore")?;
+    let afresh = block("operations.md", "sudo rm -rf")?;
+    as_operator(&format!(
+        r#"mkdir /etc/bazaar; cp "$UNITS"/../../config/{{cluster,stocks}}.toml /etc/bazaar
+        {install}
+        bazaar backup orders.backup
+        {upgrade}
+        for round in 1 2; do
+          {replace}
+          bazaar buy GameStart 1
+          {restore}
+          until says 'not found' bazaar order 2; do sleep 0.2; done
+          until says Healthy bazaar status; do sleep 0.2; done
+          bazaar order 1
+        done
+        {afresh}
+        bazaar ready --wait-s 60
+        says 'not found' bazaar order 1"#
     ))
 }

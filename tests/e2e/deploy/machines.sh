@@ -27,7 +27,7 @@ install_package() {
   mkdir -p /etc/bazaar
   printf '%s::/:/bin/false\n' root:x:0:0 bazaar:x:10001:10001 >/etc/passwd
   echo 'bazaar:x:10001:' >/etc/group
-  cp -P "$MACHINES"/links/* /usr/local/bin
+  cp -fP "$MACHINES"/links/* /usr/local/bin
 }
 
 setting() { sed -n "s/^$1=-\?//p" "$UNITS/${unit/@*/@}.service" | sed "s/%i/${unit#*@}/g"; }
@@ -61,10 +61,11 @@ case ${0##*/} in
   systemctl)
     for unit in "${@:2}"; do
       case $1/$unit in
-        */--now | enable/*) ;;
+        */--now) ;;
+        enable/*) [ "$2" != --now ] || start ;;
         start/*) start ;;
         *restart/*) stop TERM; start ;;
-        disable/*) stop TERM ;;
+        stop/* | disable/*) stop TERM ;;
         kill/*) stop KILL ;;
         *) echo "unknown command: systemctl $*" >&2; exit 1 ;;
       esac

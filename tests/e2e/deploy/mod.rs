@@ -6,6 +6,7 @@ mod container;
 mod files;
 mod machines;
 mod nginx;
+mod procedures;
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr};
 
@@ -22,6 +23,16 @@ use self::{
     compose::{Compose, Service},
     container::{Container, Engine},
 };
+
+/// The `sh` block of a guide that contains these words.
+fn block(guide: &str, words: &str) -> Result<String> {
+    let text = fs::read_to_string(bazaar_harness::project().join("docs/guides").join(guide))?;
+    let mut blocks = text.split("```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("```")?.0));
+    Ok(blocks
+        .find(|block| block.contains(words))
+        .with_context(|| format!("{guide} has no block with '{words}'"))?
+        .into())
+}
 
 struct Project {
     // Dropped before the network and the folder, which the containers use.
@@ -79,11 +90,11 @@ impl Project {
     }
 
     /// Like `docker compose run`.
-    async fn run(&self, name: &str, command: &str) -> Result<()> {
+    async fn run(&self, name: &str, command: &[&str]) -> Result<()> {
         let service =
-            Service { command: command.split(' ').map(str::to_owned).collect(), ..self.service(name)?.clone() };
+            Service { command: command.iter().copied().map(str::to_owned).collect(), ..self.service(name)?.clone() };
         let mut container = self.engine.start(name, &service, &self.network.command_prefix(self.host(name)?)).await?;
-        ensure!(container.wait().await? == Some(0), "'{command}' failed:\n{}", self.engine.output(name));
+        ensure!(container.wait().await? == Some(0), "{command:?} failed:\n{}", self.engine.output(name));
         Ok(())
     }
 
@@ -223,9 +234,7 @@ async fn containers_stop_cleanly_and_restart_with_their_data() -> Result<()> {
     project.up().await?;
     project.wait_all_healthy().await?;
     let number = project.bought("kept").await?;
-    for command in ["backup backups --keep 2", "backup orders.backup", "restore orders.backup --data restored"] {
-        project.run("operator", &format!("bazaar {command}")).await?;
-    }
+    project.run("operator", &["bazaar", "backup", "backups", "--keep", "2"]).await?;
     for (name, mut container) in std::mem::take(&mut project.running) {
         container.signal("TERM")?;
         let code = container.wait().await?;

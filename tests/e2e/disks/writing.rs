@@ -164,3 +164,20 @@ async fn snapshots_work_without_additional_threads() -> Result<()> {
     snapshot_beyond(&cluster, id, last).await?;
     cluster.check(Some(&records)).await.map(drop)
 }
+
+#[tokio::test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+async fn no_voter_is_removed_if_the_majority_would_then_need_a_full_disk() -> Result<()> {
+    let (cluster, disks) = start_on_small_disks(1).await?;
+    let _ballast = disks[0].fill()?;
+    cluster.wait_status("the disk of replica 1 is full").await?;
+    let knows = || async {
+        let url = cluster.admin_url(cluster.leader().await.ok()?) + "/admin/transfer";
+        let response = cluster.client().post(url).json(&serde_json::json!({"to": 1})).send().await.ok()?;
+        response.text().await.ok()?.contains("is full").then_some(())
+    };
+    wait_until("the leader refuses to hand over to the full replica", knows).await?;
+    let refusal = cluster.run_bazaar("remove", &["members", "remove", "2"]).await.err().context("it was removed")?;
+    ensure!(format!("{refusal:#}").contains("the disk of replica 1 is full"), "{refusal:#}");
+    trade(&cluster, "20").await.map(drop)
+}

@@ -51,3 +51,20 @@ async fn a_leader_whose_clock_jumps_by_a_year_changes_no_deadline() -> Result<()
     }
     cluster.check(None).await.map(drop)
 }
+
+#[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+async fn a_hold_that_is_made_right_after_all_replicas_have_slept_gets_its_whole_time() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    cluster.load_shim()?;
+    cluster.launch_all().await?;
+    for hours in 1..=3 {
+        for id in 1..=3 {
+            cluster.shim()?.set_clock(Name::Replica(id), hours * 3_600)?;
+        }
+        let url = hold(&cluster, 600).await?;
+        wait_expired(&cluster, &hold(&cluster, 1).await?).await?;
+        ensure!(cluster.get(&url).await?.1["data"]["state"] == "held");
+    }
+    Ok(())
+}

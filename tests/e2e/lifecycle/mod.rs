@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod members;
+mod mistakes;
 mod processors;
 mod released;
 mod upgrade;

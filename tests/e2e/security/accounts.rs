@@ -97,6 +97,15 @@ async fn bound_tokens_and_anonymous_readers_see_no_other_account() -> Result<()>
         for path in ["/orders", "/orders?name=S1", "/orders?order=desc", "/baskets"] {
             assert_eq!(column(&data(read(path)).await?, "account"), json!([token]), "{path}");
         }
+        // The first order and the first hold are hidden, so no cursor may name them.
+        for path in ["/orders?name=S1&limit=1", "/baskets?limit=1"] {
+            let page: Value = read(path).send().await?.json().await?;
+            assert_eq!(
+                (column(&page["data"], "account"), &page["next_after"]),
+                (json!([token]), &Value::Null),
+                "{path}"
+            );
+        }
         let mut stream = Followed::of(read("/orders/stream?after=0").timeout(WAIT_MAX)).await?;
         assert_eq!(stream.until(&format!("hidden:{own}")).await?.len(), 1);
         streams.push((stream, own + 3));

@@ -2,13 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use bazaar_domain::config::ClusterConfig;
+use bazaar_service::security::auth::check_file;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
-    api::{access::tls_of, operator::OperatorConfig},
+    api::{
+        access::{config_of_servers, tls_of},
+        operator::OperatorConfig,
+    },
     context::Context,
     local_cluster::{Listener, Name, Server, processes},
     output::{Report, table, table_text},
@@ -68,6 +72,9 @@ pub async fn run(context: &Context, args: ConfigArgs) -> Result<()> {
         names.retain(|name| !skipped.contains(name));
     }
     let servers = Server::check_all(&names, &config, &context.config_path(), None).await?;
+    if let Some(auth) = config_of_servers(&context.config_path()).and_then(|config| config.auth) {
+        check_file(&auth).map_err(|error| anyhow!("{error:#}; the servers start, but skip the faulty tokens"))?;
+    }
     let listeners = servers.into_iter().flat_map(|server| server.listeners).collect();
     context.printer.print(&ConfigReport { config: context.config_path(), listeners, skipped });
     Ok(())

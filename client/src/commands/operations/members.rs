@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail};
 use bazaar_domain::{
     ErrorKind, ReplicaId,
-    api::{Health, MemberChange, MemberView, Members, Role, ServiceAddress},
+    api::{Health, MemberChange, MemberView, Members, Role},
     config::{ClusterConfig, ReplicaConfig},
 };
 use clap::{Args, Subcommand};
@@ -124,6 +124,10 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
             context.printer.print(&listed);
             return Ok(());
         }
+        // Each command succeeds if its result is there already, so that it can be repeated after a lost response.
+        MembersCommand::Add { id } | MembersCommand::Replace { id } if cluster.votes_with_its_data(id).await? => {
+            (format!("replica {id} already votes with its present data directory; nothing changed"), listed)
+        }
         MembersCommand::Add { id } => {
             if cluster.current().await?.iter().any(|member| member.id == id && member.voter) {
                 bail!("replica {id} is already a member; if it lost its data, run: bazaar members replace {id}");
@@ -134,8 +138,10 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
             cluster.must_be_joining(id).await?;
             (format!("replaced replica {id}"), cluster.add(id).await?)
         }
+        MembersCommand::Remove { id } if !cluster.current().await?.iter().any(|member| member.id == id) => {
+            (format!("replica {id} is not a member; nothing changed"), listed)
+        }
         MembersCommand::Remove { id } => {
-            must_be_member(&cluster.current().await?, id)?;
             let members = cluster.change(&MemberChange::Remove { id }).await?;
             (
                 format!("removed replica {id}; stop it now, and empty its data directory before you add it again"),
@@ -156,34 +162,11 @@ pub async fn must_be_expendable(context: &Context, id: ReplicaId) -> Result<()> 
     let cluster = Cluster::new(context)?;
     // As in `run`, to fail at once.
     cluster.list().await?;
-    let members = cluster.current().await?;
-    must_be_member(&members, id)?;
-    let voters: Vec<MemberView> = members.into_iter().filter(|member| member.voter).collect();
-    let others = voters.iter().filter(|member| member.id != id).filter_map(|member| {
-        Replica::of_voter(&ServiceAddress { id: member.id, service: member.service.clone() }, context.frontend.caller())
-    });
-    let healths = join_all(others.map(async |replica| replica.health().await)).await;
-    // During another replacement, a learner answers at the address of a voter.
-    let votes = |health: &Health| health.ready && matches!(health.role, Role::Leader | Role::Follower);
-    let ready = healths.into_iter().flatten().filter(votes).count();
-    let all = voters.len();
-    if ready <= all / 2 {
-        let why = format!(
-            "cannot stop replica {id}: only {ready} of {all} replicas would remain, which is not a majority; see \
-             'bazaar status'"
-        );
-        bail!(CliError::new(Exit::Unavailable, why));
-    }
-    // Promoting a voter changes nothing, but needs the same certificate and token as the replacement.
-    let other = voters.iter().find(|member| member.id != id).context("a majority has another voter")?;
-    cluster.change(&MemberChange::Promote { id: other.id }).await.map(drop)
-}
-
-fn must_be_member(members: &[MemberView], id: ReplicaId) -> Result<()> {
-    if !members.iter().any(|member| member.id == id) {
+    if !cluster.current().await?.iter().any(|member| member.id == id) {
         bail!(CliError::new(Exit::Refused, format!("replica {id} is not a member; see 'bazaar members list'")));
     }
-    Ok(())
+    let checked = cluster.change(&MemberChange::CheckStop { id }).await;
+    checked.map(drop).with_context(|| format!("cannot stop replica {id}"))
 }
 
 struct Cluster {
@@ -237,6 +220,18 @@ impl Cluster {
         let config = configured(&self.config, id)?;
         let replica = self.replicas.iter().find(|replica| replica.id == id).context("every replica has a client")?;
         Ok((config, replica))
+    }
+
+    /// Whether the process that runs under this number is a voter, and not a new or an outdated incarnation of one.
+    async fn votes_with_its_data(&self, id: ReplicaId) -> Result<bool> {
+        let (_, replica) = self.configured(id)?;
+        let members = self.current().await?;
+        let Ok(leader) = self.leader().await else { return Ok(false) };
+        let (Ok(own), Ok(leader)) = tokio::join!(replica.bootstrap_state(), leader.bootstrap_state()) else {
+            return Ok(false);
+        };
+        let is_voter = |member: &MemberView| member.id == id && member.incarnation == own.incarnation && member.voter;
+        Ok(own.cluster_id == leader.cluster_id && members.iter().any(is_voter))
     }
 
     /// A replica that still has its data would run twice, as the old and as the new member.

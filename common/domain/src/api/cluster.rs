@@ -59,6 +59,9 @@ pub struct Health {
     /// The id of the cluster. Order numbers, versions and log indexes are only comparable within one cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+    /// Set if this replica has no stocks, but the catalog or a frontend expects another cluster at its address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_cluster_id: Option<String>,
     /// The addresses of the voting members that this replica knows. They may be newer than the configuration file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub voters: Vec<ServiceAddress>,
@@ -102,6 +105,7 @@ impl Health {
             program_version: crate::version::NEWEST,
             catalog: None,
             cluster_id: None,
+            expected_cluster_id: None,
             voters: Vec::new(),
             problems: Vec::new(),
             warnings: BTreeMap::new(),
@@ -168,6 +172,12 @@ pub enum MemberChange {
     /// Gives a vote to a learner that has caught up. Removes the previous member with the same id.
     Promote {
         /// The id of the learner.
+        #[schema(value_type = u64)]
+        id: ReplicaId,
+    },
+    /// Changes nothing. Succeeds if a majority of the voters works without this one, so that it may stop.
+    CheckStop {
+        /// The id of the member.
         #[schema(value_type = u64)]
         id: ReplicaId,
     },
@@ -273,11 +283,20 @@ pub struct BootstrapView {
     /// The plan that the replica has stored, until the cluster starts.
     #[schema(required)]
     pub prepared: Option<BootstrapPlan>,
+    /// A cluster that the catalog or a frontend expects at this replica's address. No new one is created meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_cluster_id: Option<String>,
+    /// Whether the catalog has called in the last seconds, and so has said which cluster it expects.
+    pub hears_catalog: bool,
 }
 
 /// The prefix of the ids of clusters restored from a backup. Order numbers and versions issued after the backup can refer
 /// to different orders there.
 pub const RESTORED_CLUSTER: &str = "restored-";
+
+/// What to do if the replicas lack the data of a cluster that another process remembers.
+pub const LOST_CLUSTER_ADVICE: &str = "start the replicas with their data directories, or restore a backup; to give that \
+     cluster up instead, stop the catalog and the frontends, delete the catalog's data directory, and start them again";
 
 /// The current leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -265,6 +265,11 @@ pub fn read_archive<S: Sink>(input: impl Read, sink: &mut S) -> Result<Verified,
     Ok(Verified { manifest, bytes: input.bytes, checksum: expected.to_hex().to_string() })
 }
 
+/// Reads only the beginning of a backup. The rest is not verified.
+pub fn read_manifest(input: impl Read) -> Result<Manifest, ArchiveError> {
+    read_header(&mut Input { inner: input, hasher: blake3::Hasher::new(), bytes: 0 })
+}
+
 fn read_header(input: &mut Input<impl Read>) -> Result<Manifest, ArchiveError> {
     let mut magic = [0; MAGIC.len()];
     let found = input.read_up_to(&mut magic)?;

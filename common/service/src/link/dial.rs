@@ -1,28 +1,26 @@
 //! Opens links.
 
-use std::{io, time::Duration};
+use std::time::Duration;
 
 use bazaar_domain::internal::Protocol;
-use tokio::{
-    io::{AsyncWriteExt, BufReader},
-    time::{Instant, sleep_until, timeout},
-};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::{FRAME_BYTES_MAX, Hello, Link, handshake};
 use crate::{
     client::{CONNECT_TIMEOUT, CallError},
-    dns,
+    connection::Connection,
     security::tls::{Connector, Identity},
-    server::serve::Transport,
 };
 
-/// The time between the starts of two attempts doubles from this value. A killed process closes its connections a moment
+/// The pause between two attempts doubles from this value. A killed process closes its connections a moment
 /// before its port, and a failover waits until that port has refused an attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 /// A process that is back is found within this time.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// Failures are logged from this many in a row. Fewer are normal while a process starts.
-const QUIET_FAILURES_MAX: u64 = 25;
+/// A rejection has cost both sides a TLS handshake, and lasts until an operator acts.
+const REJECTED_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Failures are logged when they have lasted this long. Shorter ones are normal while a process starts.
+const QUIET_FAILURES_MAX: Duration = Duration::from_secs(2);
 
 /// Connects to one process, again and again.
 pub struct Dialer {
@@ -35,7 +33,8 @@ pub struct Dialer {
     pause: Duration,
     /// When the last attempt ended, if it succeeded.
     opened_at: Option<Instant>,
-    failures: u64,
+    failing_since: Option<Instant>,
+    has_logged_failure: bool,
 }
 
 impl Dialer {
@@ -49,7 +48,8 @@ impl Dialer {
             next_attempt: Instant::now(),
             pause: PAUSE_MIN,
             opened_at: None,
-            failures: 0,
+            failing_since: None,
+            has_logged_failure: false,
         }
     }
 
@@ -66,17 +66,20 @@ impl Dialer {
         self.wait_for_turn().await;
         let hello = Hello { from: self.from, to: self.to, cluster: cluster.map(str::to_owned), details };
         let result = self.open(hello).await;
+        self.back_off(result.as_ref().err());
         self.opened_at = result.is_ok().then(Instant::now);
         match &result {
             Ok(_) => {
-                if self.failures >= QUIET_FAILURES_MAX {
+                if self.has_logged_failure {
                     tracing::info!(address = self.address, "connected to {}", self.to);
                 }
-                self.failures = 0;
+                self.failing_since = None;
+                self.has_logged_failure = false;
             }
             Err(error) => {
-                self.failures += 1;
-                if self.failures == QUIET_FAILURES_MAX {
+                let since = *self.failing_since.get_or_insert_with(Instant::now);
+                if !self.has_logged_failure && since.elapsed() >= QUIET_FAILURES_MAX {
+                    self.has_logged_failure = true;
                     tracing::warn!(address = self.address, %error, "cannot connect to {}; retrying", self.to);
                 }
             }
@@ -92,38 +95,22 @@ impl Dialer {
         if Instant::now() < self.next_attempt {
             sleep_until(self.next_attempt).await;
         }
-        self.next_attempt = Instant::now() + self.pause;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+    }
+
+    /// The pause counts from the end of an attempt, so that one that fails slowly is followed by a pause too.
+    fn back_off(&mut self, error: Option<&CallError>) {
+        let pause_max = if error.is_some_and(CallError::needs_operator) { REJECTED_PAUSE_MAX } else { PAUSE_MAX };
+        let pause = self.pause.min(pause_max);
+        self.next_attempt = Instant::now() + pause;
+        self.pause = pause * 2;
     }
 
     async fn open<P: Protocol>(&self, hello: Hello<P>) -> Result<Link<P::Up, P::Down>, CallError> {
-        let stream = step(dns::connect(&self.address)).await?;
-        // Otherwise Nagle's algorithm and delayed acknowledgements together delay small messages by 40 ms.
-        stream.set_nodelay(true).map_err(failure)?;
-        let local_ip = stream.local_addr().map_err(failure)?.ip();
         // The address does not prove that this is the right process. Its certificate must name it.
-        let mut stream = BufReader::new(step(self.connector.to_process(stream, self.to)).await?);
-        step(stream.write_all(hello.request(&self.address).as_bytes())).await?;
-        step(stream.flush()).await?;
-        let response = timeout(CONNECT_TIMEOUT, handshake::read_response(&mut stream)).await;
-        let cluster = response.map_err(|_| CallError::Timeout)??;
-        let stream: Box<dyn Transport> = Box::new(stream);
-        Ok(Link::start(async { Some(stream) }, FRAME_BYTES_MAX, cluster, Some(local_ip)))
-    }
-}
-
-/// Each step of the handshake takes at most one round trip.
-async fn step<T>(work: impl Future<Output = io::Result<T>>) -> Result<T, CallError> {
-    timeout(CONNECT_TIMEOUT, work).await.map_err(|_| CallError::Timeout)?.map_err(failure)
-}
-
-fn failure(error: io::Error) -> CallError {
-    if error.kind() == io::ErrorKind::ConnectionRefused {
-        return CallError::Refused;
-    }
-    match CallError::of(&error, false, true) {
-        // An unknown name or an unreachable host says nothing about the process.
-        CallError::Refused => CallError::Broken(error.to_string()),
-        other => other,
+        let mut connection = Connection::open(&self.connector, &self.address, &self.to.dns_name()).await?;
+        let upgraded =
+            timeout(CONNECT_TIMEOUT, handshake::upgrade(&mut connection, hello.request(&self.address))).await;
+        let (stream, cluster) = upgraded.map_err(|_| CallError::Timeout)??;
+        Ok(Link::start(async { Some(stream) }, FRAME_BYTES_MAX, cluster, Some(connection.local_ip)))
     }
 }

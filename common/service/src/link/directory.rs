@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bazaar_domain::{
     ApiError, ErrorKind, ReplicaId,
-    api::{Role, ServiceAddress},
+    api::{LOST_CLUSTER_ADVICE, RESTORED_CLUSTER, Role, ServiceAddress},
     internal::StatusReport,
 };
 
@@ -138,29 +138,70 @@ impl Directory {
         })
     }
 
-    /// Whether most voters belong to another cluster. Then this one has no quorum, and will not get one again.
-    pub fn is_replaced(&self) -> bool {
-        self.rejections(ErrorKind::WrongCluster) > self.voters().count() / 2
+    /// The cluster to which this process should move: most voters belong to it, and it was restored or recovered.
+    ///
+    /// Only an operator restores. Any other cluster can be an accident, such as empty disks or a forgotten directory, and
+    /// would sell again what is sold.
+    pub fn successor(&self) -> Option<&str> {
+        // The old leader needs a moment to notice that its quorum is gone. A process that restarted before would join it again.
+        self.other_cluster().filter(|cluster| cluster.starts_with(RESTORED_CLUSTER) && self.leader().is_none())
+    }
+
+    /// The cluster of most voters, if it is not that of this process.
+    fn other_cluster(&self) -> Option<&str> {
+        let clusters = || self.rejections().filter_map(|error| error.cluster_id.as_deref());
+        clusters().find(|cluster| clusters().filter(|other| other == cluster).count() > self.voters().count() / 2)
     }
 
     fn voters(&self) -> impl Iterator<Item = (&ReplicaId, &Replica)> {
         self.replicas.iter().filter(|(_, replica)| replica.is_voter)
     }
 
-    /// The number of voters that have rejected the handshake with this kind of error.
-    fn rejections(&self, kind: ErrorKind) -> usize {
-        let rejects =
-            |replica: &Replica| matches!(&replica.health, Some(Err(CallError::Api(error))) if error.kind == kind);
-        self.voters().filter(|(_, replica)| rejects(replica)).count()
+    /// The voters without a link, each with the reason.
+    fn failures(&self) -> impl Iterator<Item = (ReplicaId, &CallError)> {
+        self.voters().filter_map(|(id, replica)| Some((*id, replica.health.as_ref()?.as_ref().err()?)))
+    }
+
+    /// The errors with which voters have rejected the handshake.
+    fn rejections(&self) -> impl Iterator<Item = &ApiError> {
+        self.failures().filter_map(|(_, error)| if let CallError::Api(error) = error { Some(error) } else { None })
+    }
+
+    /// Why this process will not find a leader until an operator acts, if that is so.
+    pub fn lasting_problem(&self) -> Option<String> {
+        if self.leader().is_some() || self.successor().is_some() {
+            return None;
+        }
+        let total = self.voters().count();
+        // A replica that waits to join a cluster is not a member.
+        let are_empty = self.rejections().filter(|error| error.kind == ErrorKind::MembershipConflict).count() == total;
+        match (&self.cluster, self.other_cluster()) {
+            (None, _) if are_empty => Some("the cluster is not initialized; if it is new, run 'bazaar init'".into()),
+            (Some(own), _) if are_empty => {
+                Some(format!("no replica has the data of cluster {own}; {LOST_CLUSTER_ADVICE}"))
+            }
+            (Some(own), Some(other)) => {
+                Some(format!("the replicas belong to cluster {other}, not to {own}; {LOST_CLUSTER_ADVICE}"))
+            }
+            _ if self.failures().filter(|(_, error)| error.needs_operator()).count() > total / 2 => Some(format!(
+                "most replicas reject this process{}; check the certificates and the configuration",
+                self.failure_details()
+            )),
+            _ => None,
+        }
+    }
+
+    fn failure_details(&self) -> String {
+        let failures: Vec<String> = self.failures().map(|(id, error)| format!("replica {id}: {error}")).collect();
+        if failures.is_empty() { String::new() } else { format!(" ({})", failures.join(", ")) }
     }
 
     /// Why there is no [`Self::leader`]: `no_quorum` or `no_leader`.
     pub fn why_no_leader(&self) -> ApiError {
-        let total = self.voters().count();
-        // A replica that waits to join a cluster is not a member.
-        if self.rejections(ErrorKind::MembershipConflict) == total {
-            return ApiError::new(ErrorKind::NoLeader, "the cluster is not initialized; run 'bazaar init'");
+        if let Some(problem) = self.lasting_problem() {
+            return ApiError::new(ErrorKind::NoLeader, problem);
         }
+        let total = self.voters().count();
         let quorum = total / 2 + 1;
         let reachable = self.voters().filter(|(id, _)| self.report(**id).is_some()).count();
         let (kind, reason) = if reachable < quorum {
@@ -170,10 +211,7 @@ impl Directory {
         } else {
             (ErrorKind::NoLeader, format!("no leader yet, {reachable} of {total} replicas reachable"))
         };
-        let failures = self.voters().filter_map(|(id, replica)| Some((id, replica.health.as_ref()?.as_ref().err()?)));
-        let failures: Vec<String> = failures.map(|(id, error)| format!("replica {id}: {error}")).collect();
-        let details = if failures.is_empty() { String::new() } else { format!(" ({})", failures.join(", ")) };
-        ApiError::new(kind, format!("{reason}{details}; try again"))
+        ApiError::new(kind, format!("{reason}{}; try again", self.failure_details()))
     }
 }
 
@@ -249,16 +287,22 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_never_changes_and_only_a_majority_replaces_it() {
-        let mut directory = three();
-        directory.reported(1, &"b".into(), following(2, 9));
-        directory.reported(3, &"a".into(), leading(3, 5));
-        assert!(!directory.is_replaced());
-        directory.reported(2, &"b".into(), StatusReport { voters: addresses(&[2, 7]), ..leading(2, 9) });
-        assert_eq!(directory.cluster().map(|cluster| &**cluster), Some("a"));
-        assert_eq!(leader(&directory), Some(3));
-        assert_eq!(ids(&directory), [3, 2, 1]);
-        assert!(directory.is_replaced());
+    fn a_process_moves_only_to_a_restored_majority_and_only_when_its_own_leader_is_gone() {
+        for (other, successor) in [("restored-b", Some("restored-b")), ("b", None)] {
+            let mut directory = three();
+            directory.reported(1, &other.into(), following(2, 9));
+            directory.reported(3, &"a".into(), leading(3, 5));
+            directory.reported(2, &other.into(), StatusReport { voters: addresses(&[2, 7]), ..leading(2, 9) });
+            assert_eq!(directory.cluster().map(|cluster| &**cluster), Some("a"));
+            assert_eq!(leader(&directory), Some(3));
+            assert_eq!(ids(&directory), [3, 2, 1]);
+            assert_eq!(directory.successor(), None);
+            directory.reported(3, &"a".into(), StatusReport { ready: false, ..leading(3, 5) });
+            assert_eq!(directory.successor(), successor);
+            assert_eq!(directory.lasting_problem().is_some(), successor.is_none());
+            directory.failed(1, CallError::Refused);
+            assert_eq!(directory.successor(), None, "one replica is not a majority");
+        }
     }
 
     #[test]

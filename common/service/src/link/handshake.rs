@@ -13,24 +13,27 @@ use bazaar_domain::{
     api::position::is_cluster_id,
     internal::{Protocol, headers::CLUSTER_ID},
 };
+use bytes::Bytes;
+use hyper_util::rt::TokioIo;
 use serde::{Deserialize, Serialize};
 use tokio::{
-    io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt},
+    io::{AsyncBufReadExt, BufReader},
     sync::mpsc,
 };
 
 use super::{Link, PADDING_BYTES};
 use crate::{
     client::CallError,
+    connection::{Connection, read_body},
     security::tls::{Identity, Peer},
-    server::serve::Upgrade,
+    server::serve::{Transport, Upgrade},
 };
 
 /// The value of the header `Upgrade`. Raise its number when programs can no longer read each other's messages.
-const PROTOCOL: &str = "bazaar-link/3";
+const PROTOCOL: &str = "bazaar-link/4";
 const HELLO: &str = "bazaar-hello";
 const PADDING: &str = "bazaar-padding";
-const RESPONSE_BYTES_MAX: u64 = 16 * 1024;
+const ERROR_BYTES_MAX: usize = 16 * 1024;
 
 /// What the dialer of a link says.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -49,6 +52,16 @@ impl<P: Protocol> Hello<P> {
     /// `invalid_request` if it is not an upgrade to this version of the protocol, `forbidden` if the certificate is that
     /// of another process, `not_found` if it is meant for another process, and `wrong_cluster`.
     pub fn of(request: &Request, own: Identity, cluster: &str) -> Result<Self, ApiError> {
+        let hello = Self::of_any_cluster(request, own)?;
+        // Log indexes, terms and versions of two clusters look alike, so nothing after the handshake would notice.
+        if let Some(wanted) = hello.cluster.as_deref().filter(|wanted| *wanted != cluster) {
+            return Err(wrong_cluster(own, cluster, wanted));
+        }
+        Ok(hello)
+    }
+
+    /// Like [`Self::of`], without the check of the cluster. Use it to learn who calls, never to accept a link.
+    pub fn of_any_cluster(request: &Request, own: Identity) -> Result<Self, ApiError> {
         let headers = request.headers();
         let is_upgrade = headers.get(header::UPGRADE).is_some_and(|protocol| protocol == PROTOCOL)
             && request.method() == Method::GET
@@ -65,14 +78,10 @@ impl<P: Protocol> Hello<P> {
             let message = format!("the certificate belongs to {certified}, not to {}", hello.from);
             return Err(ApiError::new(ErrorKind::Forbidden, message));
         }
-        // This comes first. An outdated address must not make the dialer believe that its cluster was replaced.
+        // An outdated address must not make the dialer believe that its cluster was replaced.
         if hello.to != own {
             let message = format!("this is the address of {own}, not of {}", hello.to);
             return Err(ApiError::new(ErrorKind::NotFound, message));
-        }
-        // Log indexes, terms and versions of two clusters look alike, so nothing after the handshake would notice.
-        if let Some(wanted) = hello.cluster.as_deref().filter(|wanted| *wanted != cluster) {
-            return Err(wrong_cluster(own, cluster, wanted));
         }
         Ok(hello)
     }
@@ -93,45 +102,41 @@ impl<P: Protocol> Hello<P> {
     }
 
     /// The HTTP request to `host`.
-    pub(super) fn request(&self, host: &str) -> String {
-        let hello = serde_json::to_string(self).expect("a hello is plain JSON");
-        format!(
-            "GET {} HTTP/1.1\r\nhost: {host}\r\nconnection: upgrade\r\nupgrade: {PROTOCOL}\r\n{HELLO}: {hello}\r\n\
-             {PADDING}: {}\r\n\r\n",
-            P::PATH,
-            padding()
-        )
+    pub(super) fn request(&self, host: &str) -> Request<Bytes> {
+        Request::get(P::PATH)
+            .header(header::HOST, host)
+            .header(header::CONNECTION, "upgrade")
+            .header(header::UPGRADE, PROTOCOL)
+            .header(HELLO, serde_json::to_string(self).expect("a hello is plain JSON"))
+            .header(PADDING, padding())
+            .body(Bytes::new())
+            .expect("the host is that of an open connection, and the rest is visible ASCII")
     }
 }
 
 pub(super) fn wrong_cluster(process: Identity, found: &str, wanted: &str) -> ApiError {
-    ApiError::new(ErrorKind::WrongCluster, format!("{process} belongs to cluster {found}, not to {wanted}"))
+    let message = format!("{process} belongs to cluster {found}, not to {wanted}");
+    ApiError { cluster_id: Some(found.into()), ..ApiError::new(ErrorKind::WrongCluster, message) }
 }
 
 fn padding() -> String {
     "-".repeat(PADDING_BYTES)
 }
 
-/// Reads the response to [`Hello::request`], and returns the cluster of the other process.
-pub(super) async fn read_response(stream: impl AsyncBufRead + Unpin) -> Result<Arc<str>, CallError> {
-    let broken = |error: std::io::Error| CallError::of(&error, false, false);
-    let mut stream = stream.take(RESPONSE_BYTES_MAX);
-    let mut head = String::new();
-    while !head.ends_with("\r\n\r\n") {
-        let bytes = stream.read_line(&mut head).await.map_err(broken)?;
-        if bytes == 0 {
-            return Err(CallError::Broken("the connection closed during the handshake".into()));
-        }
-    }
-    let Some(status) = head.split(' ').nth(1).and_then(|status| status.parse::<u16>().ok()) else {
-        return Err(CallError::Broken("the response is not HTTP; check that both sides have the same [tls]".into()));
+/// Sends a [`Hello::request`]. Returns the bare connection, and the cluster of the other process.
+pub(super) async fn upgrade(
+    connection: &mut Connection,
+    request: Request<Bytes>,
+) -> Result<(Box<dyn Transport>, Arc<str>), CallError> {
+    let response = connection.send(request).await?;
+    let status = response.status();
+    let cluster = response.headers().get(CLUSTER_ID).and_then(|cluster| cluster.to_str().ok());
+    let cluster = cluster.filter(|cluster| is_cluster_id(cluster)).map(Arc::from);
+    let Some(cluster) = cluster.filter(|_| status == StatusCode::SWITCHING_PROTOCOLS) else {
+        return Err(CallError::of_response(status.as_u16(), &read_body(response.into_body(), ERROR_BYTES_MAX).await?));
     };
-    // After an upgrade, this waits for the listener's first frame. Bytes that were sent earlier could end up in the buffer
-    // of its HTTP parser.
-    let body = stream.fill_buf().await.map_err(broken)?;
-    let cluster = head.lines().find_map(|line| line.strip_prefix(CLUSTER_ID)?.strip_prefix(": "));
-    match cluster.filter(|cluster| is_cluster_id(cluster)) {
-        Some(cluster) if status == StatusCode::SWITCHING_PROTOCOLS => Ok(cluster.into()),
-        _ => Err(CallError::of_response(status, body)),
-    }
+    let mut stream = BufReader::new(TokioIo::new(hyper::upgrade::on(response).await?));
+    // Wait for the listener's first frame. Bytes that were sent earlier could end up in the buffer of its HTTP parser.
+    stream.fill_buf().await.map_err(|error| CallError::of(&error, false, false))?;
+    Ok((Box::new(stream), cluster))
 }

@@ -92,9 +92,10 @@ impl Replicas {
         tokio::select! {
             never = self.for_each(|id, dialer| Arc::clone(self).stay_connected(id, dialer)) => match never {},
             never = self.check_health() => match never {},
-            _ = async { directory.wait_for(Directory::is_replaced).await.is_ok() } => {}
+            Ok(directory) = directory.wait_for(|directory| directory.successor().is_some()) => {
+                Replaced { successor: directory.successor().unwrap_or_default().to_owned() }
+            }
         }
-        Replaced(self.cluster().as_deref().unwrap_or_default().to_owned())
     }
 
     /// Runs one task for each replica, for as long as it is listed at its address.

@@ -11,14 +11,14 @@ use bazaar_domain::{Address, config::ClusterConfig};
 use super::start::warn_if_loopback;
 use crate::security::{
     args::check_exposure,
-    auth,
+    auth::Auth,
     tls::{Identity, Tls},
 };
 
 /// Checks what a process needs before it binds its listeners, and prints one [`listener_line`] for each.
 pub fn check(identity: Identity, config: &ClusterConfig, listeners: &[(&str, Address)]) -> Result<()> {
     Tls::load(config.tls.as_ref(), identity)?;
-    config.auth.iter().try_for_each(auth::check_file)?;
+    Auth::load(config.auth.as_ref())?;
     let mut lines = String::new();
     for (name, address) in listeners {
         let what = format!("the {name} listener");

@@ -43,8 +43,10 @@ const METRICS_UPKEEP_EVERY: Duration = Duration::from_millis(500);
 
 /// A process belongs to one cluster for as long as it runs. With this error, [`main_with`] starts the program again.
 #[derive(Debug, thiserror::Error)]
-#[error("most replicas no longer belong to cluster {0}: it was restored from a backup or replaced")]
-pub struct Replaced(pub String);
+#[error("most replicas now belong to the restored cluster {successor}")]
+pub struct Replaced {
+    pub successor: String,
+}
 
 /// The arguments that all processes share.
 #[derive(Debug, Clone, Args)]

@@ -112,6 +112,7 @@ impl Problem {
             price,
             lines,
             leader: _,
+            cluster_id: _,
         } = error.clone();
         let title = kind.as_str();
         let r#type = format!("urn:bazaar:error:{title}");

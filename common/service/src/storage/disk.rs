@@ -17,6 +17,9 @@ const RESERVE_BYTES_MAX: u64 = 256 << 20;
 const COMPACTION_BYTES_MAX: u64 = 1 << 30;
 /// Even a large disk needs no warning while it has this much: more than 20 million orders fit.
 const PLENTY_BYTES: u64 = 5 << 30;
+/// Each file takes an inode. These are enough to flush both databases and to create a checkpoint.
+const INODES_MIN: u64 = 64;
+const PLENTY_INODES: u64 = 1_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Room {
@@ -32,6 +35,7 @@ pub enum Room {
 struct Space {
     size: u64,
     free: u64,
+    free_inodes: u64,
 }
 
 impl Space {
@@ -41,6 +45,8 @@ impl Space {
         Some(Self {
             size: disk.f_blocks.saturating_mul(disk.f_frsize),
             free: disk.f_bavail.saturating_mul(disk.f_frsize),
+            // File systems without a limit, such as Btrfs, report no inodes at all.
+            free_inodes: if disk.f_files == 0 { u64::MAX } else { disk.f_favail },
         })
     }
 
@@ -56,7 +62,9 @@ impl Space {
     fn room(self, stored: u64, has_reserve: bool) -> Room {
         // A quarter more than the reserve takes, or the next few writes would give it up again.
         let needed = self.margin(stored) + if has_reserve { 0 } else { self.reserve() / 4 * 5 };
-        if self.free >= needed {
+        if self.free_inodes < INODES_MIN / 2 {
+            Room::Exhausted
+        } else if self.free >= needed && self.free_inodes >= INODES_MIN {
             Room::Enough
         } else if has_reserve || self.free >= self.reserve() / 2 {
             Room::Reserve
@@ -66,10 +74,21 @@ impl Space {
     }
 
     fn warning(self, stored: u64) -> Option<String> {
+        if self.free_inodes < PLENTY_INODES {
+            return Some(format!(
+                "only {} inodes are free on the disk; delete files of other programs",
+                self.free_inodes
+            ));
+        }
         let is_low = self.free < (2 * self.margin(stored) + self.reserve()).max(PLENTY_BYTES.min(self.size / 10));
         let [free, size] = [self.free, self.size].map(|bytes| bytes / 1_000_000);
         is_low.then(|| format!("only {free} of {size} MB are free on the disk; make space or enlarge it"))
     }
+}
+
+/// Whether a replica that has `stored` bytes on this disk could go on trading. Blocks.
+pub fn has_room_for_replica(folder: &Path, stored: u64) -> bool {
+    Space::of(folder).is_none_or(|space| space.room(stored, false) == Room::Enough)
 }
 
 /// Warns if the disk is nearly full. For a process that keeps no reserve. Blocks.
@@ -116,9 +135,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_disk_without_inodes_is_full() {
+        let with = |free_inodes| Space { size: 1 << 40, free: 1 << 39, free_inodes };
+        let rooms = [INODES_MIN, INODES_MIN - 1, 0].map(|inodes| with(inodes).room(0, true));
+        assert_eq!(rooms, [Room::Enough, Room::Reserve, Room::Exhausted]);
+        assert!(with(INODES_MIN).warning(0).is_some_and(|text| text.contains("inodes")));
+    }
+
+    #[test]
     fn the_warning_comes_before_the_refusal_and_the_reserve_does_not_flap() {
         for (size, stored) in [(64 << 20, 0), (1 << 30, 300 << 20), (4 << 40, 1 << 40)] {
-            let at = |free| Space { size, free };
+            let at = |free| Space { size, free, free_inodes: u64::MAX };
             let reserve = at(0).reserve();
             let margin = at(0).margin(stored);
             assert_eq!(at(margin).room(stored, true), Room::Enough);

@@ -20,6 +20,8 @@ pub enum Topic {
     Clock,
     Stocks,
     Holds,
+    /// Two processes disagree about the history of the cluster.
+    Cluster,
 }
 
 impl Topic {
@@ -30,8 +32,8 @@ impl Topic {
 
 /// Exports a 0 for each topic, because a series that is missing looks like a process that is not scraped.
 pub(super) fn begin() {
-    use Topic::{Certificate, Clock, Disk, File, Holds, Stocks, Token};
-    for topic in [Disk, Certificate, Token, File, Clock, Stocks, Holds] {
+    use Topic::{Certificate, Clock, Cluster, Disk, File, Holds, Stocks, Token};
+    for topic in [Disk, Certificate, Token, File, Clock, Stocks, Holds, Cluster] {
         topic.gauge().increment(0);
     }
 }

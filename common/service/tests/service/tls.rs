@@ -42,9 +42,14 @@ impl Folder {
 
     /// Creates a certificate for these names. Returns the files of the certificate and the key.
     fn sign(&self, file: &str, names: &[&str]) -> (String, String) {
+        self.sign_until(3_000, file, names)
+    }
+
+    fn sign_until(&self, year: i32, file: &str, names: &[&str]) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let mut params =
             CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let pair = (self.file(&format!("{file}.pem")), self.file(&format!("{file}.key")));
         fs::write(&pair.0, params.signed_by(&key, &self.issuer).unwrap().pem()).unwrap();
@@ -153,8 +158,8 @@ async fn clients_reject_the_certificate_of_another_process() {
     let served = served(&folder).await;
     let connector = folder.connector(Some(folder.sign("replica-1", &["replica-1.bazaar.internal"])));
     let connect = async || TcpStream::connect(&served.address).await.unwrap();
-    assert!(connector.to_process(connect().await, Identity::Catalog).await.is_ok());
-    assert!(connector.to_process(connect().await, Identity::Replica(2)).await.is_err());
+    assert!(connector.to_host(connect().await, "catalog.bazaar.internal").await.is_ok());
+    assert!(connector.to_host(connect().await, "replica-2.bazaar.internal").await.is_err());
     assert!(connector.to_host(connect().await, "127.0.0.2").await.is_err());
 }
 
@@ -248,11 +253,23 @@ async fn valid_files_are_reloaded_and_open_connections_continue() {
     folder.sign_catalog();
     served.tls.reload();
     assert!(get_path(&connector, &served, "/look").await.is_ok(), "a valid pair is loaded again");
-    // Without the CA, its certificates are invalid.
-    let other = Folder::new();
-    fs::copy(other.file("authority.pem"), folder.file("authority.pem")).unwrap();
-    served.tls.reload();
-    assert!(get_path(&connector, &served, "/look").await.is_err());
+}
+
+#[tokio::test]
+async fn a_reload_replaces_no_working_certificate_with_an_expired_or_foreign_one() {
+    let [folder, other] = [Folder::new(), Folder::new()];
+    folder.sign_catalog();
+    other.sign_catalog();
+    let served = served(&folder).await;
+    let connector = folder.connector(Some(folder.sign("operator", &["operator.bazaar.internal"])));
+    folder.sign_until(2_001, "catalog", &["catalog.bazaar.internal", "127.0.0.1"]);
+    for foreign in [&[][..], &["catalog.pem", "catalog.key"], &["authority.pem"]] {
+        for file in foreign {
+            fs::copy(other.file(file), folder.file(file)).unwrap();
+        }
+        served.tls.reload();
+        assert!(get_path(&connector, &served, "/look").await.is_ok(), "{foreign:?}");
+    }
 }
 
 #[tokio::test]

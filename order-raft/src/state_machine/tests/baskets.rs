@@ -250,7 +250,7 @@ proptest! {
             if newest_first {
                 expected.reverse();
             }
-            let mut find = FindOrders { name, account, after, before, newest_first, limit };
+            let mut find = FindOrders { name, account: account.into(), after, before, newest_first, limit };
             let mut found = Vec::new();
             for _ in 0..=all.len() {
                 let page = query(&shop.state, find.clone()).0.unwrap();

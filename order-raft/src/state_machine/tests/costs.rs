@@ -89,7 +89,14 @@ fn operations() -> Vec<(&'static str, Operation)> {
 fn queries() -> Vec<(&'static str, Query)> {
     let limit = PAGE_ORDERS_MAX;
     let account = account();
-    let find = |name, account| FindOrders { name, account, after: 0, before: u64::MAX, newest_first: true, limit: 1 };
+    let find = |name, account: Option<_>| FindOrders {
+        name,
+        account: account.into(),
+        after: 0,
+        before: u64::MAX,
+        newest_first: true,
+        limit: 1,
+    };
     vec![
         ("order", OrderByNumber(1).into()),
         ("newest order", NewestOrder.into()),
@@ -104,7 +111,7 @@ fn queries() -> Vec<(&'static str, Query)> {
         ("stocks", StocksFrom { from: Bound::Unbounded, limit }.into()),
         ("changed stocks", StocksChangedAfter(0).into()),
         ("basket", BasketById(1).into()),
-        ("holds", OpenHolds { token: None, account: None, after: 0, limit: 1 }.into()),
+        ("holds", OpenHolds { token: None, account: None.into(), after: 0, limit: 1 }.into()),
         ("positions", PositionsOf { account, after: None, limit }.into()),
     ]
 }

@@ -47,7 +47,7 @@ fn a_page_has_the_next_matching_events_wherever_it_starts() {
     ] {
         for after in 0..=12 {
             let account = account.map(|account| account.parse().unwrap());
-            let find = FindEvents { name: stock.map(name), account, after, since: None, limit: 2 };
+            let find = FindEvents { name: stock.map(name), account: account.into(), after, since: None, limit: 2 };
             let mut rest = matching.iter().copied().filter(|number| *number > after);
             let expected: Vec<u64> = rest.by_ref().take(2).collect();
             let next = rest.next().and(expected.last().copied());
@@ -64,6 +64,21 @@ fn a_search_by_time_starts_at_the_first_event_that_is_not_older() {
             let find = FindEvents { since: Some(Timestamp::from_millis(since_ms)), after, ..all() };
             assert_eq!(page(&shop, find.clone()).0, Vec::from_iter(first.max(after + 1)..=11), "{find:?}");
         }
+    }
+}
+
+#[test]
+fn a_search_by_time_misses_no_event_when_times_fall() {
+    let mut shop = Shop::new();
+    for now_ms in [10, 50, 20, 21, 22, 23, 50, 24, 60, 60, 30, 31, 32, 33, 34, 35, 36, 70] {
+        shop = Shop::restarted(shop);
+        shop.now_ms = now_ms;
+        shop.hold(1);
+    }
+    let events = query(&shop.state, all()).0.events;
+    for since in (0..=71).map(Timestamp::from_millis) {
+        let expected: Vec<u64> = events.iter().skip_while(|event| event.time() < since).map(|it| it.number()).collect();
+        assert_eq!(page(&shop, FindEvents { since: Some(since), ..all() }).0, expected, "{since}");
     }
 }
 
@@ -89,7 +104,7 @@ fn one_query_reads_a_bounded_part_of_a_long_feed() {
     // The index of the stock skips the orders of A. The index of the account has them, so that search stops early.
     let of_b = FindEvents { name: Some(name("B")), ..all() };
     assert_eq!(page(&shop, of_b.clone()), (vec![2, last], None));
-    assert_eq!(page(&shop, FindEvents { account: "ann".parse().ok(), ..of_b }), (vec![], Some(last - 1)));
+    assert_eq!(page(&shop, FindEvents { account: "ann".parse().ok().into(), ..of_b }), (vec![], Some(last - 1)));
 }
 
 #[test]

@@ -110,10 +110,10 @@ fn open_holds_are_listed_by_token_or_by_account() {
     shop.settle(cancelled, BasketAction::Cancel).unwrap();
     shop.token = "other";
     let other = shop.hold(1);
-    let all = || OpenHolds { token: None, account: None, after: 0, limit: 9 };
+    let all = || OpenHolds { token: None, account: None.into(), after: 0, limit: 9 };
     let ids = |holds: OpenHolds| query(&shop.state, holds).0.items.iter().map(|hold| hold.id).collect::<Vec<_>>();
     assert_eq!(ids(all()), [first, third, other]);
     assert_eq!(ids(OpenHolds { token: Some("till".into()), ..all() }), [first, third]);
-    assert_eq!(ids(OpenHolds { account: "ann".parse().ok(), after: first, ..all() }), [third, other]);
-    assert!(ids(OpenHolds { account: "bob".parse().ok(), ..all() }).is_empty());
+    assert_eq!(ids(OpenHolds { account: "ann".parse().ok().into(), after: first, ..all() }), [third, other]);
+    assert!(ids(OpenHolds { account: "bob".parse().ok().into(), ..all() }).is_empty());
 }

@@ -71,7 +71,7 @@ fn killed(generation: &Path) -> (tempfile::TempDir, Arc<State>) {
 fn a_killed_replica_keeps_whole_entries_and_applies_the_rest_again() {
     const ENTRY_TRADES: usize = 1_000;
     // Filling the real buffer would take seconds.
-    const BUFFER_BYTES: usize = store::WRITE_BUFFER_BYTES / 8;
+    const BUFFER_BYTES: usize = options::WRITE_BUFFER_BYTES / 8;
     let (_folder, state) = open();
     let db = state.flush_db().unwrap();
     db.db().set_options_cf(db.family(store::ORDERS), &[("write_buffer_size", &BUFFER_BYTES.to_string())]).unwrap();

@@ -3,17 +3,17 @@
 
 use std::{
     cell::{Cell, RefCell},
-    io::Write as _,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
-use bazaar_client::api::connection::Connection;
-use bazaar_service::security::tls::Connector;
+use bazaar_service::{connection::Connection, security::tls::Connector};
+use bytes::Bytes;
 use futures::{TryStreamExt, future::try_join_all, stream::FuturesUnordered};
 use hdrhistogram::Histogram;
+use http::{HeaderMap, Request};
 use serde_json::Value;
-use tokio::{net::TcpStream, time::timeout};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::{Bazaar, TOKEN};
@@ -23,38 +23,42 @@ use crate::measure::load_result::LoadResult;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a browser's `fetch` and a proxy add to a request.
-const BROWSER_HEADERS: &str = "\
-User-Agent: Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0\r\n\
-Accept: application/json, text/plain, */*\r\n\
-Accept-Language: en-US,en;q=0.5\r\n\
-Accept-Encoding: gzip, deflate, br, zstd\r\n\
-X-Forwarded-For: 203.0.113.7\r\n\
-X-Forwarded-Proto: https\r\n";
+const BROWSER_HEADERS: [(&str, &str); 6] = [
+    ("user-agent", "Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"),
+    ("accept", "application/json, text/plain, */*"),
+    ("accept-language", "en-US,en;q=0.5"),
+    ("accept-encoding", "gzip, deflate, br, zstd"),
+    ("x-forwarded-for", "203.0.113.7"),
+    ("x-forwarded-proto", "https"),
+];
 
 /// One connection to the frontend. Any status but 200 is an error.
 #[derive(Debug)]
 pub struct Client {
     connection: Connection,
     /// The headers of every request.
-    headers: String,
-    request: Vec<u8>,
+    headers: HeaderMap,
+    /// The body of the last response.
+    body: Bytes,
 }
 
 impl Client {
     pub async fn connect(bazaar: &Bazaar) -> Result<Self> {
         let address = bazaar.cluster.url().replace("https://", "");
-        let stream = TcpStream::connect(&address).await?;
-        stream.set_nodelay(true)?;
-        let host = stream.peer_addr()?.ip().to_string();
-        let stream = Connector::load(bazaar.cluster.certificate("authority.pem"), None)?.to_host(stream, &host).await?;
-        let headers = format!("Host: {address}\r\nAuthorization: Bearer {TOKEN}\r\n{BROWSER_HEADERS}");
-        Ok(Self { connection: Connection::over(stream), headers, request: Vec::new() })
+        let (host, _) = address.rsplit_once(':').context("the frontend has no port")?;
+        let connector = Connector::load(bazaar.cluster.certificate("authority.pem"), None)?;
+        let mut headers = HeaderMap::new();
+        headers.insert("host", address.parse()?);
+        headers.insert("authorization", format!("Bearer {TOKEN}").parse()?);
+        for (name, value) in BROWSER_HEADERS {
+            headers.insert(name, value.parse()?);
+        }
+        Ok(Self { connection: Connection::open(&connector, &address, host).await?, headers, body: Bytes::new() })
     }
 
     /// Returns the body of the response.
     pub async fn get(&mut self, path: &str) -> Result<&[u8]> {
-        write!(self.request, "GET {path} HTTP/1.1\r\n{}\r\n", self.headers)?;
-        self.send(200, path).await
+        self.send(200, path, Request::get(path).body(Bytes::new())?).await
     }
 
     /// Returns the list in the field `data`.
@@ -69,21 +73,21 @@ impl Client {
     }
 
     pub async fn post_expecting(&mut self, status: u16, path: &str, body: &str) -> Result<&[u8]> {
-        write!(self.request, "POST {path} HTTP/1.1\r\n{}", self.headers)?;
+        let mut request = Request::post(path).header("content-type", "application/json");
         // The keys of a batch are in its body.
         if path != "/orders/batch" {
-            write!(self.request, "Idempotency-Key: {}\r\n", Uuid::new_v4())?;
+            request = request.header("idempotency-key", Uuid::new_v4().to_string());
         }
-        write!(self.request, "Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}", body.len())?;
-        self.send(status, path).await
+        self.send(status, path, request.body(body.to_owned().into())?).await
     }
 
-    async fn send(&mut self, status: u16, path: &str) -> Result<&[u8]> {
-        let response = timeout(RESPONSE_TIMEOUT, self.connection.exchange(&self.request[..])).await;
-        self.request.clear();
+    async fn send(&mut self, status: u16, path: &str, mut request: Request<Bytes>) -> Result<&[u8]> {
+        request.headers_mut().extend(self.headers.clone());
+        let response = timeout(RESPONSE_TIMEOUT, self.connection.exchange(request)).await;
         let response = response.with_context(|| format!("no response from {path}"))??;
-        ensure!(response.status == status, "{path} failed: {}", String::from_utf8_lossy(response.body).trim());
-        Ok(response.body)
+        ensure!(response.status() == status, "{path} failed: {}", String::from_utf8_lossy(response.body()).trim());
+        self.body = response.into_body();
+        Ok(&self.body)
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bazaar_domain::{
     IdempotencyKey, Order, StockChange, codec,
     digest::Digest,
+    digest::StocksChecksum,
     inventory::Stock,
     order::{Decision, StoredOutcome},
     values::KeyHash,
@@ -19,7 +20,7 @@ use bazaar_order_raft::{
         rows::HOLD,
         store::{
             LAST_BASKET_KEY, META, ORDERS, OTHER_EVENTS_KEY, OUTCOMES, POSITION_KEY, Position, ROWS, Row, STOCKS,
-            TOTALS_KEY, VERSION_KEY, digest_key, put_rows,
+            TIME_PEAK_KEY, TOTALS_KEY, VERSION_KEY, digest_key, put_rows,
         },
     },
 };
@@ -70,8 +71,10 @@ impl InMemory {
         let position: Position = rows.read(META, POSITION_KEY).unwrap_or_default();
         let totals = rows.read(META, TOTALS_KEY).unwrap_or_default();
         let records: Vec<Stock> = rows.of_family(STOCKS);
+        let checksum = StocksChecksum::of(&records);
+        let time_peak = rows.read(META, TIME_PEAK_KEY).unwrap_or_default();
         let stocks = records.into_iter().map(|stock| (stock.name, stock)).collect();
-        let recent = RecentEntries::starting_at(index_of(position.last_applied));
+        let recent = RecentEntries::starting_at(index_of(position.last_applied), checksum);
         let version = rows.read(META, VERSION_KEY).unwrap_or_default();
         let holds = rows.0.keys().filter(|(family, key)| *family == ROWS && key[0] == HOLD);
         let holds = holds.filter_map(|(_, key)| rows.read(ROWS, key)).collect();
@@ -79,7 +82,7 @@ impl InMemory {
         let other_events = rows.read(META, OTHER_EVENTS_KEY).unwrap_or_default();
         Self {
             rows,
-            state: AppliedState { stocks, totals, holds, last_basket, other_events, version },
+            state: AppliedState { stocks, checksum, totals, holds, last_basket, other_events, time_peak, version },
             position,
             recent,
         }

@@ -165,7 +165,7 @@ impl Replica for Stored {
             let holds: Vec<_> =
                 model.holds().filter(|hold| account.is_none() || hold.account == account).cloned().collect();
             assert_eq!(
-                self.query(&OpenHolds { token: None, account: account.clone(), after: 0, limit: 1_000 }).items,
+                self.query(&OpenHolds { token: None, account: account.clone().into(), after: 0, limit: 1_000 }).items,
                 holds
             );
             for name in names.iter().copied().map(Some).chain([None]) {
@@ -181,14 +181,21 @@ impl Replica for Stored {
                 let events: Vec<_> = events.filter(is_about).cloned().collect();
                 let limit = 1 + events.len() / 4;
                 assert_eq!(
-                    self.events(FindEvents { name, account: account.clone(), after: 0, since: None, limit }),
+                    self.events(FindEvents { name, account: account.clone().into(), after: 0, since: None, limit }),
                     events
                 );
                 for newest_first in [false, true] {
                     let account = account.clone();
                     let limit = 1 + orders.len() / 4;
                     assert_eq!(
-                        self.find_all(FindOrders { name, account, after: 0, before: u64::MAX, newest_first, limit }),
+                        self.find_all(FindOrders {
+                            name,
+                            account: account.into(),
+                            after: 0,
+                            before: u64::MAX,
+                            newest_first,
+                            limit
+                        }),
                         orders
                     );
                     orders.reverse();

@@ -14,6 +14,7 @@ mod damage;
 mod dice;
 mod faults;
 mod operator;
+mod rollback;
 mod rules;
 
 use std::{

@@ -15,6 +15,7 @@ use super::{
     damage::{self, damage_a_file},
     dice::Dice,
     faults::Faults,
+    rollback,
 };
 use crate::kernel::call::{Call, Impairment, Signal};
 
@@ -228,7 +229,13 @@ pub(super) async fn replicas_agree(cluster: &Cluster<'_>, clients: &Clients<'_>,
         context.count("repairs", log.matches("has damaged data and does not vote").count());
     }
     let dice = context.dice("recovery");
-    if dice.one_in(4) { recovers(cluster, model, &dice).await } else { Ok(()) }
+    if dice.one_in(4) {
+        recovers(cluster, model, &dice).await
+    } else if dice.one_in(3) {
+        rollback::lookups_follow_the_log(cluster, &dice).await
+    } else {
+        Ok(())
+    }
 }
 
 /// Every order that is intact somewhere can be recovered. This damages all logs but one, and all states but one.

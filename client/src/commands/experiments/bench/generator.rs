@@ -1,13 +1,13 @@
-//! Generates the requests of one connection from templates. Only keys and order numbers change.
+//! Generates the requests of one connection.
 
-use std::{fmt::Write as _, io::Write as _, sync::Arc};
+use std::{fmt::Write as _, sync::Arc};
 
-use bazaar_domain::{Side, StockName, api::ErrorBody, values::escape::url_encoded};
+use bazaar_domain::{Side, StockName, api::ErrorBody, internal::headers::IDEMPOTENCY_KEY, values::escape::url_encoded};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue, Method, Request, header::CONTENT_TYPE};
 
 use super::Kind;
 
-/// Length of the hexadecimal counter at the end of a key.
-const KEY_DIGITS: usize = 16;
 /// In a mixed load, every fifth request is a trade.
 const MIXED_PERIOD: u64 = 5;
 /// Appears once in the response to each accepted trade.
@@ -17,8 +17,8 @@ const RECEIPT_MARK: &str = "\"transaction_number\"";
 #[derive(Debug)]
 pub struct LoadSpec {
     pub kind: Kind,
-    /// Header lines of every request, each with its line end.
-    pub headers: String,
+    /// Sent with every request.
+    pub headers: HeaderMap,
     pub stocks: Vec<StockName>,
     /// Orders 1 to this number exist.
     pub orders: u64,
@@ -26,13 +26,6 @@ pub struct LoadSpec {
     pub batch_size: usize,
     /// Random, to make the keys of this run unique.
     pub run: u64,
-}
-
-#[derive(Debug)]
-struct Template {
-    bytes: Vec<u8>,
-    /// Where the counters of the keys are.
-    key_offsets: Vec<usize>,
 }
 
 /// The result of an answered request.
@@ -47,71 +40,68 @@ pub struct Outcome {
 #[derive(Debug)]
 pub struct Generator {
     spec: Arc<LoadSpec>,
-    /// One for each stock and side. For batches, one for each side of the first trade.
-    trades: Vec<Template>,
-    /// One for each stock.
-    lookups: Vec<Template>,
-    /// Buffer for reads of orders.
-    order: Vec<u8>,
+    /// What all keys of this connection begin with.
+    key_prefix: String,
     /// Number of the next request. Starts with the number of the connection, so that connections use different stocks.
     next: u64,
-    /// Counter for unique keys.
-    keys: u64,
-    random: u64,
 }
 
 impl Generator {
     pub fn new(spec: Arc<LoadSpec>, connection: u64) -> Self {
-        let headers = spec.headers.as_str();
-        let prefix = format!("bench-{:016x}-{connection:x}-", spec.run);
-        let trades = match spec.kind {
-            Kind::Batch => [Side::Buy, Side::Sell].map(|side| batch(headers, &prefix, &spec, side)).into(),
-            Kind::Trade | Kind::Mixed => {
-                let each = |side| spec.stocks.iter().map(move |name| (*name, side));
-                let all = each(Side::Buy).chain(each(Side::Sell));
-                all.map(|(name, side)| trade(headers, &prefix, name, side)).collect()
-            }
-            Kind::Lookup | Kind::Order => Vec::new(),
-        };
-        let lookup = |name: &StockName| get(headers, &format!("/stocks/{}", url_encoded(name.as_str())));
-        let lookups = spec.stocks.iter().map(lookup).collect();
-        Self { spec, trades, lookups, order: Vec::new(), next: connection, keys: 0, random: connection + 1 }
+        Self { key_prefix: format!("bench-{:016x}-{connection:x}", spec.run), spec, next: connection }
     }
 
-    pub fn next_request(&mut self) -> &[u8] {
+    pub fn next_request(&mut self) -> Request<Bytes> {
         let index = self.next;
         self.next += 1;
         match self.spec.kind {
-            Kind::Lookup => self.next_lookup(index),
-            Kind::Order => self.next_order(),
-            Kind::Trade | Kind::Batch => self.next_trade(index),
-            Kind::Mixed if index.is_multiple_of(MIXED_PERIOD) => self.next_trade(index / MIXED_PERIOD),
-            Kind::Mixed => self.next_lookup(index),
+            Kind::Trade => self.trade(index),
+            Kind::Mixed if index.is_multiple_of(MIXED_PERIOD) => self.trade(index / MIXED_PERIOD),
+            Kind::Lookup | Kind::Mixed => self.get(format!("/stocks/{}", url_encoded(self.stock(index).as_str()))),
+            Kind::Order => self.get(format!("/orders/{}", rand::random_range(1..=self.spec.orders))),
+            Kind::Batch => self.batch(index),
         }
     }
 
-    fn next_lookup(&self, index: u64) -> &[u8] {
-        &self.lookups[cyclic(index, self.lookups.len())].bytes
+    fn stock(&self, index: u64) -> StockName {
+        self.spec.stocks[index as usize % self.spec.stocks.len()]
     }
 
-    fn next_trade(&mut self, index: u64) -> &[u8] {
-        let template = cyclic(index, self.trades.len());
-        let template = &mut self.trades[template];
-        for offset in &template.key_offsets {
-            write_hex(&mut template.bytes[*offset..*offset + KEY_DIGITS], self.keys);
-            self.keys += 1;
+    /// Buys each stock once, and then sells each.
+    fn trade(&self, index: u64) -> Request<Bytes> {
+        let name = self.stock(index);
+        let side = alternating(index / self.spec.stocks.len() as u64);
+        let mut request = self.post("/orders", format!(r#"{{"name":"{name}","type":"{side}","quantity":1}}"#));
+        let key = format!("{}-{index:x}", self.key_prefix);
+        request.headers_mut().insert(IDEMPOTENCY_KEY, key.try_into().expect("it is visible ASCII"));
+        request
+    }
+
+    /// Cycles through the stocks, and alternates between buying and selling.
+    fn batch(&self, index: u64) -> Request<Bytes> {
+        let prefix = format!("{}-{index:x}", self.key_prefix);
+        let mut body = String::from(r#"{"orders":["#);
+        for line in 0..self.spec.batch_size as u64 {
+            let comma = if line == 0 { "" } else { "," };
+            let name = self.stock(line);
+            let side = alternating(index + line);
+            write!(body, r#"{comma}{{"key":"{prefix}-{line:x}","name":"{name}","type":"{side}","quantity":1}}"#)
+                .expect("writing to a string cannot fail");
         }
-        &template.bytes
+        self.post("/orders/batch", body + "]}")
     }
 
-    fn next_order(&mut self) -> &[u8] {
-        // A linear congruential generator with Knuth's constants. Its high bits are random enough to choose an order.
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        let number = 1 + (self.random >> 16) % self.spec.orders;
-        self.order.clear();
-        let headers = &self.spec.headers;
-        write!(self.order, "GET /orders/{number} HTTP/1.1\r\n{headers}\r\n").expect("writing to a vector cannot fail");
-        &self.order
+    fn get(&self, path: String) -> Request<Bytes> {
+        let mut request = Request::get(path).body(Bytes::new()).expect("the path is encoded");
+        request.headers_mut().clone_from(&self.spec.headers);
+        request
+    }
+
+    fn post(&self, path: &str, json: String) -> Request<Bytes> {
+        let mut request = self.get(path.to_owned()).map(|_| json.into());
+        *request.method_mut() = Method::POST;
+        request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        request
     }
 
     pub fn outcome(&self, status: u16, body: &[u8]) -> Outcome {
@@ -132,55 +122,8 @@ impl Generator {
     }
 }
 
-fn cyclic(index: u64, len: usize) -> usize {
-    usize::try_from(index % len as u64).expect("less than a length")
-}
-
-fn write_hex(buffer: &mut [u8], mut number: u64) {
-    for digit in buffer.iter_mut().rev() {
-        *digit = b"0123456789abcdef"[usize::try_from(number & 15).expect("below 16")];
-        number >>= 4;
-    }
-}
-
-fn get(headers: &str, path: &str) -> Template {
-    let text = format!("GET {path} HTTP/1.1\r\n{headers}\r\n");
-    Template { bytes: text.into_bytes(), key_offsets: Vec::new() }
-}
-
-fn trade(headers: &str, prefix: &str, name: StockName, side: Side) -> Template {
-    let body = format!(r#"{{"name":"{name}","type":"{side}","quantity":1}}"#);
-    let mut text = format!("POST /orders HTTP/1.1\r\n{headers}idempotency-key: {prefix}");
-    let key_offsets = vec![text.len()];
-    let length = body.len();
-    let zeros = "0".repeat(KEY_DIGITS);
-    write!(text, "{zeros}\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}")
-        .expect("writing to a string cannot fail");
-    Template { bytes: text.into_bytes(), key_offsets }
-}
-
-/// A batch that cycles through the stocks, and alternates between buying and selling.
-fn batch(headers: &str, prefix: &str, spec: &LoadSpec, first: Side) -> Template {
-    let other = if first == Side::Buy { Side::Sell } else { Side::Buy };
-    let mut body = String::from("{\"orders\":[");
-    let mut key_offsets = Vec::with_capacity(spec.batch_size);
-    for index in 0..spec.batch_size {
-        let name = spec.stocks[index % spec.stocks.len()];
-        let side = if index.is_multiple_of(2) { first } else { other };
-        body += if index == 0 { "{\"key\":\"" } else { ",{\"key\":\"" };
-        body += prefix;
-        key_offsets.push(body.len());
-        let zeros = "0".repeat(KEY_DIGITS);
-        write!(body, r#"{zeros}","name":"{name}","type":"{side}","quantity":1}}"#)
-            .expect("writing to a string cannot fail");
-    }
-    body += "]}";
-    let length = body.len();
-    let head = format!(
-        "POST /orders/batch HTTP/1.1\r\n{headers}content-type: application/json\r\ncontent-length: {length}\r\n\r\n"
-    );
-    key_offsets.iter_mut().for_each(|offset| *offset += head.len());
-    Template { bytes: (head + &body).into_bytes(), key_offsets }
+fn alternating(index: u64) -> Side {
+    if index.is_multiple_of(2) { Side::Buy } else { Side::Sell }
 }
 
 #[cfg(test)]
@@ -193,20 +136,7 @@ mod tests {
 
     fn spec(kind: Kind) -> Arc<LoadSpec> {
         let stocks = ["A", "B", "C"].map(|name| StockName::new(name).unwrap()).into();
-        Arc::new(LoadSpec {
-            kind,
-            headers: "host: 127.0.0.1:8080\r\n".into(),
-            stocks,
-            orders: 9,
-            batch_size: 6,
-            run: 7,
-        })
-    }
-
-    fn split(request: &[u8]) -> (String, String) {
-        let text = String::from_utf8(request.to_vec()).unwrap();
-        let (head, body) = text.split_once("\r\n\r\n").unwrap();
-        (head.to_owned(), body.to_owned())
+        Arc::new(LoadSpec { kind, headers: HeaderMap::new(), stocks, orders: 9, batch_size: 6, run: 7 })
     }
 
     #[test]
@@ -215,11 +145,10 @@ mod tests {
         let mut keys = HashSet::new();
         let mut counts: BTreeMap<(StockName, Side), u64> = BTreeMap::new();
         for _ in 0..60 {
-            let (head, body) = split(generator.next_request());
-            assert!(head.ends_with(&format!("content-length: {}", body.len())), "{head}");
-            let key = head.lines().find(|line| line.starts_with("idempotency-key")).unwrap();
+            let request = generator.next_request();
+            let key = request.headers()[IDEMPOTENCY_KEY].to_str().unwrap();
             assert!(keys.insert(key.to_owned()), "{key}");
-            let trade: TradeBody = serde_json::from_str(&body).unwrap();
+            let trade: TradeBody = serde_json::from_slice(request.body()).unwrap();
             *counts.entry((trade.name, trade.side)).or_default() += 1;
         }
         assert_eq!(counts.into_values().collect::<Vec<_>>(), [10; 6]);
@@ -232,9 +161,8 @@ mod tests {
         for connection in 0..2 {
             let mut generator = Generator::new(Arc::clone(&spec), connection);
             for _ in 0..4 {
-                let (head, body) = split(generator.next_request());
-                assert!(head.ends_with(&format!("content-length: {}", body.len())), "{head}");
-                let batch: TradeBatchBody = serde_json::from_str(&body).unwrap();
+                let request = generator.next_request();
+                let batch: TradeBatchBody = serde_json::from_slice(request.body()).unwrap();
                 assert_eq!(batch.orders.len(), 6);
                 assert_eq!(batch.orders.iter().filter(|trade| trade.side == Side::Buy).count(), 3);
                 assert!(batch.orders.into_iter().all(|trade| keys.insert(trade.key)));
@@ -245,12 +173,12 @@ mod tests {
     #[test]
     fn every_fifth_request_of_a_mixed_load_is_a_trade_and_only_existing_orders_are_read() {
         let mut generator = Generator::new(spec(Kind::Mixed), 0);
-        let posts = (0..50).filter(|_| generator.next_request().starts_with(b"POST")).count();
+        let posts = (0..50).filter(|_| generator.next_request().method() == Method::POST).count();
         assert_eq!(posts, 10);
         let mut generator = Generator::new(spec(Kind::Order), 0);
         for _ in 0..100 {
-            let (head, _) = split(generator.next_request());
-            let number: u64 = head.split(['/', ' ']).nth(3).unwrap().parse().unwrap();
+            let request = generator.next_request();
+            let number: u64 = request.uri().path().strip_prefix("/orders/").unwrap().parse().unwrap();
             assert!((1..=9).contains(&number));
         }
     }

@@ -21,7 +21,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_domain::{StockName, limits::BATCH_TRADES_MAX};
 use bazaar_service::process::open_files;
 use clap::{Args, ValueEnum, builder::RangedU64ValueParser};
-use reqwest::header::{HeaderName, HeaderValue};
+use reqwest::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue};
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 use tokio::{sync::mpsc, task::spawn_blocking, time::sleep_until};
@@ -113,8 +113,8 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 1, value_parser = RangedU64ValueParser::<usize>::from(1..=THREADS_MAX))]
     pub threads: usize,
     /// Send this header with each request, such as 'X-Forwarded-For: 203.0.113.7'. Can be repeated.
-    #[arg(long = "header", value_name = "HEADER", value_parser = header_line)]
-    pub headers: Vec<String>,
+    #[arg(long = "header", value_name = "HEADER", value_parser = parse_header)]
+    pub headers: Vec<(HeaderName, HeaderValue)>,
     #[command(flatten)]
     pub stocks: StockArgs,
 }
@@ -133,7 +133,7 @@ pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
 async fn measure(context: &Context, args: &BenchArgs, stocks: Vec<StockName>) -> Result<BenchReport> {
     let frontend = &context.frontend;
     let progress = terminal::live_line(context.printer.format);
-    let target = Arc::new(Target::resolve(frontend).await?);
+    let target = Arc::new(Target::of(frontend)?);
     let spec = Arc::new(load_spec(frontend, &target, args, stocks).await?);
     let threads = (args.threads as u64).min(args.connections);
     let begin = Instant::now();
@@ -176,17 +176,17 @@ async fn load_spec(frontend: &Frontend, target: &Target, args: &BenchArgs, stock
     if args.kind == Kind::Order && orders == 0 {
         bail!("there are no orders to read; make some with 'bazaar bench'");
     }
-    let token = frontend.access().authorization().map_or(String::new(), |text| format!("authorization: {text}\r\n"));
-    let headers = format!("host: {}\r\n{token}{}", target.authority, args.headers.concat());
+    let mut headers: HeaderMap = args.headers.iter().cloned().collect();
+    headers.entry(HOST).or_insert(target.authority.parse()?);
+    if let Some(token) = frontend.access().authorization() {
+        headers.entry(AUTHORIZATION).or_insert(token.parse()?);
+    }
     Ok(LoadSpec { kind: args.kind, headers, stocks, orders, batch_size: args.batch_size, run: rand::random() })
 }
 
-/// Checks the value of `--header`, and returns it as a line of a request.
-fn header_line(text: &str) -> Result<String> {
+fn parse_header(text: &str) -> Result<(HeaderName, HeaderValue)> {
     let Some((name, value)) = text.split_once(':') else { bail!("expected 'NAME: VALUE'") };
-    HeaderName::try_from(name)?;
-    HeaderValue::try_from(value)?;
-    Ok(format!("{text}\r\n"))
+    Ok((name.parse()?, value.trim_matches(' ').parse()?))
 }
 
 /// CPU time of this process, in user mode and in the kernel.

@@ -8,7 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::api::connection::Connection;
+use bazaar_service::{CallError, connection::Connection};
+use http::header::CONNECTION;
 use tokio::{
     runtime::{Builder, LocalOptions},
     sync::mpsc,
@@ -21,7 +22,7 @@ use super::{
     pace::{Pace, Schedule},
     series::ThreadSecond,
     tally::Tally,
-    target::{Target, error_kind},
+    target::Target,
 };
 
 /// Wait after an error, so that connections do not busy-loop while the server is down.
@@ -127,9 +128,9 @@ impl Client {
         let succeeded = match connection.exchange(self.generator.next_request()).await {
             Ok(response) => {
                 let latency = start.elapsed();
-                let outcome = self.generator.outcome(response.status, response.body);
+                let outcome = self.generator.outcome(response.status().as_u16(), response.body());
                 let succeeded = outcome.error.is_none();
-                let keep_alive = response.keep_alive;
+                let keep_alive = response.headers().get(CONNECTION).is_none_or(|value| value != "close");
                 self.tally.borrow_mut().count(outcome, latency);
                 if keep_alive {
                     self.connection = Some(connection);
@@ -146,7 +147,7 @@ impl Client {
         }
     }
 
-    fn fail(&self, error: &io::Error) {
-        self.tally.borrow_mut().error(error_kind(error), 1);
+    fn fail(&self, error: &CallError) {
+        self.tally.borrow_mut().error(error.to_string(), 1);
     }
 }

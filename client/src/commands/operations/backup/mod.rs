@@ -56,7 +56,8 @@ pub struct BackupArgs {
     /// Number of the replica that makes the backup [default: a follower that is up to date, or the leader].
     #[arg(long, value_name = "ID")]
     replica: Option<ReplicaId>,
-    /// Treat FILE as a directory: add a backup that is named after the time, then delete all but the newest N.
+    /// Treat FILE as a directory: add a backup that is named after the time, then delete all but the newest N of
+    /// this cluster.
     #[arg(long, value_name = "N")]
     keep: Option<NonZeroUsize>,
 }
@@ -143,9 +144,14 @@ async fn save(
     make_private(path).with_context(|| format!("cannot create the directory {}", path.display()))?;
     let file = path.join(series::name_at(OffsetDateTime::now_utc()));
     let draft = Draft::begin_as(&file, path.join(series::PARTIAL))?;
-    let verified = take(context, replica, |input| draft.fill(input)).await?;
+    let folder = path.to_owned();
+    let verified = take(context, replica, |input| draft.fill(series::WhileRoom::new(input, folder))).await?;
     // Only now, so that backups that fail never cost the good ones.
-    series::prune(path, &file, keep)?;
+    let unrelated = series::prune(path, &file, keep, |old| series::supersedes(&verified.manifest, old))?;
+    if unrelated > 0 && context.printer.format == Format::Table {
+        let count = counted(unrelated as u64, "backup");
+        print_note(&format!("also kept {count} that may have orders which this cluster lacks; delete those by hand"));
+    }
     Ok((file, verified))
 }
 

@@ -62,7 +62,7 @@ pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
     advice::complete(&format!(
         "stop the old cluster:   bazaar cluster stop\n\
          start the new cluster:  bazaar cluster start --data {}{secure}\n\
-         with systemd:           stop the services, and move each replica-N to /var/lib/bazaar, owned by bazaar",
+         with systemd or Docker: follow \"Backup and restore\" in the operations guide",
         advice::path_word(data)
     ))
 }

@@ -2,11 +2,16 @@
 
 use std::{
     fs,
+    io::{self, Read},
     num::NonZeroUsize,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, Result};
+use bazaar_service::{
+    backup::{Manifest, read_manifest},
+    storage::disk::has_room_for_replica,
+};
 use time::OffsetDateTime;
 
 /// The names of the backups, with 0 for each digit. They sort by time.
@@ -19,8 +24,44 @@ pub(super) fn name_at(utc: OffsetDateTime) -> String {
     format!("orders-{}T{hour:02}{minute:02}{second:02}.{milli:03}Z.backup", utc.date())
 }
 
-/// Deletes the oldest backups until `keep` are left. `new` always stays, even if the clock was set back.
-pub(super) fn prune(folder: &Path, new: &Path, keep: NonZeroUsize) -> Result<()> {
+/// Reads a backup that is being written to `folder`, and fails before that fills the disk. A timer makes these backups,
+/// often on the disk of a replica, and must not stop its trades.
+pub(super) struct WhileRoom<R> {
+    input: R,
+    folder: PathBuf,
+    /// The replica has at least as much data as its backup.
+    bytes: u64,
+}
+
+impl<R> WhileRoom<R> {
+    pub(super) fn new(input: R, folder: PathBuf) -> Self {
+        Self { input, folder, bytes: 0 }
+    }
+}
+
+impl<R: Read> Read for WhileRoom<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !has_room_for_replica(&self.folder, self.bytes) {
+            let text = format!(
+                "the disk of {} is nearly full; make space, or choose another directory",
+                self.folder.display()
+            );
+            return Err(io::Error::new(io::ErrorKind::StorageFull, text));
+        }
+        let count = self.input.read(buffer)?;
+        self.bytes += count as u64;
+        Ok(count)
+    }
+}
+
+/// Deletes the oldest backups until `keep` are left. `new` always stays, even if the clock was set back. Only backups
+/// that it `supersedes` count; returns how many others there are.
+pub(super) fn prune(
+    folder: &Path,
+    new: &Path,
+    keep: NonZeroUsize,
+    supersedes: impl Fn(&Path) -> bool,
+) -> Result<usize> {
     let mut others: Vec<PathBuf> = Vec::new();
     for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
         let entry = entry?;
@@ -30,10 +71,18 @@ pub(super) fn prune(folder: &Path, new: &Path, keep: NonZeroUsize) -> Result<()>
         }
     }
     others.sort();
-    for old in others.iter().rev().skip(keep.get() - 1) {
+    let (superseded, unrelated): (Vec<_>, Vec<_>) = others.into_iter().partition(|file| supersedes(file));
+    for old in superseded.iter().rev().skip(keep.get() - 1) {
         fs::remove_file(old).with_context(|| format!("cannot delete the old backup {}", old.display()))?;
     }
-    Ok(())
+    Ok(unrelated.len())
+}
+
+/// Whether a new backup has all that is in the file `old`. A backup of another cluster, or of one that has since been set
+/// back, may be the only copy of its orders. So may one that this program cannot read.
+pub(super) fn supersedes(new: &Manifest, old: &Path) -> bool {
+    let old = fs::File::open(old).ok().and_then(|file| read_manifest(file).ok());
+    old.is_some_and(|old| old.cluster_id == new.cluster_id && old.orders <= new.orders)
 }
 
 #[cfg(test)]
@@ -47,7 +96,7 @@ mod tests {
         let names = names.iter().map(String::as_str).chain(["orders-1.backup"]);
         let files: Vec<PathBuf> = names.map(|name| folder.path().join(name)).collect();
         files.iter().for_each(|file| fs::write(file, "").unwrap());
-        prune(folder.path(), &files[0], NonZeroUsize::new(3).unwrap()).unwrap();
+        prune(folder.path(), &files[0], NonZeroUsize::new(3).unwrap(), |_| true).unwrap();
         assert_eq!(files.iter().map(|file| file.exists()).collect::<Vec<_>>(), [true, false, true, true, true]);
     }
 }

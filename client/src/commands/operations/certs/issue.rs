@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
     date_time_ymd,
@@ -44,6 +44,20 @@ impl Issuer {
     /// Loads an authority that [`Self::new`] created.
     pub(crate) fn of_key(pem: &str) -> Result<Self> {
         Self::of(KeyPair::from_pem(pem).context("invalid key of the authority")?)
+    }
+
+    /// Like [`Self::of_key`], for signing: fails unless the authority is in the file of `trusted` certificates.
+    pub(crate) fn trusted_by(key: &str, trusted: &Path) -> Result<Self> {
+        let shown = trusted.display();
+        let issuer = Self::of_key(key)?;
+        let text = std::fs::read(trusted).with_context(|| format!("cannot read {shown}"))?;
+        let certificates = pem::parse_many(text).with_context(|| format!("invalid certificate in {shown}"))?;
+        ensure!(
+            certificates.iter().any(|certificate| issuer.owns(certificate.contents())),
+            "{} is not the key of an authority in {shown}, so no process would accept what it signs; put the right key back",
+            super::AUTHORITY_KEY
+        );
+        Ok(issuer)
     }
 
     fn of(key: KeyPair) -> Result<Self> {

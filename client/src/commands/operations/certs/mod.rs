@@ -125,6 +125,10 @@ impl Subject {
 
 pub fn run(context: &Context, args: &CertsArgs) -> Result<()> {
     match &args.action {
+        CertsAction::Init(args) if is_complete(&context.cluster()?, args) => {
+            show::run(context, &args.folder.dir)?;
+            crate::output::terminal::print_note("all certificates exist already; nothing changed");
+        }
         CertsAction::Init(args) => context.printer.print(&init(&context.cluster()?, args)?),
         CertsAction::Renew(args) => context.printer.print(&renew(&context.cluster()?, args)?),
         CertsAction::Rotate { step, args } => {
@@ -155,6 +159,17 @@ pub(super) fn provide(config: &ClusterConfig, dir: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Whether an earlier `init` has created all that this one would.
+fn is_complete(config: &ClusterConfig, args: &IssueArgs) -> bool {
+    let dir = &args.folder.dir;
+    let exists = |subject: &Subject| {
+        let names = issue::names_of_file(&certificate_of(dir, subject.identity));
+        names.is_ok_and(|names| names.is_superset(&subject.hosts))
+            && dir.join(format!("{}.key", subject.identity)).exists()
+    };
+    dir.join(AUTHORITY).exists() && subjects(config, &args.hosts).iter().all(exists)
+}
+
 fn init(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     let dir = &args.folder.dir;
     let subjects = subjects(config, &args.hosts);
@@ -182,7 +197,7 @@ fn renew(config: &ClusterConfig, args: &IssueArgs) -> Result<Issued> {
     for subject in &mut subjects {
         subject.keep_hosts(&certificate_of(dir, subject.identity))?;
     }
-    files::replace(&issue_all(&Issuer::of_key(&pem)?, dir, &subjects, args.days)?)?;
+    files::replace(&issue_all(&Issuer::trusted_by(&pem, &dir.join(AUTHORITY))?, dir, &subjects, args.days)?)?;
     Ok(Issued::new(dir, &subjects, false))
 }
 

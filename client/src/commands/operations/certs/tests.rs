@@ -169,7 +169,7 @@ async fn connect(connector: &Connector, config: &TlsConfig) -> Result<Option<Pee
             .await
             .map_err(|_| anyhow!("shut"))
     };
-    let (opened, connected) = tokio::join!(opening, connector.to_process(stream, Identity::Catalog));
+    let (opened, connected) = tokio::join!(opening, connector.to_host(stream, "catalog.bazaar.internal"));
     connected?;
     Ok(opened?.1)
 }

@@ -2,7 +2,7 @@
 
 use bazaar_domain::{
     ReplicaId,
-    api::{BootstrapPlan, BootstrapView, InitialMember},
+    api::{BootstrapPlan, BootstrapView, InitialMember, LOST_CLUSTER_ADVICE},
     config::ReplicaConfig,
 };
 
@@ -22,6 +22,8 @@ pub(super) enum Action {
     },
     /// No replica that answers is a member, but one that is silent may be.
     Wait(String),
+    /// The catalog or a frontend remembers a cluster. The replicas need a moment to notice when that process stops.
+    Refuse(String),
     /// The operator has to decide.
     Fail(String),
 }
@@ -53,6 +55,12 @@ pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, 
         if let Err(failure) = view {
             return Action::Wait(format!("replica {} does not answer at {} ({failure})", replica.id, replica.admin));
         }
+    }
+    if let Some(expected) = answered.iter().find_map(|view| view.expected_cluster_id.as_ref()) {
+        return Action::Refuse(format!(
+            "the replicas are empty, but cluster {expected} has run here, and a new one would sell its stocks again; \
+             {LOST_CLUSTER_ADVICE}"
+        ));
     }
     match answered.iter().find_map(|view| view.prepared.as_ref()) {
         Some(plan) => resume(plan, &answered),
@@ -122,7 +130,14 @@ mod tests {
     }
 
     fn waiting(id: ReplicaId) -> BootstrapView {
-        BootstrapView { id, incarnation: 100 + id, cluster_id: None, prepared: None }
+        BootstrapView {
+            id,
+            incarnation: 100 + id,
+            cluster_id: None,
+            prepared: None,
+            expected_cluster_id: None,
+            hears_catalog: true,
+        }
     }
 
     fn member(id: ReplicaId, cluster: &str) -> BootstrapView {

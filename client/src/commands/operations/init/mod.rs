@@ -1,5 +1,5 @@
 //! `bazaar init`: creates a cluster from replicas with empty data directories (ADR 0010). It can be repeated at any time,
-//! and never changes an existing cluster.
+//! and never changes an existing cluster, or takes the place of one that the catalog or a frontend remembers (ADR 0027).
 
 mod action;
 
@@ -29,6 +29,8 @@ use crate::{
 };
 
 const PAUSE: Duration = Duration::from_millis(200);
+/// Within this time, replicas that have just started hear from the catalog and the frontends, and forget stopped ones.
+const WITNESS_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  bazaar init\n  bazaar --config /etc/bazaar/cluster.toml init --wait-s 120")]
@@ -37,6 +39,9 @@ pub struct InitArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 30,
           value_parser = clap::value_parser!(u64).range(..=WAIT_S_MAX))]
     wait_s: u64,
+    /// For scripts that run at every start: create a cluster only when the catalog runs and has never known one.
+    #[arg(long)]
+    unattended: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -70,10 +75,27 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
     let replicas = Replica::all(&config, context.frontend.caller());
     let deadline = Instant::now() + Duration::from_secs(args.wait_s);
     let mut last_note = String::new();
+    let mut all_answer_since = None;
     loop {
         let views = join_all(replicas.iter().map(Replica::bootstrap_state)).await;
         must_be_permitted(&views)?;
-        let why = match choose(&config.replicas, &views) {
+        if views.iter().all(Result::is_ok) {
+            all_answer_since.get_or_insert_with(Instant::now);
+        }
+        let has_waited = all_answer_since.is_some_and(|since| since.elapsed() > WITNESS_TIME);
+        let hears_catalog = views.iter().flatten().any(|view| view.hears_catalog);
+        let action = choose(&config.replicas, &views);
+        let is_uncertain =
+            matches!(action, Action::Refuse(_)) || (matches!(action, Action::Create(_)) && !hears_catalog);
+        if is_uncertain && !has_waited {
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        }
+        let why = match action {
+            Action::Create(_) if args.unattended && !hears_catalog => {
+                "the catalog does not reach the replicas, and only it knows whether a cluster has run here".to_owned()
+            }
+            Action::Refuse(why) => bail!(CliError::new(Exit::Refused, why)),
             Action::Fail(why) => bail!("{why}"),
             action => match run_action(&replicas, action).await {
                 Ok(report) => {
@@ -98,7 +120,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
             },
         };
         if Instant::now() >= deadline {
-            let next = "start all replicas, check that no firewall blocks this machine, then run 'bazaar init' again";
+            let next = "start all processes, check that no firewall blocks this machine, then run 'bazaar init' again";
             let message = format!("cannot create the cluster: {why}; {next}");
             bail!(CliError::new(Exit::Unavailable, message));
         }
@@ -127,7 +149,7 @@ async fn run_action(replicas: &[Replica], action: Action) -> Result<InitReport> 
             }
             Ok(InitReport { cluster_id, created, outsiders })
         }
-        Action::Wait(why) | Action::Fail(why) => bail!(why),
+        Action::Wait(why) | Action::Refuse(why) | Action::Fail(why) => bail!(why),
     }
 }
 

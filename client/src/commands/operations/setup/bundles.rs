@@ -62,7 +62,7 @@ impl Source {
         let source = Self {
             dir: dir.to_owned(),
             new_keys: false,
-            issuer: Issuer::of_key(&key)?,
+            issuer: Issuer::trusted_by(&key, &path("certs").join(AUTHORITY))?,
             config: read_cluster_config(&path(CONFIG))?,
             operator: operator.with_context(|| format!("{} is missing; put it back first", shown(OPERATOR_FILE)))?,
         };

@@ -31,7 +31,7 @@ use super::{
     tokens::{self, NewArgs},
 };
 use crate::{
-    api::operator::OPERATOR_FILE,
+    api::operator::{OPERATOR_FILE, OperatorConfig},
     context::Context,
     output::{
         Report,
@@ -89,6 +89,7 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
     match (is_new, config.exists()) {
         (true, false) => create(args)?,
         (false, true) => {}
+        (true, true) if is_repetition(args, &config) => {}
         (true, true) => {
             let next = "edit it and run 'bazaar setup' without hosts, or choose another --dir for a new cluster";
             bail!(CliError::new(Exit::Usage, format!("{shown} already exists; {next}")))
@@ -106,6 +107,14 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
     let hosts = Source::read(&args.dir)?.write_bundles(args.rotate == Some(Step::Sign))?;
     args.rotate.map_or(Ok(()), |step| step.finish(&args.dir.join(AUTHORITY_KEY)))?;
     Ok(SetupReport { config, authority_key: args.dir.join(AUTHORITY_KEY), hosts, is_new })
+}
+
+/// Whether the operator's files are what these arguments would create.
+fn is_repetition(args: &SetupArgs, config: &Path) -> bool {
+    let token = OperatorConfig::beside(config).ok().flatten().and_then(|operator| operator.token);
+    let has = |file: &Path, text: String| std::fs::read_to_string(file).is_ok_and(|found| found == text);
+    has(config, cluster_toml(&args.hosts))
+        && has(&config.with_file_name(OPERATOR_FILE), operator_toml(args, &token.unwrap_or_default()))
 }
 
 /// Creates the authority and the files that the operator may edit. Fails if one of them exists.

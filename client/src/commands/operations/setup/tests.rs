@@ -108,3 +108,14 @@ fn invalid_edits_are_named_and_change_no_bundle() {
         assert_eq!(contents(dir.path()), before);
     }
 }
+
+#[test]
+fn a_setup_can_be_repeated_but_not_with_the_key_of_another_authority() {
+    let dir = TempDir::new().unwrap();
+    run_in(&dir, "a b c").unwrap();
+    run_in(&dir, "a b c").unwrap();
+    fs::write(dir.path().join(AUTHORITY_KEY), Issuer::new().unwrap().key_pem()).unwrap();
+    let before = contents(dir.path());
+    assert!(run_in(&dir, "").unwrap_err().to_string().contains("is not the key of an authority"));
+    assert_eq!(contents(dir.path()), before);
+}

@@ -13,7 +13,8 @@ use bazaar_domain::{
     status::{
         frontends::find,
         health::{
-            Blocker, ClusterHealth, NOT_PERMITTED, ReplicaReport, State, assess, is_removed, newest_leader, voters,
+            Blocker, ClusterHealth, NOT_PERMITTED, ReplicaReport, State, assess, is_removed, main_cluster,
+            newest_leader, voters,
         },
     },
 };
@@ -326,14 +327,20 @@ pub(crate) async fn collect(
     let catalog_link = leader.and_then(|health| health.catalog.clone());
     let leader = leader.map(|health| health.id);
     let ClusterHealth { state, sentence, blocker, leader_last } = condition;
-    let lacks_quorum = matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled));
+    let lacks_quorum = matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled | Blocker::LostCluster));
     let problems = replicas.iter().zip(&reports).map(async |(replica, report)| {
         problem(replica, report.health.as_ref().ok()?, &members, newest, lacks_quorum).await
     });
     let problems = join_all(problems).await;
     let replica_outages = reports.iter().zip(replica_outages).filter_map(|(report, outage)| {
-        let is_relevant = outage? == Outage::Empty || voters.contains(&report.id);
-        if is_relevant { Some((format!("replica-{}", report.id), outage?)) } else { None }
+        let cluster = report.health.as_ref().ok().and_then(|health| health.cluster_id.as_ref());
+        let outage = match outage {
+            None if cluster.is_some() && cluster != main_cluster(&reports) => Outage::OtherCluster,
+            Some(outage) if voters.contains(&report.id) => outage,
+            Some(Outage::Empty) => Outage::New,
+            _ => return None,
+        };
+        Some((format!("replica-{}", report.id), outage))
     });
     let catalog_outage = catalog_outage.map(|outage| ("catalog".to_owned(), outage));
     let frontend_outages = frontends.iter().filter_map(|row| Some((row.name.clone(), row.outage?)));
@@ -342,7 +349,7 @@ pub(crate) async fn collect(
     let silent = silent.map(|(name, _)| name.clone()).collect();
     let mut next_steps = next_steps(blocker, &outages);
     // Without a leader, a quorum or a catalog all frontends have problems, and the cause is elsewhere.
-    if leader.is_some() && !lacks_quorum && blocker != Some(Blocker::NoSpace) && catalog.is_none() {
+    if blocker == Some(Blocker::Frontend) || (blocker.is_none() && leader.is_some() && catalog.is_none()) {
         let faulty = frontends.iter().filter(|row| row.outage.is_none() && row.report.problem.is_some());
         next_steps.extend(faulty.map(|row| format!("check frontend {} and its network", row.report.address)));
     }

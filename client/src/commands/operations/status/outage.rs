@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bazaar_domain::{
     ErrorKind,
+    api::LOST_CLUSTER_ADVICE,
     status::health::{Blocker, NOT_PERMITTED},
 };
 
@@ -21,8 +22,12 @@ pub(super) enum Outage {
     Stopped,
     /// It does not answer: it hangs, or the network is interrupted.
     Silent,
-    /// Its data directory is empty.
+    /// It is a voter, but its data directory is empty.
     Empty,
+    /// Its data directory is empty, and it is not a voter.
+    New,
+    /// Its data directory belongs to another cluster than those of the other replicas.
+    OtherCluster,
     /// It runs, but one side does not accept the credentials of the other.
     NotPermitted,
 }
@@ -65,9 +70,13 @@ pub(super) fn reason(failure: &Failure) -> String {
 /// What the operator should do about a cluster that accepts no trades for this reason, and about these processes.
 pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)]) -> Vec<String> {
     match blocker {
-        Some(Blocker::NotBootstrapped) => return vec!["create the cluster with: bazaar init".into()],
-        Some(Blocker::Leader) => return vec!["try again in a second".into()],
-        Some(Blocker::Quorum | Blocker::Stalled | Blocker::NoSpace | Blocker::Frontend) | None => {}
+        Some(Blocker::NotBootstrapped) => {
+            return vec![
+                "check that their disks are mounted; if the cluster is new, create it with: bazaar init".into(),
+            ];
+        }
+        Some(Blocker::LostCluster) => return vec![LOST_CLUSTER_ADVICE.into()],
+        Some(Blocker::Leader | Blocker::Quorum | Blocker::Stalled | Blocker::NoSpace | Blocker::Frontend) | None => {}
     }
     let mut steps = Vec::new();
     if outages.iter().any(|(_, outage)| *outage == Outage::NotPermitted) {
@@ -92,7 +101,11 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
             }
             // Without a majority, the cluster cannot change its members.
             Outage::Empty if !matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled)) => {
-                steps.push(format!("if {name} is new or lost its data, run: bazaar members replace {short}"));
+                steps.push(format!("if {name} has lost its data, run: bazaar members replace {short}"));
+            }
+            Outage::New => steps.push(format!("to give {name} a vote, run: bazaar members add {short}")),
+            Outage::OtherCluster => {
+                steps.push(format!("start {name} with a data directory of the same cluster as the others"))
             }
             Outage::Empty | Outage::Stopped | Outage::NotPermitted => {}
         }
@@ -106,8 +119,8 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
         }
         Some(Blocker::NoSpace) => steps.push("make space on the disks; trades then resume by themselves".into()),
         Some(Blocker::Stalled) => steps.push("check the network between the replicas, and their disks".into()),
-        Some(Blocker::Frontend) if !outages.iter().any(|(name, _)| name.starts_with("frontend")) => {
-            steps.push("the frontend is looking for the leader; try again in a second".into());
+        Some(Blocker::Leader) => {
+            steps.push("if no leader is ready in a few seconds, check the network between the replicas".into());
         }
         _ => {}
     }
@@ -132,13 +145,12 @@ mod tests {
             steps(None, &[("replica-1", stopped), ("replica-2", silent), ("replica-3", empty), ("catalog", stopped)]),
             "start replica-1, catalog, for example with: bazaar cluster start\n\
              check the network to replica-2, or restart it; in a local cluster: bazaar cluster restart 2\n\
-             if replica-3 is new or lost its data, run: bazaar members replace 3"
+             if replica-3 has lost its data, run: bazaar members replace 3"
         );
         assert!(steps(Some(Blocker::NotBootstrapped), &[("catalog", stopped)]).contains("bazaar init"));
-        assert_eq!(steps(Some(Blocker::Leader), &[("replica-3", stopped)]), "try again in a second");
-        let looking = steps(Some(Blocker::Frontend), &[("replica-3", stopped)]);
-        assert!(looking.contains("start replica-3") && looking.contains("try again"), "{looking}");
-        assert!(!steps(Some(Blocker::Frontend), &[("frontend", stopped)]).contains("try again"));
+        assert!(!steps(Some(Blocker::LostCluster), &[("replica-1", empty)]).contains("bazaar init"));
+        assert!(steps(Some(Blocker::Leader), &[("replica-3", stopped)]).contains("start replica-3"));
+        assert!(steps(None, &[("replica-4", Outage::New)]).ends_with("bazaar members add 4"));
         assert_eq!(steps(Some(Blocker::Stalled), &[]), "check the network between the replicas, and their disks");
         let no_data = steps(Some(Blocker::Quorum), &[("replica-1", empty), ("replica-2", empty)]);
         assert!(no_data.contains("bazaar recover") && !no_data.contains("replace"), "{no_data}");

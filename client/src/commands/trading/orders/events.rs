@@ -37,7 +37,8 @@ pub(super) async fn list(
     let mut report = EventsReport { events: Vec::new(), next_after, cluster_id };
     while let Some(after) = report.next_after.filter(|_| report.events.len() < limit) {
         let limit = (limit - report.events.len()).min(PAGE_ORDERS_MAX);
-        let wanted = FindEvents { name: args.stock, account: args.account.clone(), after, since: args.since, limit };
+        let wanted =
+            FindEvents { name: args.stock, account: args.account.clone().into(), after, since: args.since, limit };
         let page = context.wait_for(frontend.events(&wanted)).await.map_err(|failure| explained(frontend, &failure))?;
         report.events.extend(page.data);
         report.next_after = page.next_after;

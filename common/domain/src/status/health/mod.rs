@@ -73,9 +73,11 @@ impl FrontendReport {
 pub enum Blocker {
     /// All replicas have empty data directories.
     NotBootstrapped,
+    /// The replicas are empty, but the catalog or a frontend remembers a cluster.
+    LostCluster,
     /// Too few voting replicas are reachable.
     Quorum,
-    /// Enough are, but too few of them store the leader's entries.
+    /// Enough are, but too few of them reach each other and store entries.
     Stalled,
     /// Too few replicas have room on their disks.
     NoSpace,
@@ -120,6 +122,7 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         let sentence = "Unknown: no replica has been checked yet".to_owned();
         return ClusterHealth { state: State::Unknown, sentence, blocker: None, leader_last: None };
     }
+    let reports = &without_other_clusters(reports);
     let members = voters(reports);
     // A removed replica does not count, whether it is down or still believes that it votes.
     let is_relevant = |report: &&ReplicaReport| match &report.health {
@@ -131,6 +134,15 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
     let voters: Vec<&Health> =
         reports.iter().filter_map(|report| report.health.as_ref().ok()).filter(is_voter).collect();
     let mut problems: Vec<String> = reports.iter().filter_map(|report| unreachable(report)).collect();
+    let healths = || reports.iter().filter_map(|report| report.health.as_ref().ok());
+    // A single empty replica is expected in the cluster of the others, and only needs a replacement.
+    if let Some(expected) = healths().find_map(|health| health.expected_cluster_id.as_ref())
+        && healths().all(|health| health.cluster_id.as_ref() != Some(expected) && !health.is_damaged())
+        && healths().count() >= quorum
+    {
+        let reason = format!("cluster {expected} has run here, but no running replica has its data");
+        return unavailable(Blocker::LostCluster, reason, &problems);
+    }
     if reports.iter().all(|report| is_joining(report)) {
         let reason = "no cluster yet: the data directories of all replicas are empty".to_owned();
         return unavailable(Blocker::NotBootstrapped, reason, &[]);
@@ -166,7 +178,14 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
     }
     let Some(leader) = newest else {
         let reason = format!("no leader: {} reachable", counted(voters.len() as u64, "voting replica"));
-        problems.push("an election is in progress, try again in a second".into());
+        // A replica that knows no fault of its own, nor of enough others, will be elected or will vote.
+        let can_win = |candidate: &&Health| {
+            voters.iter().filter(|voter| reported(candidate, voter.id).is_none()).count() >= quorum
+        };
+        if !voters.iter().any(can_win) {
+            return unavailable(Blocker::Stalled, reason, &problems);
+        }
+        problems.push("an election is in progress".into());
         return unavailable(Blocker::Leader, reason, &problems);
     };
     if !leader.ready {
@@ -175,11 +194,11 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
             let reason = format!("replica {} leads term {}, but no quorum stores new trades", leader.id, leader.term);
             return unavailable(Blocker::Stalled, reason, &problems);
         }
-        problems.push("try again in a second".into());
         let reason = format!("replica {} leads term {} but does not accept trades yet", leader.id, leader.term);
         return unavailable(Blocker::Leader, reason, &problems);
     }
     if leader.no_space {
+        problems.extend(voters.iter().filter_map(|health| reported(health, health.id)));
         let reason = format!("replica {} leads, but too few replicas have space on their disks", leader.id);
         return unavailable(Blocker::NoSpace, reason, &problems);
     }
@@ -195,7 +214,9 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
     }
     let working = voters.iter().filter(|health| !unreliable.contains_key(&health.id)).count();
     problems.extend(unreliable.into_values());
-    let catalog = catalog.or(leader.catalog.as_ref().and_then(|link| link.problem.as_deref()));
+    // The catalog may know only that it has no lease. While it is connected, the leader knows why.
+    let link = leader.catalog.as_ref().filter(|link| catalog.is_none() || link.round_trip_micros.is_some());
+    let catalog = link.and_then(|link| link.problem.as_deref()).or(catalog);
     problems.extend(catalog.map(|reason| format!("catalog: {reason}")));
     for FrontendReport { address, problem, .. } in frontends {
         problems.extend(problem.as_ref().map(|problem| format!("frontend {address}: {problem}")));
@@ -222,6 +243,26 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         sentence += &format!("; {}", problems.join(", "));
     }
     ClusterHealth { state, sentence, blocker: None, leader_last: Some(leader.last_log_index.unwrap_or(0)) }
+}
+
+/// The cluster to which most replicas belong.
+pub fn main_cluster(reports: &[ReplicaReport]) -> Option<&String> {
+    let clusters = || reports.iter().filter_map(|report| report.health.as_ref().ok()?.cluster_id.as_ref());
+    clusters().max_by_key(|cluster| clusters().filter(|other| other == cluster).count())
+}
+
+/// A replica that runs with the data of another cluster is as good as down.
+fn without_other_clusters(reports: &[ReplicaReport]) -> Vec<ReplicaReport> {
+    let main = main_cluster(reports);
+    let mut reports = reports.to_vec();
+    for report in &mut reports {
+        if let (Ok(Health { cluster_id: Some(own), .. }), Some(main)) = (&report.health, main)
+            && own != main
+        {
+            report.health = Err(format!("its data belongs to cluster {own}, not to {main}"));
+        }
+    }
+    reports
 }
 
 /// A deposed leader that is cut off still calls itself the leader. The higher term wins (Raft paper, section 5.1).

@@ -241,3 +241,30 @@ fn replicas_with_empty_data_directories_have_no_cluster() {
     let found = assess(&[joining[0].clone(), down(2, "refused"), down(3, "refused")], None, &ready());
     assert_eq!(found.blocker, Some(Blocker::Quorum), "the replicas that are down may have a cluster");
 }
+
+#[test]
+fn the_status_names_what_only_the_leader_knows_about_the_catalog() {
+    let mut leader = leader();
+    let problem = Some("a second catalog is running".into());
+    leader.health.as_mut().unwrap().catalog =
+        Some(crate::api::leases::HolderStatus { round_trip_micros: Some(1), problem });
+    assert!(
+        assess(&[follower(1), follower(2), leader], Some("no lease"), &ready()).sentence.contains("second catalog")
+    );
+}
+
+#[test]
+fn replicas_that_can_elect_nobody_are_not_said_to_hold_an_election() {
+    let mut cut_off = [1, 2, 3].map(follower);
+    let mut foreign = cut_off.clone();
+    for report in &mut cut_off {
+        let others = (1..=3).filter(|id| *id != report.id);
+        report.health.as_mut().unwrap().problems =
+            others.map(|id| ReplicaProblem { id, problem: "cut".into() }).collect();
+    }
+    for report in &mut foreign {
+        report.health.as_mut().unwrap().cluster_id = Some(report.id.to_string());
+    }
+    assert_eq!(assess(&cut_off, None, &ready()).blocker, Some(Blocker::Stalled));
+    assert_eq!(assess(&foreign, None, &ready()).blocker, Some(Blocker::Quorum));
+}

@@ -9,7 +9,7 @@ use axum::{
     extract::FromRequestParts,
     http::{HeaderMap, header, request::Parts},
 };
-use bazaar_domain::{AccountId, ApiError, ErrorKind, KeyScope, config::AuthConfig};
+use bazaar_domain::{AccountId, ApiError, ErrorKind, KeyScope, config::AuthConfig, query::AccountFilter};
 
 use self::tokens::{Permission, Token, Tokens};
 use crate::telemetry::warnings::{self, Topic};
@@ -74,6 +74,18 @@ impl Sender {
         self.sees_all() || self.account() == account
     }
 
+    /// What a list may contain, if the request has `named` this account.
+    ///
+    /// # Errors
+    /// As [`Self::choose_account`].
+    pub fn account_filter(&self, named: Option<AccountId>) -> Result<AccountFilter, ApiError> {
+        Ok(match self.choose_account(named)? {
+            Some(account) => AccountFilter::Account(account),
+            None if self.sees_all() => AccountFilter::Any,
+            None => AccountFilter::NoAccount,
+        })
+    }
+
     /// Like [`Self::choose_account`], in place. Returns whether the token has supplied the account.
     pub fn imply_account(&self, account: &mut Option<AccountId>) -> Result<bool, ApiError> {
         let was_missing = account.is_none();
@@ -120,14 +132,13 @@ struct TokensFile {
 
 impl Auth {
     /// Loads the tokens and reloads them when their file changes, until the result is dropped.
+    ///
+    /// A start accepts every file that a reload accepts. Otherwise an edit that seemed to work would keep the process down
+    /// after its next restart.
     pub fn load(config: Option<&AuthConfig>) -> Result<Self> {
         let Some(AuthConfig { tokens: file, anonymous_reads }) = config else { return Ok(Self::default()) };
         let content = read(file)?;
         let tokens = parse(file, &content);
-        if tokens.is_empty() {
-            // Nobody could use this process. With some valid entries it starts, because it may be restarting unattended.
-            Tokens::parse(&content).with_context(|| file.clone())?;
-        }
         warnings::set(Topic::Token, file, tokens.expiry_warning());
         let tokens = Reloaded::new(content, tokens);
         let file = Arc::new(TokensFile { file: file.clone(), anonymous_reads: *anonymous_reads, tokens });
@@ -208,8 +219,8 @@ fn parse(file: &str, content: &str) -> Arc<Tokens> {
     Arc::new(tokens)
 }
 
-/// Fails at any mistake in the file.
-pub(crate) fn check_file(AuthConfig { tokens: file, .. }: &AuthConfig) -> Result<()> {
+/// Fails at any mistake in the file, for `bazaar config check`. Servers skip the faulty entries instead.
+pub fn check_file(AuthConfig { tokens: file, .. }: &AuthConfig) -> Result<()> {
     Tokens::parse(&read(file)?).map(drop).with_context(|| file.clone())
 }
 

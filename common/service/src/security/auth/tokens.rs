@@ -151,10 +151,6 @@ impl Tokens {
         (Self(tokens), mistakes)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Names the clients whose last valid token expires soon. Bound tokens are left out: customers come and go.
     pub(super) fn expiry_warning(&self) -> Option<String> {
         let mut ends = BTreeMap::new();

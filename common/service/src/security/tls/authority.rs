@@ -35,6 +35,10 @@ struct Verifiers {
 }
 
 impl Verifiers {
+    fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        self.of_clients.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map(drop)
+    }
+
     fn report_expiry(&self, file: &str) {
         if let Some(not_after) = self.not_after {
             expiry::report(file, not_after);
@@ -74,10 +78,23 @@ impl Authority {
         Ok(Self { file, verifiers: Reloaded::new(content, verifiers) })
     }
 
-    /// If the file has no valid certificate, warns and keeps the previous ones.
-    pub(super) fn reload(&self) {
+    /// Checks a certificate as the other processes do.
+    pub(super) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<()> {
+        self.verifiers.current().check(chain).with_context(|| format!("the authority {} does not accept it", self.file))
+    }
+
+    /// Warns and keeps the previous certificates if the file has no valid one, or drops the one that has signed `own`.
+    /// The other processes have certificates from that authority too, so this one would reach nobody.
+    pub(super) fn reload(&self, own: &[CertificateDer<'_>]) {
         let file = self.file.as_str();
-        let parse = |content: &Vec<u8>| Verifiers::read(file, content);
+        let parse = |content: &Vec<u8>| {
+            let new = Verifiers::read(file, content)?;
+            if self.check(own).is_ok() {
+                new.check(own)
+                    .context("they would reject the certificate of this process; renew that first, or restart")?;
+            }
+            Ok(new)
+        };
         self.verifiers.reload("CA certificates", file, || pem::read(file), parse);
         self.verifiers.current().report_expiry(file);
     }

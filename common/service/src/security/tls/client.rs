@@ -7,9 +7,7 @@ use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use super::{
-    Identity, Stream, authority::Authority, client_config, http_client, http_client_with, reloading_key::ReloadingKey,
-};
+use super::{Stream, authority::Authority, client_config, http_client, http_client_with, reloading_key::ReloadingKey};
 
 /// Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -40,11 +38,6 @@ impl Connector {
             None => http_client(),
             Some(config) => http_client_with(ClientConfig::clone(config)),
         }
-    }
-
-    /// Performs the TLS handshake. Fails unless the server's certificate names this process.
-    pub async fn to_process(&self, stream: TcpStream, process: Identity) -> io::Result<Stream> {
-        self.to_host(stream, &process.dns_name()).await
     }
 
     /// Performs the TLS handshake. Fails unless the server's certificate names this host.

@@ -39,6 +39,17 @@ pub(super) fn report(file: &str, not_after: SystemTime) {
     warnings::set(Topic::Certificate, file, when.map(text));
 }
 
+/// Fails if the certificate has expired, or is not valid yet.
+pub(super) fn check_period(certificate: &CertificateDer<'_>) -> Result<()> {
+    let parsed = EndEntityCert::try_from(certificate).map_err(|error| anyhow!("{error}"))?;
+    // The library checks the period before it looks for an authority.
+    match parsed.verify_for_usage(&[], &[], &[], UnixTime::now(), KeyUsage::server_auth(), None, None) {
+        Err(Error::CertExpired { .. }) => Err(anyhow!("it has expired")),
+        Err(Error::CertNotValidYet { .. }) => Err(anyhow!("it is not valid yet")),
+        _ => Ok(()),
+    }
+}
+
 pub(super) fn not_after(certificate: &CertificateDer<'_>) -> Result<SystemTime> {
     let parsed = EndEntityCert::try_from(certificate).map_err(|error| anyhow!("{error}"))?;
     // The library reveals the expiry only in its error for an expired certificate.

@@ -124,10 +124,11 @@ impl Tls {
 
 impl Files {
     fn reload(&self) {
-        self.authority.reload();
-        self.own.reload();
+        self.authority.reload(&self.own.current().cert);
+        self.own.reload(|chain| self.authority.check(chain));
         if !Arc::ptr_eq(&self.own, &self.public) {
-            self.public.reload();
+            // Its authority is one that only the clients know.
+            self.public.reload(|chain| expiry::check_period(&chain[0]));
         }
     }
 }

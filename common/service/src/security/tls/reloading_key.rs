@@ -41,11 +41,22 @@ impl ReloadingKey {
         Ok(loaded)
     }
 
-    /// If the files are invalid, warns and keeps the previous pair. This also happens while only one of the two
-    /// files has been replaced.
-    pub(super) fn reload(&self) {
+    pub(super) fn current(&self) -> Arc<CertifiedKey> {
+        self.pair.current()
+    }
+
+    /// Warns and keeps the previous pair if the files are invalid, which they also are while only one of the two has been
+    /// replaced. A certificate that passes `check` is never replaced by one that does not.
+    pub(super) fn reload(&self, check: impl Fn(&[CertificateDer<'_>]) -> Result<()>) {
         let Self { files, pair } = self;
-        pair.reload("certificate", &files.certificate, || files.read(), |content| files.parse(content));
+        let parse = |content: &_| {
+            let new = files.parse(content)?;
+            if check(&pair.current().cert).is_ok() {
+                check(&new.cert)?;
+            }
+            Ok(new)
+        };
+        pair.reload("certificate", &files.certificate, || files.read(), parse);
         self.report_expiry();
     }
 

@@ -1,0 +1,119 @@
+//! A single HTTP connection, for links and for load generators. Both need a connection of their own instead of a pool.
+//!
+//! It connects with hyper-util's connector, as reqwest does. That tries all addresses of a name, and does not wait for a
+//! silent IPv6 address before it tries IPv4 (Happy Eyeballs, RFC 8305).
+
+use std::{error::Error, io, iter, net::IpAddr};
+
+use axum::http::{Request, Response, Uri};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{
+    body::Incoming,
+    client::conn::http1::{self, SendRequest},
+};
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
+use tokio::{net::TcpStream, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
+use tower_service::Service;
+
+use crate::{
+    client::{CONNECT_TIMEOUT, CallError},
+    dns::Resolver,
+    security::tls::Connector,
+};
+
+/// Enough for a full batch with the longest error messages, or a list of all stocks.
+const BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+/// Dropping it closes the connection, unless that was upgraded.
+#[derive(Debug)]
+pub struct Connection {
+    sender: SendRequest<Full<Bytes>>,
+    /// Reads and writes the socket. `None` after a failure.
+    task: Option<AbortOnDropHandle<hyper::Result<()>>>,
+    /// The address from which this host has connected.
+    pub local_ip: IpAddr,
+}
+
+impl Connection {
+    /// Connects to `host:port`. With TLS, the server's certificate must contain `server_name`.
+    ///
+    /// # Errors
+    /// [`CallError::Refused`] only if the host is up and nothing listens on the port.
+    pub async fn open(connector: &Connector, address: &str, server_name: &str) -> Result<Self, CallError> {
+        let stream = connect(address).await?;
+        let local_ip = stream.local_addr().map_err(|error| connect_error(&error))?.ip();
+        let secured = timeout(CONNECT_TIMEOUT, connector.to_host(stream, server_name)).await;
+        let stream = secured.map_err(|_| CallError::Timeout)?.map_err(|error| connect_error(&error))?;
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        let task = AbortOnDropHandle::new(tokio::spawn(connection.with_upgrades()));
+        Ok(Self { sender, task: Some(task), local_ip })
+    }
+
+    /// Sends a request, and returns when the head of the response has arrived.
+    pub(crate) async fn send(&mut self, request: Request<Bytes>) -> Result<Response<Incoming>, CallError> {
+        let sending = async {
+            self.sender.ready().await?;
+            self.sender.send_request(request.map(Full::new)).await
+        };
+        let error = match sending.await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        // If the server has rejected our certificate before the request was written, only the task knows that.
+        if (error.is_canceled() || error.is_closed())
+            && let Some(task) = self.task.take()
+            && let Ok(Err(cause)) = task.await
+        {
+            return Err(cause.into());
+        }
+        Err(error.into())
+    }
+
+    /// Sends a request, which must have the header `Host`, and reads the whole response. There is no time limit.
+    pub async fn exchange(&mut self, request: Request<Bytes>) -> Result<Response<Bytes>, CallError> {
+        let (head, body) = self.send(request).await?.into_parts();
+        Ok(Response::from_parts(head, read_body(body, BODY_BYTES_MAX).await?))
+    }
+}
+
+pub(crate) async fn read_body(body: Incoming, bytes_max: usize) -> Result<Bytes, CallError> {
+    let collected = Limited::new(body, bytes_max).collect().await;
+    Ok(collected.map_err(|error| CallError::of(&*error, false, false))?.to_bytes())
+}
+
+/// Opens a TCP connection to `host:port`.
+pub async fn connect(address: &str) -> Result<TcpStream, CallError> {
+    let invalid = |error| CallError::Broken(format!("invalid address '{address}': {error}"));
+    let uri = Uri::builder().scheme("http").authority(address).path_and_query("/").build().map_err(invalid)?;
+    let mut connector = HttpConnector::new_with_resolver(Resolver);
+    // Otherwise Nagle's algorithm and delayed acknowledgements together delay small messages by 40 ms.
+    connector.set_nodelay(true);
+    // The addresses of one family share this time. The outer limit also covers the lookup of the name.
+    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
+    let connected = timeout(CONNECT_TIMEOUT, connector.call(uri)).await.map_err(|_| CallError::Timeout)?;
+    Ok(connected.map_err(|error| connect_error(&error))?.into_inner())
+}
+
+fn connect_error(error: &(dyn Error + 'static)) -> CallError {
+    let mut causes = iter::successors(Some(error), |error| (*error).source());
+    match causes.find_map(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind) {
+        Some(io::ErrorKind::ConnectionRefused) => CallError::Refused,
+        Some(io::ErrorKind::TimedOut) => CallError::Timeout,
+        // An unknown name or an unreachable host says nothing about the process, so that is no refusal.
+        _ => match CallError::of(error, false, true) {
+            CallError::Refused => CallError::of(error, false, false),
+            other => other,
+        },
+    }
+}
+
+impl From<hyper::Error> for CallError {
+    fn from(error: hyper::Error) -> Self {
+        if error.is_parse() {
+            return Self::Broken("the response is not HTTP; check that both sides have the same [tls]".into());
+        }
+        Self::of(&error, false, false)
+    }
+}

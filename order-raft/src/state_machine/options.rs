@@ -1,0 +1,77 @@
+//! Opens a state database with our settings for RocksDB.
+
+use std::path::Path;
+
+use bazaar_service::process::open_files;
+use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, Options};
+
+use super::store::{META, ORDERS, OUTCOMES, ROWS, STOCKS};
+use crate::raft::fault::Fault;
+
+pub(super) const WRITE_BUFFER_BYTES: usize = 32 << 20;
+const WRITE_BUFFERS_MAX: i32 = 3;
+/// New keys are spread over the whole range of keys, so each compaction rewrites the first level. Many new files at a time
+/// make that rare. The bloom filters keep lookups fast.
+const NEW_FILES_MAX: i32 = 8;
+const FIRST_LEVEL_BYTES: u64 = 512 << 20;
+const OPEN_FILES_MAX: usize = 256;
+/// Holds the filters and indexes of about 40 million orders. With more orders, some are read from the files again.
+const BLOCK_CACHE_BYTES: usize = 128 << 20;
+/// With smaller partitions, finding the right one takes longer. With larger ones, a lookup that misses the cache does.
+const FILTER_PARTITION_BYTES: usize = 16 << 10;
+const BLOOM_BITS_PER_KEY: f64 = 10.0;
+/// Share of a memtable that its bloom filter may use.
+const MEMTABLE_BLOOM_RATIO: f64 = 0.05;
+
+pub(super) fn open_writable(path: &Path) -> Result<DB, Fault> {
+    crate::raft::record_types::check(path)?;
+    let mut options = options();
+    options.create_if_missing(true);
+    options.create_missing_column_families(true);
+    options.set_atomic_flush(true);
+    options.set_keep_log_file_num(2);
+    options.set_max_background_jobs(2);
+    Ok(DB::open_cf_descriptors(&options, path, families())?)
+}
+
+pub(super) fn open_to_read(path: &Path) -> Result<DB, Fault> {
+    crate::raft::record_types::check(path)?;
+    Ok(DB::open_cf_descriptors_read_only(&options(), path, families(), false)?)
+}
+
+fn options() -> Options {
+    let mut options = Options::default();
+    // By default RocksDB starts 15 threads to open files, and aborts the process if it cannot.
+    options.set_max_file_opening_threads(1);
+    options.set_max_open_files(open_files::percent(12).min(OPEN_FILES_MAX) as i32);
+    options
+}
+
+fn families() -> Vec<ColumnFamilyDescriptor> {
+    let mut plain = Options::default();
+    plain.set_write_buffer_size(WRITE_BUFFER_BYTES);
+    plain.set_max_write_buffer_number(WRITE_BUFFERS_MAX);
+    plain.set_level_zero_file_num_compaction_trigger(NEW_FILES_MAX);
+    plain.set_max_bytes_for_level_base(FIRST_LEVEL_BYTES);
+    let mut table = BlockBasedOptions::default();
+    table.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
+    table.set_cache_index_and_filter_blocks(true);
+    // Without partitions, one lookup could load the filter of a whole file.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+    table.set_partition_filters(true);
+    plain.set_block_based_table_factory(&table);
+    let mut hashed = plain.clone();
+    // Nearly every key that apply looks up is new. The filters answer these lookups without a search.
+    table.set_bloom_filter(BLOOM_BITS_PER_KEY, false);
+    table.set_metadata_block_size(FILTER_PARTITION_BYTES);
+    hashed.set_block_based_table_factory(&table);
+    hashed.set_memtable_whole_key_filtering(true);
+    hashed.set_memtable_prefix_bloom_ratio(MEMTABLE_BLOOM_RATIO);
+    vec![
+        ColumnFamilyDescriptor::new(ORDERS, plain.clone()),
+        ColumnFamilyDescriptor::new(OUTCOMES, hashed.clone()),
+        ColumnFamilyDescriptor::new(ROWS, hashed),
+        ColumnFamilyDescriptor::new(STOCKS, plain.clone()),
+        ColumnFamilyDescriptor::new(META, plain),
+    ]
+}

@@ -1,0 +1,88 @@
+//! Runs the blocks for Docker Compose in the operations guide as they are written.
+
+use std::{fs, process::Stdio};
+
+use anyhow::{Context, Result, bail, ensure};
+use bazaar_harness::wait_until;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    process::Command,
+};
+
+use super::{Project, block};
+
+/// Passes its arguments to the test, with tabs between them and a zero byte at the end, and reads the exit code.
+const DOCKER: &str = r#"docker() { local IFS=$'\t'; printf '%s\0' "$*"; read -r code; return "$code"; }"#;
+
+impl Project {
+    /// Runs the block that contains these words.
+    async fn follow_guide(&mut self, words: &str) -> Result<()> {
+        let script = format!("{DOCKER}\n{}", block("operations.md", words)?);
+        let mut shell = Command::new("timeout");
+        let mut shell =
+            shell.args(["200", "bash", "-ec", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut codes = shell.stdin.take().context("no input")?;
+        let mut calls = BufReader::new(shell.stdout.take().context("no output")?).split(0);
+        while let Some(call) = calls.next_segment().await? {
+            let call = String::from_utf8(call)?;
+            let result = self.docker(&call.split('\t').collect::<Vec<_>>()).await;
+            println!("docker {call}: {result:?}");
+            codes.write_all(if result.is_ok() { b"0\n" } else { b"1\n" }).await?;
+        }
+        ensure!(shell.wait().await?.success(), "this block has failed:\n{script}");
+        Ok(())
+    }
+
+    async fn docker(&mut self, arguments: &[&str]) -> Result<()> {
+        match arguments {
+            ["compose", "up", "--detach"] => self.up().await?,
+            ["compose", "run", "--rm", name, command @ ..] => self.run(name, command).await?,
+            ["compose", "exec", "frontend", "bazaar", rest @ ..] => drop(self.bazaar(rest).await?),
+            ["compose", "stop", names @ ..] => {
+                for name in names {
+                    self.kill(name).await?;
+                }
+            }
+            ["compose", "down", "--volumes"] => {
+                self.down().await?;
+                fs::remove_dir_all(self.folder.path().join("volumes"))?;
+            }
+            _ => bail!("this test does not know the command"),
+        }
+        Ok(())
+    }
+
+    async fn down(&mut self) -> Result<()> {
+        while let Some(name) = self.running.keys().next().cloned() {
+            self.kill(&name).await?;
+        }
+        Ok(())
+    }
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "root"), ignore = "needs root")]
+async fn the_procedures_for_compose_work_and_a_missing_folder_starts_no_new_cluster() -> Result<()> {
+    let mut project = Project::new()?;
+    project.up().await?;
+    project.wait_all_healthy().await?;
+    project.bought("kept").await?;
+    project.run("operator", &["bazaar", "backup", "orders.backup"]).await?;
+    project.follow_guide("compose stop order-2").await?;
+    project.bought("lost").await?;
+
+    project.follow_guide("operator bazaar restore").await?;
+    let number = wait_until("the restored cluster trades", || async { project.bought("next").await.ok() }).await?;
+    ensure!(number == 2, "the old cluster is back");
+
+    project.wait_all_healthy().await?;
+    project.down().await?;
+    fs::remove_dir_all(project.folder.path().join("data"))?;
+    let refusal = project.up().await.err().context("an empty cluster has started")?;
+    ensure!(refusal.to_string().contains("has run here"), "{refusal}");
+
+    project.follow_guide("down --volumes").await?;
+    project.wait_all_healthy().await?;
+    ensure!(project.bought("next").await? == 1);
+    Ok(())
+}

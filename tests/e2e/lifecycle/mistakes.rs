@@ -1,0 +1,101 @@
+//! After an unusual step of an operator, the service gives the right answer or none.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use bazaar_harness::{
+    Cluster, Name,
+    cluster::REPLICAS,
+    faults::disk::{copy_folder, empty_folder},
+    wait_until,
+};
+
+async fn buy(cluster: &Cluster, stock: &str, times: u64) -> Result<()> {
+    cluster.run_bazaar("buy", &["buy", stock, "1", "-n", &times.to_string()]).await.map(drop)
+}
+
+async fn start_replicas(cluster: &mut Cluster) -> Result<()> {
+    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id), false))?;
+    cluster.leader().await.map(drop)
+}
+
+/// Sets all replicas back by ten trades. The catalog returns after `new_trades` others.
+async fn roll_back(new_trades: u64) -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let replicas = REPLICAS.map(Name::Replica);
+    let before = cluster.stock("S1").await?;
+    for name in replicas {
+        cluster.kill(name);
+    }
+    for data in replicas.map(|name| cluster.data(name)) {
+        copy_folder(&data, &data.with_extension("old"))?;
+    }
+    start_replicas(&mut cluster).await?;
+    buy(&cluster, "S1", 10).await?;
+    cluster.wait_ready(Name::Catalog).await?;
+    cluster.stop(Name::Catalog).await?;
+    for name in replicas {
+        cluster.kill(name);
+        fs::remove_dir_all(cluster.data(name))?;
+        fs::rename(cluster.data(name).with_extension("old"), cluster.data(name))?;
+    }
+    start_replicas(&mut cluster).await?;
+    buy(&cluster, "S2", new_trades).await?;
+    cluster.restart(Name::Catalog).await?;
+    ensure!(cluster.stock("S1").await? == before);
+    cluster.check(None).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_catalog_that_is_ahead_of_the_log_gets_a_new_copy() -> Result<()> {
+    roll_back(1).await
+}
+
+#[tokio::test]
+async fn a_catalog_gets_a_new_copy_also_if_the_log_has_grown_past_it() -> Result<()> {
+    roll_back(30).await
+}
+
+#[tokio::test]
+async fn an_empty_cluster_takes_the_place_of_a_lost_one_only_on_purpose_and_deletes_none_of_its_backups() -> Result<()>
+{
+    let mut cluster = Cluster::start().await?;
+    let backups = cluster.folder().join("backups");
+    let backup = ["backup", &backups.to_string_lossy(), "--keep", "1"];
+    cluster.run_bazaar("backup", &backup).await?;
+    REPLICAS.into_iter().try_for_each(|id| cluster.wipe(id))?;
+    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id), false))?;
+    let status = cluster.wait_status("has run here").await?;
+    ensure!(!status.contains("bazaar init"), "{status}");
+    let refusal = cluster.run_bazaar("init", &["init"]).await.err().context("a cluster was created")?;
+    ensure!(format!("{refusal:#}").contains("has run here"), "{refusal:#}");
+
+    // Without any process that remembers, only a person can create a cluster. It stops when the catalog is back.
+    cluster.stop(Name::Catalog).await?;
+    cluster.kill(Name::Frontend(1));
+    ensure!(cluster.run_bazaar("init", &["init", "--unattended", "--wait-s", "1"]).await.is_err());
+    wait_until("the cluster is created", || async { cluster.run_bazaar("init", &["init"]).await.ok() }).await?;
+    cluster.leader().await?;
+    cluster.launch(Name::Catalog, false)?;
+    cluster.wait_status("has run here").await?;
+
+    cluster.kill(Name::Catalog);
+    empty_folder(&cluster.data(Name::Catalog))?;
+    cluster.restart(Name::Catalog).await?;
+    cluster.restart(Name::Frontend(1)).await?;
+    buy(&cluster, "S1", 1).await?;
+    cluster.run_bazaar("backup", &backup).await?;
+    cluster.run_bazaar("backup", &backup).await?;
+    ensure!(fs::read_dir(&backups)?.count() == 2, "one backup of each cluster stays");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_change_of_the_members_that_has_succeeded_succeeds_again() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    cluster.replace(1).await?;
+    for verb in ["replace", "add", "remove", "remove"] {
+        cluster.run_bazaar(verb, &["members", verb, "1"]).await?;
+    }
+    Ok(())
+}
