@@ -556,6 +556,7 @@ class ApiError(TypedDict):
     """
 
     available: NotRequired[int]
+    cluster_id: NotRequired[str]
     code: int
     kind: ErrorKind
     leader: NotRequired[int]

@@ -402,15 +402,17 @@ impl LocalCluster {
                 .await
                 .contains(&false)
         {
-            bail!("the data of all replicas is gone; put it back, or start afresh with: bazaar cluster reset");
+            bail!(
+                "the data of all replicas is gone; put it back, restore a backup, or start afresh with: bazaar cluster reset"
+            );
         }
         // An empty replica becomes ready only as a member, and the user cannot add it while this command waits.
         if let Name::Replica(id) = name
             && is_joining(&self.context, config, id).await
         {
             print_note(&format!(
-                "{name} has a new data directory and does not vote; run 'bazaar members add {id}', or 'bazaar members \
-                 replace {id}' if it was a member before"
+                "{name} has a new data directory and does not vote; if the others have their data, run \
+                 'bazaar members add {id}', or 'bazaar members replace {id}' if it was a member before"
             ));
             return Ok(None);
         }

@@ -27,6 +27,8 @@ export interface components {
              * @description If the quantity was too large: the largest one that the failed rule allows.
              */
             available?: number;
+            /** @description Between processes: the cluster of the responding process, for `wrong_cluster`. */
+            cluster_id?: string;
             /**
              * Format: int32
              * @description The HTTP status.

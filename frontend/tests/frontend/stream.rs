@@ -309,8 +309,9 @@ async fn a_frontend_without_a_leader_ends_its_streams_and_opens_none() {
     let bazaar = bazaar().await;
     let follower = Follower::open(&bazaar, "").await;
     bazaar.lose_leader().await;
-    timeout(WAIT_MAX, follower.response.text()).await.expect("the stream ends").unwrap();
-    assert_eq!(bazaar.impatient_frontend().await.get("/orders/stream?after=0").await.status, 503);
+    let (old, new) = tokio::join!(timeout(WAIT_MAX, follower.response.text()), bazaar.get("/orders/stream?after=0"));
+    old.expect("the stream ends").unwrap();
+    assert_eq!(new.status, 503);
 }
 
 #[tokio::test]

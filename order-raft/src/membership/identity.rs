@@ -1,10 +1,10 @@
 //! The identity of a replica, stored in its data directory.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::SystemTime};
 
 use anyhow::{Context, Result, bail, ensure};
 use bazaar_domain::{
-    ReplicaId,
+    ReplicaId, Timestamp,
     api::{BootstrapPlan, RESTORED_CLUSTER},
 };
 use bazaar_service::storage::data_dir::write_durably;
@@ -192,10 +192,11 @@ fn new_incarnation() -> u64 {
     (random >> 16).max(1)
 }
 
-/// A unique id for a cluster that is restored from a backup.
+/// A unique id for a cluster that is restored from a backup. The id of a later restore is greater, so that no frontend
+/// goes back to an earlier one.
 pub fn new_cluster_id() -> String {
-    let (random, _) = Uuid::new_v4().as_u64_pair();
-    format!("{RESTORED_CLUSTER}{random:016x}")
+    let (_, random) = Uuid::new_v4().as_u64_pair();
+    format!("{RESTORED_CLUSTER}{:011x}{:05x}", Timestamp::of(SystemTime::now()).millis(), random & 0xf_ffff)
 }
 
 #[cfg(test)]

@@ -253,7 +253,7 @@ impl Node {
     /// `not_leader`, `no_leader`, `no_quorum`, `overloaded`, `upgrading`: nothing was proposed. `outcome_unknown`: retry
     /// with the same keys.
     pub async fn submit(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
-        self.clock.settle().await;
+        self.clock.settle().await?;
         self.admit()?;
         // An admitted leader has applied all entries of earlier terms, so it knows the version. That never falls, so the
         // check still holds when the entry is applied.

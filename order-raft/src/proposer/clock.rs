@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use bazaar_domain::{ReplicaId, Timestamp};
+use bazaar_domain::{ApiError, CommitStatus, ErrorKind, ReplicaId, Timestamp};
 use parking_lot::Mutex;
 
 /// A replica prefers its own clock while it is this close to the median, because readings of the others are late by the
@@ -14,8 +14,8 @@ const AGREEMENT_MS: u64 = 1_000;
 
 /// A reading that arrives this long after an event was not already under way at that event.
 const TRAVEL_MAX: Duration = Duration::from_millis(200);
-/// Readings arrive several times a second. If none does, there is no quorum, and nothing commits anyway.
-const DOUBT_MAX: Duration = Duration::from_secs(3);
+/// Readings arrive several times a second.
+const SETTLE_ATTEMPTS_MAX: usize = 100;
 const SETTLE_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Default)]
@@ -54,9 +54,8 @@ impl Readings {
         // A clock that was wrong before can jump again.
         self.overruled.take_if(|(before_ms, _)| before_ms.abs_diff(ahead_ms) > AGREEMENT_MS);
         let (_, since) = *self.overruled.get_or_insert((ahead_ms, now));
-        let is_confirmed =
-            self.advanced(now).any(|(time, arrived)| arrived > since + TRAVEL_MAX && agree(time, majority));
-        !is_confirmed && now < since + DOUBT_MAX
+        let is_confirmed = self.advanced(now).any(|(time, arrived)| arrived > since + TRAVEL_MAX && !agree(time, own));
+        !is_confirmed
     }
 }
 
@@ -77,10 +76,18 @@ impl ClusterClock {
     }
 
     /// Waits until the time is not in doubt. Otherwise a new hold could get a deadline that has already passed.
-    pub async fn settle(&self) {
-        while self.is_in_doubt() {
+    ///
+    /// # Errors
+    /// `no_quorum` if no reading arrives.
+    pub async fn settle(&self) -> Result<(), ApiError> {
+        for _ in 0..SETTLE_ATTEMPTS_MAX {
+            if !self.is_in_doubt() {
+                return Ok(());
+            }
             tokio::time::sleep(SETTLE_PAUSE).await;
         }
+        let text = "the leader's clock has jumped, and no other replica has told it the time; try again";
+        Err(ApiError::new(ErrorKind::NoQuorum, text).with_outcome(CommitStatus::NotApplied))
     }
 
     pub fn heard(&self, replica: ReplicaId, time: Timestamp, arrived: Instant) {

@@ -174,7 +174,7 @@ fn commands_that_cannot_succeed_stop_no_process() -> Result<()> {
     ensure!(error.contains("replica-1 is paused") && error.contains("bazaar cluster resume 1"), "{error}");
     // Without replica 2, only one replica would be left.
     let error = cluster.fails(&["replace", "2"])?;
-    ensure!(error.contains("only 1 of 3 replicas would remain"), "{error}");
+    ensure!(error.contains("only 1 of 3 voters would work"), "{error}");
     cluster.succeeds(&["resume", "1"])?;
     ensure!(cluster.pids()? == pids, "the processes have changed");
     // Stopping needs no valid configuration.

@@ -27,7 +27,7 @@ fn services_have_health_checks_and_separate_data_folders() -> Result<()> {
             (compose.is_one_shot(name) || service.profiles == ["tools"]) != service.healthcheck.is_some(),
             "{name}: every service needs a health check, except those that run once"
         );
-        let own = service.volumes.iter().filter(|volume| volume.ends_with(":/var/lib/bazaar"));
+        let own = service.volumes.iter().filter(|volume| volume.contains(":/var/lib/bazaar"));
         for folder in own {
             ensure!(folders.insert(folder.clone()), "{name} shares the folder {folder} with another service");
         }

@@ -207,25 +207,16 @@ async fn without_a_quorum_only_stale_reads_succeed() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_wrong_copy_in_the_catalog_is_corrected_before_the_next_trade_is_acknowledged() -> Result<()> {
+async fn a_wrong_copy_in_the_catalog_is_corrected_before_the_catalog_is_ready() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     cluster.stop(Name::Catalog).await?;
     falsify_copy(&cluster.data(Name::Catalog).join("copy"))?;
     cluster.restart(Name::Catalog).await?;
-    let buy_one = async |name: &str| -> Result<()> {
-        // The frontend asks the leader until it has noticed that the catalog is back.
-        let wrong =
-            || async { cluster.stock(name).await.ok().filter(|stock| stock["quantity"] == LISTED_QUANTITY - 5) };
-        wait_until(format!("the frontend shows the wrong quantity of {name}"), wrong).await?;
-        let (status, body) = cluster.trade(name, name, "buy", 1).await?;
-        ensure!(status == StatusCode::OK, "{status} {body}");
-        ensure!(cluster.stock(name).await?["quantity"] == LISTED_QUANTITY - 1, "{name} was not corrected");
-        Ok(())
-    };
-    // The change of S1 overwrites it. That of S2 does not continue its version, so all stocks are replaced.
-    buy_one("S1").await?;
-    buy_one("S2").await?;
-    ensure!(cluster.stock("S0").await?["quantity"] == LISTED_QUANTITY);
+    for name in ["S0", "S1", "S2"] {
+        let (_, stock) =
+            cluster.get(&format!("{}/stocks/{name}?consistency=stale", cluster.url_of(Name::Catalog))).await?;
+        ensure!(stock["data"]["quantity"] == LISTED_QUANTITY, "{stock}");
+    }
     let leader = Name::Replica(cluster.leader().await?);
     let divergences = cluster.wait_metric_above(leader, "bazaar_order_divergences_total", 0.0).await?;
     ensure!(divergences == 1.0, "the leader counts {divergences} divergences");

@@ -144,7 +144,9 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
         MembersCommand::Remove { id } => {
             let members = cluster.change(&MemberChange::Remove { id }).await?;
             (
-                format!("removed replica {id}; stop it now, and empty its data directory before you add it again"),
+                format!(
+                    "removed replica {id}; stop it, and delete it from the configuration; its data cannot be used again"
+                ),
                 members,
             )
         }

@@ -294,6 +294,11 @@ pub struct BootstrapView {
 /// to different orders there.
 pub const RESTORED_CLUSTER: &str = "restored-";
 
+/// Whether an operator has restored or recovered `cluster` after `other` was created.
+pub fn is_restored_after(cluster: &str, other: &str) -> bool {
+    cluster.starts_with(RESTORED_CLUSTER) && (!other.starts_with(RESTORED_CLUSTER) || cluster > other)
+}
+
 /// What to do if the replicas lack the data of a cluster that another process remembers.
 pub const LOST_CLUSTER_ADVICE: &str = "start the replicas with their data directories, or restore a backup; to give that \
      cluster up instead, stop the catalog and the frontends, delete the catalog's data directory, and start them again";

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bazaar_domain::{
     ApiError, ErrorKind, ReplicaId,
-    api::{LOST_CLUSTER_ADVICE, RESTORED_CLUSTER, Role, ServiceAddress},
+    api::{LOST_CLUSTER_ADVICE, Role, ServiceAddress, is_restored_after},
     internal::StatusReport,
 };
 
@@ -138,13 +138,14 @@ impl Directory {
         })
     }
 
-    /// The cluster to which this process should move: most voters belong to it, and it was restored or recovered.
+    /// The cluster to which this process should move: most voters belong to it, and it was restored since.
     ///
     /// Only an operator restores. Any other cluster can be an accident, such as empty disks or a forgotten directory, and
     /// would sell again what is sold.
     pub fn successor(&self) -> Option<&str> {
+        let own = self.cluster.as_deref()?;
         // The old leader needs a moment to notice that its quorum is gone. A process that restarted before would join it again.
-        self.other_cluster().filter(|cluster| cluster.starts_with(RESTORED_CLUSTER) && self.leader().is_none())
+        self.other_cluster().filter(|cluster| is_restored_after(cluster, own) && self.leader().is_none())
     }
 
     /// The cluster of most voters, if it is not that of this process.
@@ -288,16 +289,16 @@ mod tests {
 
     #[test]
     fn a_process_moves_only_to_a_restored_majority_and_only_when_its_own_leader_is_gone() {
-        for (other, successor) in [("restored-b", Some("restored-b")), ("b", None)] {
+        for (other, successor) in [("restored-b", Some("restored-b")), ("b", None), ("restored-0", None)] {
             let mut directory = three();
             directory.reported(1, &other.into(), following(2, 9));
-            directory.reported(3, &"a".into(), leading(3, 5));
+            directory.reported(3, &"restored-a".into(), leading(3, 5));
             directory.reported(2, &other.into(), StatusReport { voters: addresses(&[2, 7]), ..leading(2, 9) });
-            assert_eq!(directory.cluster().map(|cluster| &**cluster), Some("a"));
+            assert_eq!(directory.cluster().map(|cluster| &**cluster), Some("restored-a"));
             assert_eq!(leader(&directory), Some(3));
             assert_eq!(ids(&directory), [3, 2, 1]);
             assert_eq!(directory.successor(), None);
-            directory.reported(3, &"a".into(), StatusReport { ready: false, ..leading(3, 5) });
+            directory.reported(3, &"restored-a".into(), StatusReport { ready: false, ..leading(3, 5) });
             assert_eq!(directory.successor(), successor);
             assert_eq!(directory.lasting_problem().is_some(), successor.is_none());
             directory.failed(1, CallError::Refused);

@@ -187,7 +187,10 @@ fn check_marker(path: &Path, marker: &Path, kind: &str, format: u32) -> Result<(
         Some((false, Ok(_))) => {
             bail!("{shown} is the data directory of another process ({found}, expected {kind} format {format})")
         }
-        _ => bail!("{} is corrupt, so the other files may be too; restore the data directory", marker.display()),
+        _ => bail!(
+            "{} is corrupt, so the other files may be too; move the directory away and start again",
+            marker.display()
+        ),
     }
 }
 

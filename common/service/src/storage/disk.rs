@@ -88,7 +88,7 @@ impl Space {
 
 /// Whether a replica that has `stored` bytes on this disk could go on trading. Blocks.
 pub fn has_room_for_replica(folder: &Path, stored: u64) -> bool {
-    Space::of(folder).is_none_or(|space| space.room(stored, false) == Room::Enough)
+    Space::of(folder).is_none_or(|space| space.room(stored, true) == Room::Enough)
 }
 
 /// Warns if the disk is nearly full. For a process that keeps no reserve. Blocks.

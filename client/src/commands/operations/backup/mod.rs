@@ -24,6 +24,7 @@ use tokio::task::spawn_blocking;
 
 use self::take::{Draft, take, to_standard_output};
 use crate::{
+    api::admin::Replica,
     context::Context,
     output::{
         Report, counted,
@@ -147,7 +148,11 @@ async fn save(
     let folder = path.to_owned();
     let verified = take(context, replica, |input| draft.fill(series::WhileRoom::new(input, folder))).await?;
     // Only now, so that backups that fail never cost the good ones.
-    let unrelated = series::prune(path, &file, keep, |old| series::supersedes(&verified.manifest, old))?;
+    let replicas = Replica::all(&context.cluster()?, context.frontend.caller());
+    let source = replicas.iter().find(|replica| replica.id == verified.manifest.replica);
+    let source = source.context("the backup comes from a replica that is not in the configuration")?;
+    let unrelated =
+        series::prune(path, &file, keep, async |old| series::supersedes(&verified.manifest, source, old).await).await?;
     if unrelated > 0 && context.printer.format == Format::Table {
         let count = counted(unrelated as u64, "backup");
         print_note(&format!("also kept {count} that may have orders which this cluster lacks; delete those by hand"));

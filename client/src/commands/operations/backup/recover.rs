@@ -77,7 +77,9 @@ fn missing(recovered: &Recovered) -> String {
     let Recovered { restored, complete, unread_voters, lost_through, committed_orders, last_order_time, .. } =
         recovered;
     if *complete {
-        return "nothing is missing: the logs of a majority of the voters were read intact".into();
+        return "nothing is missing: the logs of a majority of the voters were read intact (unless these \
+                directories are old copies)"
+            .into();
     }
     let orders = restored.orders;
     let index = restored.index;

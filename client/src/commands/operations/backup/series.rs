@@ -14,6 +14,8 @@ use bazaar_service::{
 };
 use time::OffsetDateTime;
 
+use crate::api::admin::Replica;
+
 /// The names of the backups, with 0 for each digit. They sort by time.
 const PATTERN: &str = "orders-0000-00-00T000000.000Z.backup";
 /// All backups are first written under this name, so that interrupted ones do not pile up.
@@ -43,7 +45,7 @@ impl<R: Read> Read for WhileRoom<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if !has_room_for_replica(&self.folder, self.bytes) {
             let text = format!(
-                "the disk of {} is nearly full; make space, or choose another directory",
+                "the disk of {} is nearly full; delete old backups, or choose another directory",
                 self.folder.display()
             );
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
@@ -54,15 +56,9 @@ impl<R: Read> Read for WhileRoom<R> {
     }
 }
 
-/// Deletes the oldest backups until `keep` are left. `new` always stays, even if the clock was set back. Only backups
-/// that it `supersedes` count; returns how many others there are.
-pub(super) fn prune(
-    folder: &Path,
-    new: &Path,
-    keep: NonZeroUsize,
-    supersedes: impl Fn(&Path) -> bool,
-) -> Result<usize> {
-    let mut others: Vec<PathBuf> = Vec::new();
+/// The backups in a directory besides `new`, the newest first.
+fn others(folder: &Path, new: &Path) -> Result<Vec<PathBuf>> {
+    let mut others = Vec::new();
     for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
         let entry = entry?;
         let pattern = entry.file_name().to_string_lossy().replace(|letter: char| letter.is_ascii_digit(), "0");
@@ -71,32 +67,53 @@ pub(super) fn prune(
         }
     }
     others.sort();
-    let (superseded, unrelated): (Vec<_>, Vec<_>) = others.into_iter().partition(|file| supersedes(file));
-    for old in superseded.iter().rev().skip(keep.get() - 1) {
-        fs::remove_file(old).with_context(|| format!("cannot delete the old backup {}", old.display()))?;
-    }
-    Ok(unrelated.len())
+    others.reverse();
+    Ok(others)
 }
 
-/// Whether a new backup has all that is in the file `old`. A backup of another cluster, or of one that has since been set
-/// back, may be the only copy of its orders. So may one that this program cannot read.
-pub(super) fn supersedes(new: &Manifest, old: &Path) -> bool {
-    let old = fs::File::open(old).ok().and_then(|file| read_manifest(file).ok());
-    old.is_some_and(|old| old.cluster_id == new.cluster_id && old.orders <= new.orders)
+/// Deletes the oldest backups until `keep` are left. `new` always stays, even if the clock was set back. Only backups
+/// that it `supersedes` count; returns how many others there are.
+pub(super) async fn prune(
+    folder: &Path,
+    new: &Path,
+    keep: NonZeroUsize,
+    supersedes: impl AsyncFn(&Path) -> bool,
+) -> Result<usize> {
+    let mut kept = 1;
+    let mut unrelated = 0;
+    for old in others(folder, new)? {
+        if !supersedes(&old).await {
+            unrelated += 1;
+        } else if kept < keep.get() {
+            kept += 1;
+        } else {
+            fs::remove_file(&old).with_context(|| format!("cannot delete the old backup {}", old.display()))?;
+        }
+    }
+    Ok(unrelated)
+}
+
+/// Whether a new backup from `source` has all that is in the file `old`. A backup of another cluster, or of one that has
+/// since been set back, may be the only copy of its orders. So may one that this program cannot read.
+pub(super) async fn supersedes(new: &Manifest, source: &Replica, old: &Path) -> bool {
+    let Some(old) = fs::File::open(old).ok().and_then(|file| read_manifest(file).ok()) else { return false };
+    old.cluster_id == new.cluster_id
+        && old.index <= new.index
+        && source.digest(old.orders).await.is_ok_and(|found| found.digest == old.digest)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_new_backup_the_newest_others_and_foreign_files_stay() {
+    #[tokio::test]
+    async fn the_new_backup_the_newest_others_and_foreign_files_stay() {
         let folder = tempfile::tempdir().unwrap();
         let names = [1, 9, 10, 100_000].map(|unix_s| name_at(OffsetDateTime::from_unix_timestamp(unix_s).unwrap()));
         let names = names.iter().map(String::as_str).chain(["orders-1.backup"]);
         let files: Vec<PathBuf> = names.map(|name| folder.path().join(name)).collect();
         files.iter().for_each(|file| fs::write(file, "").unwrap());
-        prune(folder.path(), &files[0], NonZeroUsize::new(3).unwrap(), |_| true).unwrap();
+        prune(folder.path(), &files[0], NonZeroUsize::new(3).unwrap(), async |_| true).await.unwrap();
         assert_eq!(files.iter().map(|file| file.exists()).collect::<Vec<_>>(), [true, false, true, true, true]);
     }
 }

@@ -81,12 +81,18 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
         must_be_permitted(&views)?;
         if views.iter().all(Result::is_ok) {
             all_answer_since.get_or_insert_with(Instant::now);
+        } else {
+            all_answer_since = None;
         }
         let has_waited = all_answer_since.is_some_and(|since| since.elapsed() > WITNESS_TIME);
         let hears_catalog = views.iter().flatten().any(|view| view.hears_catalog);
         let action = choose(&config.replicas, &views);
-        let is_uncertain =
-            matches!(action, Action::Refuse(_)) || (matches!(action, Action::Create(_)) && !hears_catalog);
+        let is_uncertain = match action {
+            Action::Refuse(_) => true,
+            // A frontend can remember a cluster that the catalog has lost with its disk.
+            Action::Create(_) => args.unattended || !hears_catalog,
+            _ => false,
+        };
         if is_uncertain && !has_waited {
             tokio::time::sleep(PAUSE).await;
             continue;

@@ -104,9 +104,10 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
                 steps.push(format!("if {name} has lost its data, run: bazaar members replace {short}"));
             }
             Outage::New => steps.push(format!("to give {name} a vote, run: bazaar members add {short}")),
-            Outage::OtherCluster => {
-                steps.push(format!("start {name} with a data directory of the same cluster as the others"))
-            }
+            Outage::OtherCluster => steps.push(format!(
+                "{name} and another replica have the data of different clusters; find out which is the \
+                 current one, and start all with its directories"
+            )),
             Outage::Empty | Outage::Stopped | Outage::NotPermitted => {}
         }
     }

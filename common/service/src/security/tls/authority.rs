@@ -90,8 +90,10 @@ impl Authority {
         let parse = |content: &Vec<u8>| {
             let new = Verifiers::read(file, content)?;
             if self.check(own).is_ok() {
-                new.check(own)
-                    .context("they would reject the certificate of this process; renew that first, or restart")?;
+                new.check(own).context(
+                    "they would reject the certificate of this process; replace an authority in steps \
+                     with 'bazaar certs rotate', or restart all processes",
+                )?;
             }
             Ok(new)
         };

@@ -31,7 +31,11 @@ pub use self::{
     identity::{Identity, Peer},
     listener::{HandshakeError, Listener, TlsAcceptor},
 };
-use crate::{dns, security::reload};
+use crate::{
+    dns,
+    security::reload,
+    telemetry::warnings::{self, Topic},
+};
 
 /// A connection without TLS (left) or with it (right), for protocols other than HTTP.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
@@ -85,6 +89,7 @@ impl Tls {
             _ => Arc::clone(&own),
         };
         let files = Arc::new(Files { authority: Arc::new(Authority::load(file(&config.authority))?), own, public });
+        files.warn_if_rejected();
         reload::keep_fresh(&files, Files::reload).context("cannot install the handler for SIGHUP")?;
         Ok(Self(Some(files)))
     }
@@ -130,6 +135,14 @@ impl Files {
             // Its authority is one that only the clients know.
             self.public.reload(|chain| expiry::check_period(&chain[0]));
         }
+        self.warn_if_rejected();
+    }
+
+    /// A start has no earlier certificate to keep. It does not fail, because the clock may be wrong, and a reload can help.
+    fn warn_if_rejected(&self) {
+        let rejection = self.authority.check(&self.own.current().cert).err();
+        let text = |error| format!("other processes will reject the certificate of this one: {error:#}");
+        warnings::set(Topic::Certificate, "own", rejection.map(text));
     }
 }
 
