@@ -2,5 +2,6 @@
 
 from .client import Bazaar
 from .errors import BazaarError, FeedReset, Rejected, UnknownOutcome
+from .response import ResponseInfo, response_info
 
-__all__ = ["Bazaar", "BazaarError", "FeedReset", "Rejected", "UnknownOutcome"]
+__all__ = ["Bazaar", "BazaarError", "FeedReset", "Rejected", "ResponseInfo", "UnknownOutcome", "response_info"]

@@ -1,48 +1,59 @@
-"""The requests, and the rules for repeating them."""
+"""One method for each operation of the HTTP API."""
 
-import itertools
 import json
-import random
-import ssl
-import time
+import os
 import uuid
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator, Mapping
 from decimal import Decimal
-from typing import Any, Self
+from enum import Enum
+from typing import Any, Literal, Self, cast, overload
 from urllib.parse import quote
 
-import httpx
-
 from . import types
-from .errors import BazaarError, FeedReset, Rejected, UnknownOutcome
+from ._connections import Frontend
+from ._transport import Request, Transport
+from .response import with_info
 
-# A frontend itself retries for 10 seconds.
-ATTEMPT_TIMEOUT = httpx.Timeout(15, connect=3)
-PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 0.05, 1.0
+
+class Default(Enum):
+    """Defaults that are not None. So a variable that is None by mistake is an error, and does not buy a second time, or
+    list the orders of all customers."""
+
+    NEW_KEY = "a new key"
+    ANY_ACCOUNT = "any account"
+
+
+NEW_KEY: Any = Default.NEW_KEY
+ANY_ACCOUNT: Any = Default.ANY_ACCOUNT
 
 
 class Bazaar:
-    """A client of the frontends at `urls`. Threads can share it.
+    """A client of the frontends at `urls`. Threads, forked processes and process pools can share it.
 
     `authority` is the path of `authority.pem`, for TLS. A call tries each frontend, and goes on for `retry_seconds`.
 
-    Each change takes a `key`, and happens at most once for it. Without one, each call gets its own. Pass a key that
-    you have saved if your program may repeat the call, for example after a crash.
+    These arguments mean the same in all methods:
+
+    - `key`: a change happens at most once for it. Without one, each call gets its own. Pass a key that you have saved
+      if your program may repeat the call, for example after a crash.
+    - `timeout`: the seconds for all attempts together, in place of `retry_seconds`. A list has them for each page.
+    - `cluster_id`: the cluster from which you have an order number or a version; see `response_info`.
+    - `after`: a list begins after the item with this number, id or name, and goes on through all pages.
     """
 
-    def __init__(self, *urls: str, token: str | None = None, authority: str | None = None, retry_seconds: float = 30):
-        if not urls or not all(url.startswith(("http://", "https://")) for url in urls):
+    def __init__(
+        self,
+        *urls: str,
+        token: str | None = None,
+        authority: str | os.PathLike[str] | None = None,
+        retry_seconds: float = 30,
+    ):
+        if not urls:
             raise ValueError("expected the URLs of frontends, such as http://127.0.0.1:8080")
-        self._urls = [url.rstrip("/") for url in urls]
-        self._current = 0
-        self._retry_seconds = retry_seconds
-        self._http = httpx.Client(
-            headers={"Authorization": f"Bearer {token}"} if token else {},
-            verify=ssl.create_default_context(cafile=authority),
-            timeout=ATTEMPT_TIMEOUT,
-        )
-        self.cluster_id: str | None = None
-        """The cluster of the last response. Save it with order numbers: a restore can use them again."""
+        if authority is not None and not os.path.isfile(authority):
+            raise ValueError("authority: expected the path of an existing file, such as certs/authority.pem")
+        path = None if authority is None else os.path.abspath(authority)
+        self._transport = Transport([Frontend(url, path) for url in urls], token, retry_seconds)
 
     def __enter__(self) -> Self:
         return self
@@ -51,163 +62,307 @@ class Bazaar:
         self.close()
 
     def close(self) -> None:
-        self._http.close()
+        """Closes the idle connections."""
+        for frontend in self._transport.frontends:
+            frontend.close()
 
-    def get_stock(self, name: str) -> types.Stock:
-        return self._get(f"/stocks/{_segment(name)}")
+    # Stocks
 
-    def list_stocks(self, *, prefix: str | None = None) -> Iterator[types.Stock]:
-        return self._items("/stocks", prefix=prefix, limit=1000)
+    @overload
+    def get_stock(
+        self, name: str, *, consistency: Literal["stale"] | None = None, timeout: float | None = None
+    ) -> types.Stock: ...
 
-    def change_stock(self, body: types.StockChangeBody, *, key: str | None = None) -> types.StockChange:
+    @overload
+    def get_stock(
+        self,
+        name: str,
+        *,
+        if_none_match: str | None,
+        consistency: Literal["stale"] | None = None,
+        timeout: float | None = None,
+    ) -> types.Stock | None: ...
+
+    def get_stock(
+        self,
+        name: str,
+        *,
+        if_none_match: str | None = None,
+        consistency: Literal["stale"] | None = None,
+        timeout: float | None = None,
+    ) -> types.Stock | None:
+        """Returns None only if the stock still has the ETag in `if_none_match`."""
+        headers = {"If-None-Match": if_none_match}
+        request = Request(f"/stocks/{_segment(name)}", {"consistency": consistency}, headers, timeout)
+        return cast(types.Stock | None, self._data(request))
+
+    def list_stocks(
+        self,
+        *,
+        prefix: str | None = None,
+        after: str | None = None,
+        consistency: Literal["stale"] | None = None,
+        page_size: int = 1000,
+        timeout: float | None = None,
+    ) -> Iterator[types.Stock]:
+        return self._items(
+            "/stocks", None, timeout, prefix=prefix, after=after, consistency=consistency, limit=page_size
+        )
+
+    def change_stock(
+        self,
+        body: types.StockChangeBody,
+        *,
+        key: str = NEW_KEY,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
+    ) -> types.StockChange:
         """Lists, counts, reprices or closes a stock. Needs a token with the scope `manage`."""
-        return self._post("/admin/stocks", body, body.get("key") if key is None else key)
+        if "key" in body and key is NEW_KEY:
+            key = cast(str, body["key"])
+        return cast(types.StockChange, self._post("/admin/stocks", body, key, timeout, cluster_id))
 
-    def create_order(self, body: types.TradeBody, *, key: str | None = None) -> types.Order:
-        return self._post("/orders", body, key)
+    # Orders
 
-    def get_order(self, number: int, *, cluster_id: str | None = None) -> types.Order:
-        return self._get(f"/orders/{number:d}", cluster_id)
+    def create_order(
+        self,
+        body: types.TradeBody,
+        *,
+        key: str = NEW_KEY,
+        if_match: str | None = None,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
+    ) -> types.Order:
+        """With the ETag of a stock in `if_match`, trades only if the stock has not changed."""
+        return cast(types.Order, self._post("/orders", body, key, timeout, cluster_id, if_match))
 
-    def list_orders(self, *, name: str | None = None, account: str | None = None) -> Iterator[types.Order]:
-        return self._items("/orders", name=name, account=account)
+    def create_orders(
+        self, body: types.TradeBatchBody, *, cluster_id: str | None = None, timeout: float | None = None
+    ) -> list[types.BatchResult]:
+        """Each trade has its own key and its own result. That of a failed one has the field `error`."""
+        keys = [_checked_key(order.get("key")) for order in body["orders"]]
+        if not keys:
+            return []
+        headers = {"Content-Type": "application/json", "X-Cluster-Id": cluster_id}
+        return list(self._data(Request("/orders/batch", {}, headers, timeout, keys[0], _encode(body))))
+
+    def get_order(self, number: int, *, cluster_id: str | None = None, timeout: float | None = None) -> types.Order:
+        return cast(types.Order, self._data(Request(f"/orders/{number:d}", {}, {"X-Cluster-Id": cluster_id}, timeout)))
+
+    def get_order_by_key(self, key: str, *, timeout: float | None = None) -> types.KeyResult:
+        """What has become of any change. After the error `key_not_found`, a request that is under way can still happen."""
+        return cast(types.KeyResult, self._data(Request(f"/orders/by-key/{_segment(key)}", timeout=timeout)))
+
+    def list_orders(
+        self,
+        *,
+        name: str | None = None,
+        account: str = ANY_ACCOUNT,
+        after: int | None = None,
+        before: int | None = None,
+        order: Literal["asc", "desc"] = "asc",
+        cluster_id: str | None = None,
+        page_size: int = 100,
+        timeout: float | None = None,
+    ) -> Iterator[types.Order]:
+        query = {"name": name, "account": _account(account), "after": after, "before": before, "order": order}
+        return self._items("/orders", cluster_id, timeout, **query, limit=page_size)
 
     def return_order(
-        self, number: int, body: types.ReturnBody | None = None, *, key: str | None = None, cluster_id: str | None = None
+        self,
+        number: int,
+        body: types.ReturnBody = {},
+        *,
+        key: str = NEW_KEY,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
     ) -> types.Order:
-        return self._post(f"/orders/{number:d}/returns", body or {}, key, cluster_id)
+        return cast(types.Order, self._post(f"/orders/{number:d}/returns", body, key, timeout, cluster_id))
 
-    def create_basket(self, body: types.BasketBody, *, key: str | None = None) -> types.Basket:
+    def stream_orders(
+        self,
+        after: str | int = "0",
+        *,
+        account: str = ANY_ACCOUNT,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
+    ) -> Generator[tuple[str, types.Order], None, None]:
+        """Like `stream_events`. Orders have their own positions."""
+        return self._stream("/orders/stream", after, account, cluster_id, timeout)
+
+    # Baskets and accounts
+
+    def create_basket(
+        self, body: types.BasketBody, *, key: str = NEW_KEY, timeout: float | None = None
+    ) -> types.Basket:
         """Trades all lines or none, or holds them. A repeated call returns the basket as it is now."""
-        return self._post("/baskets", body, key)
+        return cast(types.Basket, self._post("/baskets", body, key, timeout))
 
-    def get_basket(self, id: int) -> types.Basket:
-        return self._get(f"/baskets/{id:d}")
+    def get_basket(self, id: int, *, timeout: float | None = None) -> types.Basket:
+        return cast(types.Basket, self._data(Request(f"/baskets/{id:d}", timeout=timeout)))
 
-    def list_baskets(self, *, account: str | None = None) -> Iterator[types.Basket]:
-        """The open holds."""
-        return self._items("/baskets", account=account)
+    def list_baskets(
+        self,
+        *,
+        account: str = ANY_ACCOUNT,
+        made_by: str | None = None,
+        after: int | None = None,
+        page_size: int = 100,
+        timeout: float | None = None,
+    ) -> Iterator[types.Basket]:
+        """The open holds. `made_by` is the name of a token, and needs the scope `admin`."""
+        return self._items(
+            "/baskets", None, timeout, account=_account(account), token=made_by, after=after, limit=page_size
+        )
 
-    def confirm_basket(self, id: int, *, key: str | None = None) -> types.Basket:
-        """Safe to repeat without a key, because a hold ends only once. Never pass the key that made the basket."""
-        return self._post(f"/baskets/{id:d}/confirm", {}, key)
+    def confirm_basket(
+        self, id: int, body: types.ConfirmBody = {}, *, key: str = NEW_KEY, timeout: float | None = None
+    ) -> types.Basket:
+        """Pass what was paid as `{"total": paid}`. Use another key than the one that made the basket."""
+        return cast(types.Basket, self._post(f"/baskets/{id:d}/confirm", body, key, timeout))
 
-    def cancel_basket(self, id: int, *, key: str | None = None) -> types.Basket:
-        """Safe to repeat without a key, like `confirm_basket`."""
-        return self._post(f"/baskets/{id:d}/cancel", {}, key)
+    def cancel_basket(self, id: int, *, key: str = NEW_KEY, timeout: float | None = None) -> types.Basket:
+        """Safe to repeat without a key, because a hold ends only once."""
+        return cast(types.Basket, self._post(f"/baskets/{id:d}/cancel", {}, key, timeout))
 
-    def change_basket(self, id: int, body: types.BasketChangeBody, *, key: str | None = None) -> types.Basket:
-        return self._post(f"/baskets/{id:d}/change", body, key)
+    def change_basket(
+        self, id: int, body: types.BasketChangeBody, *, key: str = NEW_KEY, timeout: float | None = None
+    ) -> types.Basket:
+        return cast(types.Basket, self._post(f"/baskets/{id:d}/change", body, key, timeout))
 
     def return_basket(
-        self, id: int, body: types.BasketReturnBody | None = None, *, key: str | None = None
+        self, id: int, body: types.BasketReturnBody = {}, *, key: str = NEW_KEY, timeout: float | None = None
     ) -> types.BasketReturn:
-        return self._post(f"/baskets/{id:d}/returns", body or {}, key)
+        """The `total` of the result is negative. A repeated call returns it again, so give the refund a key too."""
+        return cast(types.BasketReturn, self._post(f"/baskets/{id:d}/returns", body, key, timeout))
 
-    def list_positions(self, account: str) -> Iterator[types.Position]:
-        for page in self._pages(f"/accounts/{_segment(account)}", {}):
-            yield from page["positions"]
+    def list_positions(
+        self, account: str, *, after: str | None = None, page_size: int = 100, timeout: float | None = None
+    ) -> Iterator[types.Position]:
+        return self._items(f"/accounts/{_segment(account)}", None, timeout, after=after, limit=page_size)
 
-    def list_events(self, *, name: str | None = None, account: str | None = None) -> Iterator[types.Event]:
-        return self._items("/events", name=name, account=account)
+    # Events
 
-    def stream_events(self, after: str = "0", *, account: str | None = None) -> Iterator[tuple[str, types.Event]]:
-        """Yields each event after a position once, with its own position, and waits for new ones through any outage.
+    def list_events(
+        self,
+        *,
+        name: str | None = None,
+        account: str = ANY_ACCOUNT,
+        after: int | None = None,
+        since: str | None = None,
+        cluster_id: str | None = None,
+        page_size: int = 100,
+        timeout: float | None = None,
+    ) -> Iterator[types.Event]:
+        """`since` is a time, such as "2026-03-01T09:30:00Z"."""
+        query = {"name": name, "account": _account(account), "after": after, "since": since}
+        return self._items("/events", cluster_id, timeout, **query, limit=page_size)
 
-        The default is the beginning. Save the position to continue later. Raises `FeedReset` if the cluster was restored since.
+    def stream_events(
+        self,
+        after: str | int = "0",
+        *,
+        account: str = ANY_ACCOUNT,
+        cluster_id: str | None = None,
+        timeout: float | None = None,
+    ) -> Generator[tuple[str, types.Event], None, None]:
+        """Yields each event after a position once, with its own position. Save that to continue later.
+
+        "0" is the beginning, and "now" is the moment at which you start to iterate. Once the stream has connected, it
+        waits through any outage. It raises `BazaarError` after `timeout`, and `FeedReset` if the cluster was restored.
         """
-        for attempt in self._attempts(float("inf")):
-            query = _given({"after": after, "account": account})
-            try:
-                with self._http.stream("GET", attempt + "/events/stream", params=query) as response:
-                    if response.status_code != 200:
-                        response.read()
-                        if _is_temporary(response):
-                            continue
-                        raise BazaarError(*_failure(response))
-                    for event in _server_sent_events(response):
-                        after = event["id"]
-                        if event["event"] == "reset":
-                            raise FeedReset(after)
-                        if event["event"] != "start":
-                            yield after, _parse(event["data"])
-            except httpx.TransportError:
-                continue
+        return self._stream("/events/stream", after, account, cluster_id, timeout)
 
-    def _get(self, path: str, cluster_id: str | None = None) -> Any:
-        return self._send(path, cluster_id)["data"]
+    # The service
 
-    def _post(self, path: str, body: object, key: str | None = None, cluster_id: str | None = None) -> Any:
-        content = json.dumps(body, default=_price, allow_nan=False)
-        key = str(uuid.uuid4()) if key is None else key.strip()
-        if not (key and key.isascii() and key.isprintable()):
-            raise ValueError(f"expected a key of printable ASCII characters, got {key!r}")
-        return self._send(path, cluster_id, key=key, content=content)["data"]
+    def get_token(self, *, timeout: float | None = None) -> types.Token:
+        """What this client's token permits."""
+        return cast(types.Token, self._data(Request("/token", timeout=timeout)))
 
-    def _items(self, path: str, **query: object) -> Iterator[Any]:
-        for page in self._pages(path, query):
-            yield from page
+    def get_leader(self, *, timeout: float | None = None) -> types.Leader:
+        return cast(types.Leader, self._data(Request("/leader", timeout=timeout)))
 
-    def _pages(self, path: str, query: dict[str, object]) -> Iterator[Any]:
-        cluster_id = None
+    def get_readiness(self, *, replica: int | None = None, timeout: float | None = None) -> None:
+        """Returns as soon as a frontend takes trades, or reaches this replica."""
+        self._transport.send(Request("/readyz", {"replica": replica}, timeout=timeout, accept="text/plain"))
+
+    def get_liveness(self, *, timeout: float | None = None) -> None:
+        """Returns as soon as a frontend runs."""
+        self._transport.send(Request("/livez", timeout=timeout, accept="text/plain"))
+
+    def get_description(self, *, timeout: float | None = None) -> dict[str, Any]:
+        """The OpenAPI description."""
+        return dict(self._transport.send(Request("/openapi.json", timeout=timeout))[0])
+
+    def _data(self, request: Request) -> Any:
+        body, info = self._transport.send(request)
+        return None if body is None else with_info(body["data"], info)
+
+    def _post(
+        self,
+        path: str,
+        body: object,
+        key: str,
+        timeout: float | None,
+        cluster_id: str | None = None,
+        if_match: str | None = None,
+    ) -> Any:
+        if not isinstance(body, Mapping):
+            raise TypeError(f"expected a dictionary as the body, got {body!r}")
+        key = str(uuid.uuid4()) if key is NEW_KEY else _checked_key(key)
+        headers = {
+            "Content-Type": "application/json",
+            "Idempotency-Key": key,
+            "X-Cluster-Id": cluster_id,
+            "If-Match": if_match,
+        }
+        return self._data(Request(path, {}, headers, timeout, key, _encode(body)))
+
+    def _items(self, path: str, cluster_id: str | None, timeout: float | None, /, **query: object) -> Iterator[Any]:
+        cursor = "before" if query.get("order") == "desc" else "after"
         while True:
-            page = self._send(path, cluster_id, query=_given(query))
-            yield page["data"]
-            if page["next_after"] is None:
+            page, info = self._transport.send(Request(path, query, {"X-Cluster-Id": cluster_id}, timeout))
+            items = page["data"]
+            yield from with_info(items if isinstance(items, list) else items["positions"], info)
+            # After a restore, the next page must fail, and not continue in another history.
+            query[cursor], cluster_id = page.get(f"next_{cursor}"), info.cluster_id
+            if query[cursor] is None:
                 return
-            query["after"], cluster_id = page["next_after"], page["cluster_id"]
 
-    def _send(
-        self, path: str, cluster_id: str | None, *, query: Any = None, key: str | None = None, content: str | None = None
-    ) -> dict[str, Any]:
-        """Returns the body of the response, with its `cluster_id`."""
-        headers = _given({"X-Cluster-Id": cluster_id, "Idempotency-Key": key, "Content-Type": key and "application/json"})
-        method = "GET" if key is None else "POST"
-        reason, error = "", None
-        for number, url in enumerate(self._attempts(self._retry_seconds)):
-            try:
-                response = self._http.request(method, url + path, params=query, headers=headers, content=content)
-                if response.status_code == 200:
-                    cluster = response.headers.get("X-Cluster-Id")
-                    self.cluster_id = cluster or self.cluster_id
-                    return {**_parse(response.text), "cluster_id": cluster}
-            except (httpx.RequestError, json.JSONDecodeError) as failure:
-                reason, error = f"{url}: {failure!r}", None
-                continue
-            reason, error = _failure(response)
-            if _is_temporary(response):
-                continue
-            # A reused key is a mistake of the caller, whose other request may well have succeeded.
-            if key and error and error.get("outcome") == "not_applied" and error["kind"] != "key_reused":
-                raise Rejected(reason, error)
-            # A proxy may have passed the request on. And a token can be revoked after an attempt that has succeeded.
-            if error is None or number > 0:
-                break
-            raise BazaarError(reason, error)
-        raise BazaarError(reason, error) if key is None else UnknownOutcome(key, reason, error)
-
-    def _attempts(self, seconds: float) -> Iterator[str]:
-        """Yields the frontend for each attempt. Later calls start with the one that has worked."""
-        deadline, pause = time.monotonic() + seconds, PAUSE_SECONDS_MIN
-        current = self._current
-        for attempts in itertools.count(1):
-            yield self._urls[current]
-            current = self._current = (current + 1) % len(self._urls)
-            if time.monotonic() >= deadline and attempts >= len(self._urls):
-                return
-            time.sleep(random.uniform(pause / 2, pause))
-            pause = min(2 * pause, PAUSE_SECONDS_MAX)
+    def _stream(
+        self, path: str, after: str | int, account: str, cluster_id: str | None, timeout: float | None
+    ) -> Generator[tuple[str, Any], None, None]:
+        if not isinstance(after, (str, int)):
+            raise TypeError(f'after: expected a position, "0" or "now", got {after!r}')
+        query = {"after": None if after == "now" else after, "account": _account(account)}
+        return self._transport.stream(
+            Request(path, query, {"X-Cluster-Id": cluster_id}, timeout, accept="text/event-stream")
+        )
 
 
-def _parse(text: str) -> Any:
-    return json.loads(text, parse_float=Decimal)
+def _encode(value: object) -> str:
+    """The module json cannot write a Decimal, and a float would round large totals."""
+    if isinstance(value, Decimal):
+        if not value.is_finite() or value != round(value, 2):
+            raise ValueError(f"expected an amount with at most two decimals, got {value!r}")
+        return f"{value:.2f}"
+    if isinstance(value, Mapping):
+        return "{" + ",".join(f"{json.dumps(name)}:{_encode(item)}" for name, item in value.items()) + "}"
+    if isinstance(value, (list, tuple)):
+        return "[" + ",".join(map(_encode, value)) + "]"
+    return json.dumps(value, allow_nan=False)
 
 
-def _price(value: object) -> float:
-    """A valid price has at most 12 digits, so its float is written with exactly those."""
-    if not isinstance(value, Decimal) or not value.is_finite() or value != round(value, 2):
-        raise ValueError(f"expected a price with at most two decimals, got {value!r}")
-    return float(value)
+def _checked_key(key: object) -> str:
+    if not (isinstance(key, str) and key.strip() and key.isascii() and key.strip().isprintable()):
+        raise ValueError(f"key: expected a string of printable ASCII characters, got {key!r}")
+    return key.strip()
+
+
+def _account(account: str) -> str | None:
+    if account is None:
+        raise TypeError("account: expected a string; leave it out for all accounts")
+    return None if account is ANY_ACCOUNT else account
 
 
 def _segment(name: str) -> str:
@@ -215,31 +370,3 @@ def _segment(name: str) -> str:
     if name in ("", ".", ".."):
         raise ValueError(f"invalid name {name!r}")
     return quote(name, safe="")
-
-
-def _given(fields: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in fields.items() if value is not None}
-
-
-def _is_temporary(response: httpx.Response) -> bool:
-    return response.status_code >= 500 or response.status_code in (408, 429)
-
-
-def _failure(response: httpx.Response) -> tuple[str, types.ApiError | None]:
-    try:
-        error = _parse(response.text)["error"]
-        return error["message"], error if "kind" in error else None
-    except (ValueError, KeyError, TypeError):
-        # It comes from a proxy.
-        return f"{response.url}: status {response.status_code}", None
-
-
-def _server_sent_events(response: httpx.Response) -> Iterator[dict[str, str]]:
-    """Only an empty line ends an event, so a broken connection cannot yield half of one."""
-    rest = b""
-    for chunk in response.iter_bytes():
-        *events, rest = (rest + chunk).split(b"\n\n")
-        for event in events:
-            fields = {name: value.strip() for name, _, value in (line.partition(":") for line in event.decode().split("\n"))}
-            if "id" in fields:
-                yield fields

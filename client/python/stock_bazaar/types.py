@@ -13,24 +13,6 @@ AccountId: TypeAlias = str
 BasketState: TypeAlias = Literal["held", "confirmed", "cancelled", "expired"]
 
 
-class Data2(TypedDict, closed=True):
-    stock_version: int
-
-
-class KeyStockChangeResponse(TypedDict):
-    """
-    The response to a successful request.
-    """
-
-    data: Data2
-
-
-class EmptyBody(TypedDict, closed=True):
-    """
-    A hold ends as a whole, so the body has no fields. It can be left out.
-    """
-
-
 ErrorKind: TypeAlias = Literal[
     "invalid_request",
     "unauthenticated",
@@ -68,6 +50,7 @@ ErrorKind: TypeAlias = Literal[
     "hold_expired",
     "basket_cancelled",
     "basket_confirmed",
+    "basket_changed",
     "return_limit",
     "account_required",
     "account_limit",
@@ -210,6 +193,96 @@ class UnitChange(TypedDict):
     on_hand: int
 
 
+class HoldEvent(TypedDict):
+    """
+    A change of stocks or of a hold. Events never change.
+    """
+
+    account: NotRequired[AccountId]
+    basket: int
+    changes: list[UnitChange]
+    expires: Time
+    number: int
+    reference: NotRequired[Reference]
+    time: Time
+    token: NotRequired[str]
+    type: Literal[
+        "hold_made", "hold_changed", "hold_confirmed", "hold_cancelled", "hold_expired"
+    ]
+
+
+class ListStockBody(TypedDict):
+    action: Literal["list"]
+    key: NotRequired[IdempotencyKey | None]
+    max_per_account: NotRequired[int | None]
+    max_quantity: NotRequired[int | None]
+    name: StockName
+    price: RequestedPrice
+    quantity: int
+    reference: NotRequired[Reference | None]
+    sellers: NotRequired[Sellers | None]
+
+
+class RepriceStockBody(TypedDict):
+    action: Literal["reprice"]
+    key: NotRequired[IdempotencyKey | None]
+    name: StockName
+    price: RequestedPrice
+    reference: NotRequired[Reference | None]
+
+
+class RestockStockBody(TypedDict):
+    action: Literal["restock"]
+    key: NotRequired[IdempotencyKey | None]
+    name: StockName
+    quantity: int
+    reference: NotRequired[Reference | None]
+
+
+class RemoveStockBody(TypedDict):
+    action: Literal["remove"]
+    key: NotRequired[IdempotencyKey | None]
+    name: StockName
+    reference: NotRequired[Reference | None]
+
+
+class LowerStockBody(TypedDict):
+    """
+    Subtracts from the units on hand, even below those that are held.
+    """
+
+    action: Literal["lower"]
+    key: NotRequired[IdempotencyKey | None]
+    name: StockName
+    quantity: int
+    reference: NotRequired[Reference | None]
+    version: NotRequired[int]
+
+
+class SetStockBody(TypedDict):
+    """
+    Changes the given fields together. Null removes a maximum.
+    """
+
+    action: Literal["set"]
+    key: NotRequired[IdempotencyKey | None]
+    max_per_account: NotRequired[int | None]
+    max_quantity: NotRequired[int | None]
+    name: StockName
+    on_hand: NotRequired[int | None]
+    open: NotRequired[bool | None]
+    price: NotRequired[RequestedPrice | None]
+    quantity: NotRequired[int | None]
+    reference: NotRequired[Reference | None]
+    sellers: NotRequired[Sellers | None]
+    since: NotRequired[Since]
+    version: NotRequired[int]
+
+
+class KeyStockChange(TypedDict, closed=True):
+    stock_version: int
+
+
 class BasketReturn(TypedDict):
     """
     The result of a return of a basket.
@@ -228,28 +301,12 @@ class BasketReturnBody(TypedDict, closed=True):
     restock: NotRequired[bool]
 
 
-class BasketReturnResponse(TypedDict):
+class ConfirmBody(TypedDict, closed=True):
     """
-    The response to a successful request.
-    """
-
-    data: BasketReturn
-
-
-class LeaderResponse(TypedDict):
-    """
-    The response to a successful request.
+    The confirmation of a hold.
     """
 
-    data: Leader
-
-
-class TokenResponse(TypedDict):
-    """
-    The response to a successful request.
-    """
-
-    data: Token
+    total: NotRequired[Total]
 
 
 class InventoryStock(TypedDict):
@@ -333,16 +390,6 @@ class Order(TypedDict):
     type: Side
 
 
-class OrderPage(TypedDict):
-    """
-    A page of orders.
-    """
-
-    data: list[Order]
-    next_after: int | None
-    next_before: NotRequired[int | None]
-
-
 class Position(TypedDict):
     """
     What an account has of one stock.
@@ -362,23 +409,6 @@ class PricedLine(TypedDict):
     price: Price
     quantity: Quantity
     type: Side
-
-
-class Problem(TypedDict):
-    """
-    An error as in RFC 9457.
-    """
-
-    available: NotRequired[int]
-    detail: str
-    kind: ErrorKind
-    lines: NotRequired[list[LineError]]
-    outcome: NotRequired[Outcome]
-    price: NotRequired[Price]
-    stale_available: NotRequired[bool]
-    status: int
-    title: str
-    type: str
 
 
 class Rejection(TypedDict):
@@ -421,107 +451,14 @@ class StockChange(TypedDict):
     stock_version: int
 
 
-class StockChangeBody1(TypedDict):
-    """
-    A change of a stock.
-    """
-
-    action: Literal["list"]
-    key: NotRequired[IdempotencyKey | None]
-    max_per_account: NotRequired[int | None]
-    max_quantity: NotRequired[int | None]
-    name: StockName
-    price: RequestedPrice
-    quantity: int
-    reference: NotRequired[Reference | None]
-    sellers: NotRequired[Sellers | None]
-
-
-class StockChangeBody2(TypedDict):
-    """
-    A change of a stock.
-    """
-
-    action: Literal["reprice"]
-    key: NotRequired[IdempotencyKey | None]
-    name: StockName
-    price: RequestedPrice
-    reference: NotRequired[Reference | None]
-
-
-class StockChangeBody3(TypedDict):
-    """
-    A change of a stock.
-    """
-
-    action: Literal["restock"]
-    key: NotRequired[IdempotencyKey | None]
-    name: StockName
-    quantity: int
-    reference: NotRequired[Reference | None]
-
-
-class StockChangeBody4(TypedDict):
-    """
-    A change of a stock.
-    """
-
-    action: Literal["remove"]
-    key: NotRequired[IdempotencyKey | None]
-    name: StockName
-    reference: NotRequired[Reference | None]
-
-
-class StockChangeBody5(TypedDict):
-    """
-    Subtracts from the units on hand, even below those that are held.
-    """
-
-    action: Literal["lower"]
-    key: NotRequired[IdempotencyKey | None]
-    name: StockName
-    quantity: int
-    reference: NotRequired[Reference | None]
-    version: NotRequired[int]
-
-
-class StockChangeBody6(TypedDict):
-    """
-    Changes the given fields together. Null removes a maximum.
-    """
-
-    action: Literal["set"]
-    key: NotRequired[IdempotencyKey | None]
-    max_per_account: NotRequired[int | None]
-    max_quantity: NotRequired[int | None]
-    name: StockName
-    on_hand: NotRequired[int | None]
-    open: NotRequired[bool | None]
-    price: NotRequired[RequestedPrice | None]
-    quantity: NotRequired[int | None]
-    reference: NotRequired[Reference | None]
-    sellers: NotRequired[Sellers | None]
-    since: NotRequired[Since]
-    version: NotRequired[int]
-
-
 StockChangeBody: TypeAlias = (
-    StockChangeBody1
-    | StockChangeBody2
-    | StockChangeBody3
-    | StockChangeBody4
-    | StockChangeBody5
-    | StockChangeBody6
+    ListStockBody
+    | RepriceStockBody
+    | RestockStockBody
+    | RemoveStockBody
+    | LowerStockBody
+    | SetStockBody
 )
-
-
-class StockPage(TypedDict):
-    """
-    Stocks in the order of their names.
-    """
-
-    data: list[Stock]
-    next_after: NotRequired[StockName | None]
 
 
 class TradeBatchBody(TypedDict, closed=True):
@@ -532,22 +469,39 @@ class TradeBatchBody(TypedDict, closed=True):
     orders: list[KeyedTradeBody]
 
 
-class Account(TypedDict):
+class OrderEvent(TypedDict):
     """
-    An account.
-    """
-
-    id: AccountId
-    positions: list[Position]
-
-
-class AccountPage(TypedDict):
-    """
-    An account, with a page of its positions.
+    A change of stocks or of a hold. Events never change.
     """
 
-    data: Account
-    next_after: StockName | None
+    account: NotRequired[AccountId]
+    basket: NotRequired[int]
+    changes: list[UnitChange]
+    number: int
+    order: Order
+    reference: NotRequired[Reference]
+    time: Time
+    token: NotRequired[str]
+    type: Literal["order"]
+
+
+class StockEvent(TypedDict):
+    """
+    A change of stocks or of a hold. Events never change.
+    """
+
+    account: NotRequired[AccountId]
+    changes: list[UnitChange]
+    number: int
+    reference: NotRequired[Reference]
+    stock: InventoryStock
+    time: Time
+    token: NotRequired[str]
+    type: Literal["stock_changed"]
+
+
+class KeyRejection(TypedDict):
+    rejection: Rejection
 
 
 class ApiError(TypedDict):
@@ -604,72 +558,17 @@ class BasketChangeBody(TypedDict, closed=True):
     lines: NotRequired[list[Line]]
 
 
-class BasketPage(TypedDict):
-    """
-    A page of open holds.
-    """
-
-    data: list[Basket]
-    next_after: int | None
+Event: TypeAlias = OrderEvent | HoldEvent | StockEvent
 
 
-class BasketResponse(TypedDict):
-    """
-    The response to a successful request.
-    """
-
-    data: Basket
-
-
-class Data(TypedDict):
+class KeyBasket(TypedDict):
     basket: Basket
 
 
-class KeyBasketResponse(TypedDict):
-    """
-    The response to a successful request.
-    """
-
-    data: Data
+KeyResult: TypeAlias = Order | BasketReturn | KeyBasket | KeyRejection | KeyStockChange
 
 
-class Data1(TypedDict):
-    rejection: Rejection
-
-
-class KeyRejectionResponse(TypedDict):
-    """
-    The response to a successful request.
-    """
-
-    data: Data1
-
-
-class OrderResponse(TypedDict):
-    """
-    The response to a successful request.
-    """
-
-    data: Order
-
-
-class StockResponse(TypedDict):
-    """
-    The response to a successful request.
-    """
-
-    data: Stock
-
-
-class StockChangeResponse(TypedDict):
-    """
-    The response to a successful request.
-    """
-
-    data: StockChange
-
-
-class ErrorResponse(TypedDict):
+class BatchError(TypedDict):
     """
     The response to a failed request.
     """
@@ -677,39 +576,4 @@ class ErrorResponse(TypedDict):
     error: ApiError
 
 
-class Event(TypedDict):
-    """
-    A change of stocks or of a hold. Events never change.
-    """
-
-    account: NotRequired[AccountId]
-    basket: NotRequired[int]
-    changes: list[UnitChange]
-    expires: NotRequired[Time]
-    number: int
-    order: NotRequired[Order]
-    reference: NotRequired[Reference]
-    stock: NotRequired[InventoryStock]
-    time: Time
-    token: NotRequired[str]
-    type: EventType
-
-
-class EventPage(TypedDict):
-    """
-    A page of events.
-    """
-
-    data: list[Event]
-    next_after: int | None
-
-
-BatchResult: TypeAlias = TradeReceipt | ErrorResponse
-
-
-class BatchResultList(TypedDict):
-    """
-    The response to a successful request.
-    """
-
-    data: list[BatchResult]
+BatchResult: TypeAlias = TradeReceipt | BatchError

@@ -1,14 +1,17 @@
 """The same steps as in client/typescript/tests. tests/e2e/api/packages.rs runs them, and kills processes."""
 
+import logging
+import multiprocessing
 import os
+import socket
 import sys
 import threading
 from decimal import Decimal
 
-from stock_bazaar import Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome
+from stock_bazaar import Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome, response_info
 
 URLS, AUTHORITY = sys.argv[1:], "certs/authority.pem"
-bazaar = Bazaar(*URLS, token="test", authority=AUTHORITY)
+bazaar = Bazaar(*URLS, token="test\n", authority=AUTHORITY)
 
 
 def failure(expected, call):
@@ -16,6 +19,7 @@ def failure(expected, call):
         call()
     except BazaarError as error:
         assert type(error) is expected, repr(error)
+        assert error.request_id in str(error)
         return error
     raise AssertionError(f"no {expected}")
 
@@ -29,7 +33,8 @@ bazaar.change_stock({"action": "list", "name": "A/B +", "price": Decimal("999999
 hold = bazaar.create_basket({"lines": [buy("A/B +", 10**9 - 1)], "hold_seconds": 600, "account": "a/b"}, key="cart")
 assert hold["total"] == Decimal("999999998990000000.01")
 assert bazaar.get_stock("A/B +")["quantity"] == 1
-assert bazaar.confirm_basket(hold["id"]) == bazaar.confirm_basket(hold["id"])
+assert failure(Rejected, lambda: bazaar.confirm_basket(hold["id"], {"total": Decimal(1)})).kind == "basket_changed"
+assert bazaar.confirm_basket(hold["id"], {"total": hold["total"]}) == bazaar.confirm_basket(hold["id"])
 assert [position["quantity"] for position in bazaar.list_positions("a/b")] == [10**9 - 1]
 assert bazaar.return_basket(hold["id"])["total"] == Decimal("-999999998990000000.01")
 
@@ -41,9 +46,70 @@ unreachable = Bazaar("https://127.0.0.1:1", retry_seconds=0)
 key = failure(UnknownOutcome, lambda: unreachable.create_order(buy("S1", 1))).key
 assert bazaar.create_order(buy("S1", 1), key=key)["number"] == bazaar.create_order(buy("S1", 1), key=key)["number"]
 assert failure(BazaarError, lambda: bazaar.create_order(buy("S1", 2), key=key)).kind == "key_reused"
-# A refusal says nothing about the attempt before it.
-revoked = Bazaar("https://127.0.0.1:1", URLS[0], token="revoked", authority=AUTHORITY)
-assert failure(UnknownOutcome, lambda: revoked.create_order(buy("S1", 1))).kind == "unauthenticated"
+assert response_info(bazaar.create_order(buy("S1", 1), key=key)).replayed
+assert bazaar.get_order_by_key(key)["name"] == "S1"
+batch = bazaar.create_orders({"orders": [{**buy("S1", 1), "key": "b1"}, {**buy("Nobody", 1), "key": "b2"}]})
+assert ["error" in result for result in batch] == [False, True]
+assert [order["number"] for order in bazaar.list_orders(order="desc", after=1, page_size=1)] == [4, 3, 2]
+assert next(bazaar.stream_orders(3))[1]["number"] == 4
+stock = bazaar.get_stock("S1")
+assert bazaar.get_stock("S1", if_none_match=response_info(stock).etag) is None
+count = {
+    "action": "set",
+    "name": "S1",
+    "on_hand": 5000,
+    "since": {"version": stock["version"], "on_hand": stock["on_hand"]},
+}
+assert failure(Rejected, lambda: bazaar.change_stock(count, cluster_id="another")).kind == "stock_changed"
+bazaar.change_stock(count, cluster_id=response_info(stock).cluster_id)
+bazaar.get_readiness()
+bazaar.get_liveness()
+
+for mistake in [
+    lambda: bazaar.create_order(buy("S1", 1), key=None),
+    lambda: bazaar.stream_events(None),
+    lambda: bazaar.list_orders(account=None),
+    lambda: Bazaar(*URLS, token="secret\nword"),
+    lambda: Bazaar("https://user:secret@127.0.0.1"),
+]:
+    try:
+        mistake()
+        raise AssertionError("a mistake was accepted")
+    except (TypeError, ValueError) as error:
+        assert "secret" not in str(error)
+
+# Only what time can cure is retried, and each retry is logged.
+retries = []
+logging.getLogger("stock_bazaar").addFilter(retries.append)
+failure(BazaarError, lambda: Bazaar(URLS[0]).create_order(buy("S1", 1)))
+failure(BazaarError, lambda: next(Bazaar(URLS[0]).stream_events()))
+assert not retries
+with socket.create_server(("127.0.0.1", 0)) as server:
+    url = f"http://127.0.0.1:{server.getsockname()[1]}"
+    # A refusal says nothing about the attempt before it.
+    threading.Thread(target=lambda: server.accept()[0].recv(1)).start()
+    revoked = Bazaar(url, URLS[0], token="revoked", authority=AUTHORITY)
+    assert failure(UnknownOutcome, lambda: revoked.create_order(buy("S1", 1))).kind == "unauthenticated"
+    assert len(retries) == 1
+    failure(UnknownOutcome, lambda: Bazaar(url, retry_seconds=3600).create_order(buy("S1", 1), timeout=0.1))
+
+
+def quantity_bought(quantity):
+    return bazaar.create_order(buy("S1", quantity))["quantity"]
+
+
+# Each call gets its own result or error, in forked processes and beside many streams.
+streams = [bazaar.stream_events() for _ in range(110)]
+assert all(next(stream)[1]["number"] == 1 for stream in streams)
+bazaar.get_stock("S1")
+with multiprocessing.get_context("fork").Pool(4) as pool:
+    assert pool.map(quantity_bought, range(1, 41), 1) == list(range(1, 41))
+    assert response_info(pool.apply(bazaar.get_stock, ["S1"])).cluster_id
+    assert (
+        failure(UnknownOutcome, lambda: pool.apply(unreachable.create_order, [buy("S1", 1)], {"key": "k"})).key == "k"
+    )
+for stream in streams:
+    stream.close()
 failure(FeedReset, lambda: next(bazaar.stream_events("1@another-cluster")))
 
 

@@ -1,283 +1,303 @@
-import { randomUUID } from "node:crypto";
-import { LosslessNumber, parse, stringify } from "lossless-json";
+// One method for each operation of the HTTP API.
 
-import { BazaarError, FeedReset, Rejected, UnknownOutcome } from "./errors.js";
+import { randomUUID } from "node:crypto";
+import { readFileSync } from "node:fs";
+
+import { Frontend } from "./connections.js";
+import { encode } from "./json.js";
+import { withInfo } from "./response.js";
+import { Transport, type Request } from "./transport.js";
 import type * as types from "./types.js";
 
 export * from "./errors.js";
+export { responseInfo, type ResponseInfo } from "./response.js";
 export type * from "./types.js";
 
-/** A frontend itself retries for 10 seconds, and a stream sends something every 2. */
-const ATTEMPT_MS = 15_000;
-const PAUSE_MS_MIN = 50;
-const PAUSE_MS_MAX = 1_000;
-const MONEY = new Set(["price", "limit_price", "total"]);
-
-export interface Options {
+export interface Settings {
   /** The frontends. */
   urls: string[];
   token?: string;
+  /** The path of `authority.pem`, for TLS. */
+  authority?: string;
   /** A call tries each frontend, and goes on for this long. The default is 30. */
   retrySeconds?: number;
+  /** Gets a warning for each retry. The default is `console`. */
+  logger?: { warn(message: string): void };
 }
 
-/**
- * A change happens at most once for its key. Without one, each call gets its own. Pass a key that you have saved if
- * your program may repeat the call, for example after a crash.
- */
-export interface Keyed {
+/** Each method takes some of these. Any other option is an error. */
+export interface AllOptions<Cursor> {
+  /** Ends the call, for example `AbortSignal.timeout(5_000)`. A change then throws `UnknownOutcome`. */
+  signal?: AbortSignal;
+  /**
+   * A change happens at most once for its key. Without one, each call gets its own. Pass a key that you have saved if
+   * your program may repeat the call, for example after a crash.
+   */
   key?: string;
+  /** The cluster from which you have an order number or a version; see `responseInfo`. */
+  clusterId?: string | undefined;
+  /** Trade only if the stock still has this ETag. */
+  ifMatch?: string;
+  /** Return nothing if the stock still has this ETag. */
+  ifNoneMatch?: string | undefined;
+  /** Accept an old value while there is no leader. */
+  consistency?: "stale";
+  /** Begin after the item with this number, id, name or position. */
+  after?: Cursor;
+  before?: number;
+  order?: "asc" | "desc";
+  /** Items for each request. A list always goes on through all pages. */
+  pageSize?: number;
+  /** The name of a stock. */
+  name?: string;
+  prefix?: string;
+  account?: string;
+  /** The name of a token. It needs the scope `admin`. */
+  madeBy?: string;
+  /** A time, such as `"2026-03-01T09:30:00Z"`. */
+  since?: string;
+  replica?: number;
 }
 
-/** The `clusterId` from the time of an order. A restored cluster can use its number for another one. */
-export interface InCluster {
-  clusterId?: string;
-}
-
-type Query = Record<string, string | number | undefined>;
-type Failure = [reason: string, error?: types.ApiError];
+type Name = keyof AllOptions<never>;
+export type Options<Names extends Name = never, Cursor = number> = Pick<AllOptions<Cursor>, Names | "signal">;
+export type ListOptions<Names extends Name = never, Cursor = number> = Options<Names | "after" | "pageSize", Cursor>;
+export type StreamOptions = Options<"after" | "account" | "clusterId", string | number>;
+type AnyOptions = AllOptions<string | number>;
 
 /** A client of a cluster. Money is a string such as `"15.99"`, in requests and in responses. */
 export class Bazaar {
-  /** The cluster of the last response. */
-  clusterId?: string;
-  readonly #urls: string[];
-  readonly #headers: Headers;
-  readonly #retryMs: number;
-  #current = 0;
+  readonly #transport: Transport;
 
-  constructor({ urls, token, retrySeconds = 30 }: Options) {
-    if (urls.length === 0 || !urls.every((url) => /^https?:\/\//.test(url))) {
-      throw new TypeError("expected the URLs of frontends, such as http://127.0.0.1:8080");
+  constructor(settings: Settings) {
+    checkOptions(settings, ["urls", "token", "authority", "retrySeconds", "logger"]);
+    const { urls, token, authority, retrySeconds = 30, logger = console } = settings;
+    if (!Array.isArray(urls) || urls.length === 0)
+      throw new TypeError('urls: expected a list such as ["http://127.0.0.1:8080"]');
+    // A token from a file ends with a line end.
+    if (token !== undefined && !(typeof token === "string" && /^[!-~]+$/.test(token.trim()))) {
+      throw new TypeError("the token is not a string, is empty, or has characters that no token has");
     }
-    this.#urls = urls.map((url) => url.replace(/\/+$/, ""));
-    this.#headers = new Headers(token ? { Authorization: `Bearer ${token}` } : {});
-    this.#retryMs = retrySeconds * 1_000;
+    if (!(retrySeconds >= 0)) throw new TypeError(`retrySeconds: expected 0 or more, got ${retrySeconds}`);
+    const ca = authority === undefined ? undefined : readFileSync(authority, "utf8");
+    const frontends = urls.map((url) => new Frontend(url, ca));
+    const warn = (message: string) => logger.warn(`stock-bazaar: ${message}`);
+    this.#transport = new Transport(frontends, token && `Bearer ${token.trim()}`, retrySeconds * 1_000, warn);
   }
 
-  getStock(name: string): Promise<types.Stock> {
-    return this.#get(`/stocks/${segment(name)}`);
+  // Stocks
+
+  getStock(name: string, options?: Options<"consistency">): Promise<types.Stock>;
+  getStock(name: string, options: Options<"consistency" | "ifNoneMatch">): Promise<types.Stock | undefined>;
+  async getStock(name: string, options?: AnyOptions) {
+    return this.#data(request(`/stocks/${segment(name)}`, options, "consistency", "ifNoneMatch"));
   }
 
-  listStocks(query: { prefix?: string } = {}): AsyncGenerator<types.Stock> {
-    return this.#items("/stocks", { ...query, limit: 1_000 });
+  listStocks(options?: ListOptions<"prefix" | "consistency", string>): AsyncGenerator<types.Stock> {
+    return this.#items("/stocks", options, "prefix", "consistency");
   }
 
   /** Lists, counts, reprices or closes a stock. Needs a token with the scope `manage`. */
-  changeStock(body: types.StockChangeBody, { key }: Keyed = {}): Promise<types.StockChange> {
-    return this.#post("/admin/stocks", body, { key: key ?? body.key ?? undefined });
+  async changeStock(body: types.StockChangeBody, options?: Options<"key" | "clusterId">): Promise<types.StockChange> {
+    return this.#post("/admin/stocks", body, "key" in body ? { key: body.key!, ...options } : options, "clusterId");
   }
 
-  createOrder(body: types.TradeBody, options?: Keyed): Promise<types.Order> {
-    return this.#post("/orders", body, options);
+  // Orders
+
+  async createOrder(body: types.TradeBody, options?: Options<"key" | "ifMatch" | "clusterId">): Promise<types.Order> {
+    return this.#post("/orders", body, options, "ifMatch", "clusterId");
   }
 
-  getOrder(number: number, options?: InCluster): Promise<types.Order> {
-    return this.#get(`/orders/${segment(number)}`, options);
+  /** Each trade has its own key and its own result. That of a failed one has the field `error`. */
+  async createOrders(body: types.TradeBatchBody, options?: Options<"clusterId">): Promise<types.BatchResult[]> {
+    const [key] = body.orders.map((order) => checkedKey(order.key));
+    return key ? this.#data(withBody(request("/orders/batch", options, "clusterId"), key, body)) : [];
   }
 
-  listOrders(query: { name?: string; account?: string } = {}): AsyncGenerator<types.Order> {
-    return this.#items("/orders", query);
+  async getOrder(number: number, options?: Options<"clusterId">): Promise<types.Order> {
+    return this.#data(request(`/orders/${digits(number)}`, options, "clusterId"));
   }
 
-  returnOrder(number: number, body: types.ReturnBody = {}, options?: Keyed & InCluster): Promise<types.Order> {
-    return this.#post(`/orders/${segment(number)}/returns`, body, options);
+  /** What has become of any change. After the error `key_not_found`, a request that is under way can still happen. */
+  async getOrderByKey(key: string, options?: Options): Promise<types.KeyResult> {
+    return this.#data(request(`/orders/by-key/${segment(key)}`, options));
   }
+
+  listOrders(
+    options?: ListOptions<"name" | "account" | "before" | "order" | "clusterId">,
+  ): AsyncGenerator<types.Order> {
+    return this.#items("/orders", options, "name", "account", "before", "order", "clusterId");
+  }
+
+  async returnOrder(
+    number: number,
+    body: types.ReturnBody = {},
+    options?: Options<"key" | "clusterId">,
+  ): Promise<types.Order> {
+    return this.#post(`/orders/${digits(number)}/returns`, body, options, "clusterId");
+  }
+
+  /** Like `streamEvents`. Orders have their own positions. */
+  async *streamOrders(options?: StreamOptions): AsyncGenerator<{ position: string; order: types.Order }> {
+    for await (const { position, item } of this.#stream("/orders/stream", options)) yield { position, order: item };
+  }
+
+  // Baskets and accounts
 
   /** Trades all lines or none, or holds them. A repeated call returns the basket as it is now. */
-  createBasket(body: types.BasketBody, options?: Keyed): Promise<types.Basket> {
+  async createBasket(body: types.BasketBody, options?: Options<"key">): Promise<types.Basket> {
     return this.#post("/baskets", body, options);
   }
 
-  getBasket(id: number): Promise<types.Basket> {
-    return this.#get(`/baskets/${segment(id)}`);
+  async getBasket(id: number, options?: Options): Promise<types.Basket> {
+    return this.#data(request(`/baskets/${digits(id)}`, options));
   }
 
   /** The open holds. */
-  listBaskets(query: { account?: string } = {}): AsyncGenerator<types.Basket> {
-    return this.#items("/baskets", query);
+  listBaskets(options?: ListOptions<"account" | "madeBy">): AsyncGenerator<types.Basket> {
+    return this.#items("/baskets", options, "account", "madeBy");
   }
 
-  /** Safe to repeat without a key, because a hold ends only once. Never pass the key that made the basket. */
-  confirmBasket(id: number, options?: Keyed): Promise<types.Basket> {
-    return this.#post(`/baskets/${segment(id)}/confirm`, {}, options);
+  /** Pass what was paid as `{ total: paid }`. Use another key than the one that made the basket. */
+  async confirmBasket(id: number, body: types.ConfirmBody = {}, options?: Options<"key">): Promise<types.Basket> {
+    return this.#post(`/baskets/${digits(id)}/confirm`, body, options);
   }
 
-  /** Safe to repeat without a key, like `confirmBasket`. */
-  cancelBasket(id: number, options?: Keyed): Promise<types.Basket> {
-    return this.#post(`/baskets/${segment(id)}/cancel`, {}, options);
+  /** Safe to repeat without a key, because a hold ends only once. */
+  async cancelBasket(id: number, options?: Options<"key">): Promise<types.Basket> {
+    return this.#post(`/baskets/${digits(id)}/cancel`, {}, options);
   }
 
-  changeBasket(id: number, body: types.BasketChangeBody, options?: Keyed): Promise<types.Basket> {
-    return this.#post(`/baskets/${segment(id)}/change`, body, options);
+  async changeBasket(id: number, body: types.BasketChangeBody, options?: Options<"key">): Promise<types.Basket> {
+    return this.#post(`/baskets/${digits(id)}/change`, body, options);
   }
 
-  returnBasket(id: number, body: types.BasketReturnBody = {}, options?: Keyed): Promise<types.BasketReturn> {
-    return this.#post(`/baskets/${segment(id)}/returns`, body, options);
+  /** The `total` of the result is negative. A repeated call returns it again, so give the refund a key too. */
+  async returnBasket(
+    id: number,
+    body: types.BasketReturnBody = {},
+    options?: Options<"key">,
+  ): Promise<types.BasketReturn> {
+    return this.#post(`/baskets/${digits(id)}/returns`, body, options);
   }
 
-  listPositions(account: string): AsyncGenerator<types.Position> {
-    return this.#items(`/accounts/${segment(account)}`, {}, (data) => data.positions);
+  listPositions(account: string, options?: ListOptions<never, string>): AsyncGenerator<types.Position> {
+    return this.#items(`/accounts/${segment(account)}`, options);
   }
 
-  listEvents(query: { name?: string; account?: string } = {}): AsyncGenerator<types.Event> {
-    return this.#items("/events", query);
+  // Events
+
+  listEvents(options?: ListOptions<"name" | "account" | "since" | "clusterId">): AsyncGenerator<types.Event> {
+    return this.#items("/events", options, "name", "account", "since", "clusterId");
   }
 
   /**
-   * Yields each event after a position once, with its own position, and waits for new ones through any outage, until
-   * `signal` aborts. The default is the beginning. Save the position to continue later.
-   * Throws `FeedReset` if the cluster was restored since.
+   * Yields each event after a position once, with its own position. Save that to continue later.
+   *
+   * The default `"0"` is the beginning, and `"now"` is the moment at which you start to iterate. Once the stream has
+   * connected, it waits through any outage. It throws when `signal` aborts, and `FeedReset` if the cluster was restored.
    */
-  async *streamEvents(
-    { after = "0", account, signal }: { after?: string; account?: string; signal?: AbortSignal } = {},
-  ): AsyncGenerator<{ position: string; event: types.Event }> {
-    for await (const url of this.#attempts(Infinity)) {
-      signal?.throwIfAborted();
-      const stream = url + withQuery("/events/stream", { after, account });
-      for await (const { id, event, data } of serverSentEvents(stream, this.#headers, signal)) {
-        after = id;
-        if (event === "reset") throw new FeedReset(id);
-        if (event !== "start") yield { position: id, event: decode(data) };
-      }
-    }
+  async *streamEvents(options?: StreamOptions): AsyncGenerator<{ position: string; event: types.Event }> {
+    for await (const { position, item } of this.#stream("/events/stream", options)) yield { position, event: item };
   }
 
-  async #get(path: string, options?: InCluster) {
-    return (await this.#send(path, { clusterId: options?.clusterId })).data;
+  // The service
+
+  /** What this client's token permits. */
+  async getToken(options?: Options): Promise<types.Token> {
+    return this.#data(request("/token", options));
   }
 
-  async #post(path: string, body: object, { key = randomUUID(), clusterId }: Keyed & InCluster = {}) {
-    if (!/^[ -~]+$/.test(key.trim())) throw new TypeError(`expected a key of printable ASCII characters, got "${key}"`);
-    return (await this.#send(path, { key, clusterId, body: stringify(body, exact) })).data;
+  async getLeader(options?: Options): Promise<types.Leader> {
+    return this.#data(request("/leader", options));
   }
 
-  async *#items(path: string, query: Query, items = (data: any) => data) {
-    let page: any = {};
+  /** Returns as soon as a frontend takes trades, or reaches this replica. */
+  async getReadiness(options?: Options<"replica">): Promise<void> {
+    await this.#transport.send({ ...request("/readyz", options, "replica"), accept: "text/plain" });
+  }
+
+  /** Returns as soon as a frontend runs. */
+  async getLiveness(options?: Options): Promise<void> {
+    await this.#transport.send({ ...request("/livez", options), accept: "text/plain" });
+  }
+
+  /** The OpenAPI description. */
+  async getDescription(options?: Options): Promise<Record<string, unknown>> {
+    return (await this.#transport.send(request("/openapi.json", options))).body;
+  }
+
+  async #data(wanted: Request) {
+    const { body, info } = await this.#transport.send(wanted);
+    return body && withInfo(body.data, info);
+  }
+
+  #post(path: string, body: object, options?: AnyOptions, ...names: Name[]) {
+    const wanted = request(path, options, "key", ...names);
+    const key = checkedKey(options?.key ?? randomUUID());
+    wanted.headers["Idempotency-Key"] = key;
+    return this.#data(withBody(wanted, key, body));
+  }
+
+  async *#items(path: string, options?: AnyOptions, ...names: Name[]) {
+    const wanted = request(path, options, "after", "pageSize", ...names);
+    const cursor = options?.order === "desc" ? "before" : "after";
+    wanted.query.limit ??= 100;
     do {
-      page = await this.#send(withQuery(path, { ...query, after: page.next_after }), { clusterId: page.clusterId });
-      yield* items(page.data);
-    } while (page.next_after !== null);
+      const { body, info } = await this.#transport.send(wanted);
+      yield* withInfo(body.data.positions ?? body.data, info);
+      // After a restore, the next page must fail, and not continue in another history.
+      wanted.headers["X-Cluster-Id"] = info.clusterId;
+      wanted.query[cursor] = body[`next_${cursor}`] ?? undefined;
+    } while (wanted.query[cursor] !== undefined);
   }
 
-  /** Returns the body of the response, with its `clusterId`. */
-  async #send(path: string, { key, clusterId, body }: Keyed & InCluster & { body?: string }): Promise<any> {
-    const headers = new Headers(this.#headers);
-    if (clusterId) headers.set("X-Cluster-Id", clusterId);
-    if (key) {
-      headers.set("Idempotency-Key", key);
-      headers.set("Content-Type", "application/json");
-    }
-    const request = { method: key ? "POST" : "GET", headers, body, redirect: "manual" } as const;
-    let failure: Failure = [""];
-    let attempts = 0;
-    for await (const url of this.#attempts(this.#retryMs)) {
-      attempts += 1;
-      let response, text;
-      try {
-        response = await fetch(url + path, { ...request, signal: AbortSignal.timeout(ATTEMPT_MS) });
-        text = await response.text();
-        if (response.status === 200) {
-          const clusterId = response.headers.get("X-Cluster-Id") ?? undefined;
-          this.clusterId = clusterId ?? this.clusterId;
-          return { ...decode(text), clusterId };
-        }
-      } catch (error) {
-        failure = [`${url}: ${(error as Error).cause ?? error}`];
-        continue;
-      }
-      failure = failureOf(response, text);
-      if (isTemporary(response)) continue;
-      const [, error] = failure;
-      // A reused key is a mistake of the caller, whose other request may well have succeeded.
-      if (key && error?.outcome === "not_applied" && error.kind !== "key_reused") throw new Rejected(...failure);
-      // A proxy may have passed the request on. And a token can be revoked after an attempt that has succeeded.
-      if (!error || attempts > 1) break;
-      throw new BazaarError(...failure);
-    }
-    throw key ? new UnknownOutcome(key, ...failure) : new BazaarError(...failure);
+  #stream(path: string, options?: StreamOptions) {
+    const wanted = request(path, options, "after", "account", "clusterId");
+    wanted.query.after = options?.after === "now" ? undefined : (options?.after ?? "0");
+    return this.#transport.stream({ ...wanted, accept: "text/event-stream" });
   }
+}
 
-  /** Yields the frontend for each attempt. Later calls start with the one that has worked. */
-  async *#attempts(ms: number) {
-    const deadline = performance.now() + ms;
-    let current = this.#current;
-    for (let attempts = 1, pause = PAUSE_MS_MIN; ; attempts++, pause = Math.min(2 * pause, PAUSE_MS_MAX)) {
-      yield this.#urls[current];
-      current = this.#current = (current + 1) % this.#urls.length;
-      if (performance.now() >= deadline && attempts >= this.#urls.length) return;
-      await new Promise((resolve) => setTimeout(resolve, (pause * (1 + Math.random())) / 2));
+/** `names` are the options that the operation has. */
+function request(path: string, options: AnyOptions = {}, ...names: Name[]): Request {
+  checkOptions(options, [...names, "signal"]);
+  const { signal, key, clusterId, ifMatch, ifNoneMatch, pageSize, madeBy, ...query } = options;
+  const headers = { "X-Cluster-Id": clusterId, "If-Match": ifMatch, "If-None-Match": ifNoneMatch };
+  return { path, query: { ...query, limit: pageSize, token: madeBy }, headers, signal };
+}
+
+function withBody(wanted: Request, key: string, body: object): Request {
+  return { ...wanted, headers: { ...wanted.headers, "Content-Type": "application/json" }, key, body: encode(body) };
+}
+
+/** Plain JavaScript has no compiler to find a misspelt `key`, and ignoring it would buy twice. */
+function checkOptions(options: object, names: string[]) {
+  const expected = `expected an object with some of: ${names.join(", ")}`;
+  if (Object.prototype.toString.call(options) !== "[object Object]")
+    throw new TypeError(`invalid options; ${expected}`);
+  for (const [name, value] of Object.entries(options)) {
+    if (!names.includes(name)) throw new TypeError(`unknown option ${name}; ${expected}`);
+    // These would buy a second time, buy at any price, or list the orders of all customers.
+    if (value === null || (value === undefined && ["key", "ifMatch", "account"].includes(name))) {
+      throw new TypeError(`${name} is ${value}; pass a value, or leave it out`);
     }
   }
 }
 
-function decode(text: string): any {
-  return parse(text, (name, value) => {
-    if (!(value instanceof LosslessNumber)) return value;
-    return MONEY.has(name) ? value.value : Number(value.value);
-  });
+function checkedKey(key: unknown) {
+  if (typeof key === "string" && /^[ -~]+$/.test(key.trim())) return key.trim();
+  throw new TypeError(`key: expected a string of printable ASCII characters, got ${JSON.stringify(key)}`);
 }
 
-function exact(name: string, value: unknown) {
-  // JSON has null in place of NaN, and null removes a limit.
-  if (typeof value === "number" && !Number.isFinite(value)) throw new TypeError(`${name}: expected a number, got ${value}`);
-  if (!MONEY.has(name) || typeof value !== "string") return value;
-  if (!/^\d+(\.\d\d?)?$/.test(value)) throw new TypeError(`${name}: expected at most two decimals, got "${value}"`);
-  return new LosslessNumber(value);
-}
-
-/** Also for ids, because without types they can be any text from a visitor, such as `7/cancel?`. */
-function segment(name: string | number) {
+function segment(name: string) {
   // HTTP clients remove these from a path, which then names something else.
-  if (["", ".", ".."].includes(String(name))) throw new TypeError(`invalid name "${name}"`);
+  if (typeof name !== "string" || ["", ".", ".."].includes(name)) throw new TypeError(`invalid name "${name}"`);
   return encodeURIComponent(name);
 }
 
-function withQuery(path: string, query: Query) {
-  const given = Object.entries(query).filter(([, value]) => value !== undefined && value !== null);
-  return `${path}?${new URLSearchParams(given.map(([name, value]) => [name, String(value)]))}`;
-}
-
-function isTemporary({ status }: Response) {
-  return status >= 500 || status === 408 || status === 429;
-}
-
-function failureOf(response: Response, text: string): Failure {
-  try {
-    const { error } = decode(text);
-    if (error.kind) return [error.message, error];
-  } catch {
-    // It comes from a proxy.
-  }
-  return [`${response.url}: status ${response.status}`];
-}
-
-/** The events of one connection. Only an empty line ends one, so a broken connection cannot yield half of it. */
-async function* serverSentEvents(url: string, headers: Headers, signal?: AbortSignal) {
-  const connection = new AbortController();
-  const unlessSilent = <T>(step: Promise<T>) => {
-    const timer = setTimeout(() => connection.abort(), ATTEMPT_MS);
-    return step.finally(() => clearTimeout(timer));
-  };
-  try {
-    signal?.addEventListener("abort", () => connection.abort(), { signal: connection.signal });
-    const response = await unlessSilent(fetch(url, { headers, signal: connection.signal }));
-    if (isTemporary(response)) return;
-    if (response.status !== 200) throw new BazaarError(...failureOf(response, await unlessSilent(response.text())));
-    const reader = response.body!.pipeThrough(new TextDecoderStream()).getReader();
-    for (let rest = "", chunk; !(chunk = await unlessSilent(reader.read())).done; ) {
-      const events = (rest + chunk.value).split("\n\n");
-      rest = events.pop()!;
-      for (const event of events) {
-        const fields = event.split("\n").map((line) => /^([^:]*):? ?(.*)/s.exec(line)!.slice(1));
-        const parsed: Record<string, string> = Object.fromEntries(fields);
-        if (parsed.id) yield parsed;
-      }
-    }
-  } catch (error) {
-    // Anything else is a failure of the connection.
-    if (error instanceof BazaarError) throw error;
-  } finally {
-    connection.abort();
-  }
+/** Without types, an id can be any text from a visitor, such as `7/cancel?`. */
+function digits(id: number) {
+  if (!/^\d+$/.test(String(id))) throw new TypeError(`expected a whole number, got "${id}"`);
+  return id;
 }

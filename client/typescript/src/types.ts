@@ -4,22 +4,11 @@ export type paths = Record<string, never>;
 export type webhooks = Record<string, never>;
 export interface components {
     schemas: {
-        /** @description An account. */
-        Account: {
-            id: components["schemas"]["AccountId"];
-            /** @description Sorted by name, without the stocks of which the account has nothing. */
-            positions: components["schemas"]["Position"][];
-        };
         /**
          * @description Your own id for a customer: 1 to 64 visible ASCII characters, with a letter or a digit. Accounts need no registration.
          * @example customer-17
          */
         AccountId: string;
-        /** @description An account, with a page of its positions. */
-        AccountPage: {
-            data: components["schemas"]["Account"];
-            next_after: components["schemas"]["StockName"] | null;
-        };
         /** @description An error, as in `{"error": {"code", "message", "kind", "outcome"}}`. */
         ApiError: {
             /**
@@ -90,18 +79,11 @@ export interface components {
              * @description The new deadline, counted from now.
              */
             hold_seconds?: number;
-            /** @description In place of its lines. Units that it has already keep their price, so a line becomes two if the price has changed. */
-            lines?: components["schemas"]["Line"][];
-        };
-        /** @description A page of open holds. */
-        BasketPage: {
-            /** @description The baskets, sorted by id. */
-            data: components["schemas"]["Basket"][];
             /**
-             * Format: int64
-             * @description The value of `after` for the next page, or null on the last page.
+             * @description In place of its lines. Units that it has already keep their price, so a line becomes two if the price has changed.
+             *     A price that a manager has set is not kept: send it again.
              */
-            next_after: number | null;
+            lines?: components["schemas"]["Line"][];
         };
         /** @description The result of a return of a basket. */
         BasketReturn: {
@@ -122,107 +104,18 @@ export interface components {
          * @enum {string}
          */
         BasketState: "held" | "confirmed" | "cancelled" | "expired";
-        /** @description The result of one trade in a batch. */
-        BatchResult: components["schemas"]["TradeReceipt"] | components["schemas"]["ErrorResponse"];
-        /** @description The response to a successful request. */
-        BasketResponse: {
-            data: components["schemas"]["Basket"];
+        BatchResult: components["schemas"]["TradeReceipt"] | components["schemas"]["BatchError"];
+        /** @description The confirmation of a hold. */
+        ConfirmBody: {
+            /** @description What the customer has paid. If the basket has another total, the error is `basket_changed`, and the hold stays open. */
+            total?: components["schemas"]["Total"];
         };
-        /** @description The response to a successful request. */
-        BasketReturnResponse: {
-            data: components["schemas"]["BasketReturn"];
-        };
-        /** @description The response to a successful request. */
-        KeyBasketResponse: {
-            data: {
-                basket: components["schemas"]["Basket"];
-            };
-        };
-        /** @description The response to a successful request. */
-        KeyRejectionResponse: {
-            data: {
-                rejection: components["schemas"]["Rejection"];
-            };
-        };
-        /** @description The response to a successful request. */
-        KeyStockChangeResponse: {
-            data: {
-                /** Format: int64 */
-                stock_version: number;
-            };
-        };
-        /** @description The response to a successful request. */
-        LeaderResponse: {
-            data: components["schemas"]["Leader"];
-        };
-        /** @description The response to a successful request. */
-        OrderResponse: {
-            data: components["schemas"]["Order"];
-        };
-        /** @description The response to a successful request. */
-        StockResponse: {
-            data: components["schemas"]["Stock"];
-        };
-        /** @description The response to a successful request. */
-        StockChangeResponse: {
-            data: components["schemas"]["StockChange"];
-        };
-        /** @description The response to a successful request. */
-        TokenResponse: {
-            data: components["schemas"]["Token"];
-        };
-        /** @description The response to a successful request. */
-        BatchResultList: {
-            data: components["schemas"]["BatchResult"][];
-        };
-        /** @description A hold ends as a whole, so the body has no fields. It can be left out. */
-        EmptyBody: Record<string, never>;
         /**
          * @description The kind of an error, for programs to compare.
          * @enum {string}
          */
-        ErrorKind: "invalid_request" | "unauthenticated" | "forbidden" | "not_found" | "method_not_allowed" | "payload_too_large" | "header_too_large" | "unsupported_media_type" | "request_timeout" | "stock_not_found" | "order_not_found" | "key_not_found" | "insufficient_quantity" | "quantity_limit" | "already_listed" | "too_many_stocks" | "price_limit" | "stock_changed" | "upgrading" | "key_reused" | "not_leader" | "no_leader" | "no_quorum" | "membership_conflict" | "membership_busy" | "transfer_failed" | "overloaded" | "catalog_unavailable" | "outcome_unknown" | "wrong_cluster" | "internal" | "basket_not_found" | "basket_rejected" | "hold_expired" | "basket_cancelled" | "basket_confirmed" | "return_limit" | "account_required" | "account_limit" | "insufficient_position" | "selling_disabled" | "stock_held" | "too_many_holds" | "no_space" | "stock_closed";
-        /** @description The response to a failed request. */
-        ErrorResponse: {
-            error: components["schemas"]["ApiError"];
-        };
-        /** @description A change of stocks or of a hold. Events never change. */
-        Event: {
-            account?: components["schemas"]["AccountId"];
-            /**
-             * Format: int64
-             * @description The id of the basket.
-             */
-            basket?: number;
-            /** @description One for each stock that the event is about. */
-            changes: components["schemas"]["UnitChange"][];
-            /** @description The deadline of the hold. */
-            expires?: components["schemas"]["Time"];
-            /**
-             * Format: int64
-             * @description 1, 2, 3, … without gaps.
-             */
-            number: number;
-            /** @description For the type `order`. */
-            order?: components["schemas"]["Order"];
-            reference?: components["schemas"]["Reference"];
-            /** @description For the type `stock_changed`: the stock afterwards. */
-            stock?: components["schemas"]["InventoryStock"];
-            time: components["schemas"]["Time"];
-            /** @description The name of the token that has made the change. Bound tokens and anonymous readers see no other names. */
-            token?: string;
-            type: components["schemas"]["EventType"];
-        };
-        /** @description A page of events. */
-        EventPage: {
-            /** @description The events, sorted by number. */
-            data: components["schemas"]["Event"][];
-            /**
-             * Format: int64
-             * @description The value of `after` for the next page, or null on the last page.
-             */
-            next_after: number | null;
-        };
+        ErrorKind: "invalid_request" | "unauthenticated" | "forbidden" | "not_found" | "method_not_allowed" | "payload_too_large" | "header_too_large" | "unsupported_media_type" | "request_timeout" | "stock_not_found" | "order_not_found" | "key_not_found" | "insufficient_quantity" | "quantity_limit" | "already_listed" | "too_many_stocks" | "price_limit" | "stock_changed" | "upgrading" | "key_reused" | "not_leader" | "no_leader" | "no_quorum" | "membership_conflict" | "membership_busy" | "transfer_failed" | "overloaded" | "catalog_unavailable" | "outcome_unknown" | "wrong_cluster" | "internal" | "basket_not_found" | "basket_rejected" | "hold_expired" | "basket_cancelled" | "basket_confirmed" | "basket_changed" | "return_limit" | "account_required" | "account_limit" | "insufficient_position" | "selling_disabled" | "stock_held" | "too_many_holds" | "no_space" | "stock_closed";
+        Event: components["schemas"]["OrderEvent"] | components["schemas"]["HoldEvent"] | components["schemas"]["StockEvent"];
         /**
          * @description What an event says has happened.
          * @enum {string}
@@ -372,21 +265,6 @@ export interface components {
             transaction_number?: number;
             type: components["schemas"]["Side"];
         };
-        /** @description A page of orders. */
-        OrderPage: {
-            /** @description The orders, sorted by number. */
-            data: components["schemas"]["Order"][];
-            /**
-             * Format: int64
-             * @description The value of `after` for the next page, or null on the last page.
-             */
-            next_after: number | null;
-            /**
-             * Format: int64
-             * @description With `order=desc`: the value of `before` for the next page, or null on the last page.
-             */
-            next_before?: number | null;
-        };
         /**
          * @description Whether a failed trade may have happened.
          * @enum {string}
@@ -421,21 +299,6 @@ export interface components {
             price: components["schemas"]["Price"];
             quantity: components["schemas"]["Quantity"];
             type: components["schemas"]["Side"];
-        };
-        /** @description An error as in RFC 9457. */
-        Problem: {
-            /** Format: int64 */
-            available?: number;
-            detail: string;
-            kind: components["schemas"]["ErrorKind"];
-            lines?: components["schemas"]["LineError"][];
-            outcome?: components["schemas"]["Outcome"];
-            price?: components["schemas"]["Price"];
-            stale_available?: boolean;
-            /** Format: int32 */
-            status: number;
-            title: string;
-            type: string;
         };
         /**
          * Format: int32
@@ -559,97 +422,12 @@ export interface components {
              */
             stock_version: number;
         };
-        /** @description A change of a stock. */
-        StockChangeBody: {
-            /** @enum {string} */
-            action: "list";
-            key?: components["schemas"]["IdempotencyKey"] | null;
-            /** Format: int64 */
-            max_per_account?: number | null;
-            /** Format: int64 */
-            max_quantity?: number | null;
-            name: components["schemas"]["StockName"];
-            price: components["schemas"]["RequestedPrice"];
-            /** Format: int64 */
-            quantity: number;
-            reference?: components["schemas"]["Reference"] | null;
-            sellers?: components["schemas"]["Sellers"] | null;
-        } | {
-            /** @enum {string} */
-            action: "reprice";
-            key?: components["schemas"]["IdempotencyKey"] | null;
-            name: components["schemas"]["StockName"];
-            price: components["schemas"]["RequestedPrice"];
-            reference?: components["schemas"]["Reference"] | null;
-        } | {
-            /** @enum {string} */
-            action: "restock";
-            key?: components["schemas"]["IdempotencyKey"] | null;
-            name: components["schemas"]["StockName"];
-            /** Format: int64 */
-            quantity: number;
-            reference?: components["schemas"]["Reference"] | null;
-        } | {
-            /** @enum {string} */
-            action: "remove";
-            key?: components["schemas"]["IdempotencyKey"] | null;
-            name: components["schemas"]["StockName"];
-            reference?: components["schemas"]["Reference"] | null;
-        } | {
-            /** @enum {string} */
-            action: "lower";
-            key?: components["schemas"]["IdempotencyKey"] | null;
-            name: components["schemas"]["StockName"];
-            /** Format: int64 */
-            quantity: number;
-            reference?: components["schemas"]["Reference"] | null;
-            /**
-             * Format: uint64
-             * @description The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
-             */
-            version?: number;
-        } | {
-            /** @enum {string} */
-            action: "set";
-            key?: components["schemas"]["IdempotencyKey"] | null;
-            /** Format: int64 */
-            max_per_account?: number | null;
-            /** Format: int64 */
-            max_quantity?: number | null;
-            name: components["schemas"]["StockName"];
-            /**
-             * Format: int64
-             * @description The units that exist, including held ones. It can be less than is held.
-             */
-            on_hand?: number | null;
-            /** @description False closes the stock. */
-            open?: boolean | null;
-            price?: components["schemas"]["RequestedPrice"] | null;
-            /**
-             * Format: int64
-             * @description In place of `on_hand`: what can be bought now, without held units.
-             */
-            quantity?: number | null;
-            reference?: components["schemas"]["Reference"] | null;
-            sellers?: components["schemas"]["Sellers"] | null;
-            /** @description With `on_hand`: the stock as it was when it was counted. */
-            since?: components["schemas"]["Since"];
-            /**
-             * Format: uint64
-             * @description The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
-             */
-            version?: number;
-        };
+        StockChangeBody: components["schemas"]["ListStockBody"] | components["schemas"]["RepriceStockBody"] | components["schemas"]["RestockStockBody"] | components["schemas"]["RemoveStockBody"] | components["schemas"]["LowerStockBody"] | components["schemas"]["SetStockBody"];
         /**
          * @description The name of a stock. It must not contain `../`.
          * @example GameStart
          */
         StockName: string;
-        /** @description Stocks in the order of their names. */
-        StockPage: {
-            data: components["schemas"]["Stock"][];
-            next_after?: components["schemas"]["StockName"] | null;
-        };
         /**
          * Format: date-time
          * @description A time in UTC, with milliseconds.
@@ -710,6 +488,175 @@ export interface components {
             /** Format: int64 */
             on_hand: number;
         };
+        /** @description A change of stocks or of a hold. Events never change. */
+        OrderEvent: {
+            account?: components["schemas"]["AccountId"];
+            /**
+             * Format: int64
+             * @description The id of the basket.
+             */
+            basket?: number;
+            /** @description One for each stock that the event is about. */
+            changes: components["schemas"]["UnitChange"][];
+            /**
+             * Format: int64
+             * @description 1, 2, 3, … without gaps.
+             */
+            number: number;
+            /** @description For the type `order`. */
+            order: components["schemas"]["Order"];
+            reference?: components["schemas"]["Reference"];
+            time: components["schemas"]["Time"];
+            /** @description The name of the token that has made the change. Bound tokens and anonymous readers see no other names. */
+            token?: string;
+            /** @enum {string} */
+            type: "order";
+        };
+        /** @description A change of stocks or of a hold. Events never change. */
+        HoldEvent: {
+            account?: components["schemas"]["AccountId"];
+            /**
+             * Format: int64
+             * @description The id of the basket.
+             */
+            basket: number;
+            /** @description One for each stock that the event is about. */
+            changes: components["schemas"]["UnitChange"][];
+            /** @description The deadline of the hold. */
+            expires: components["schemas"]["Time"];
+            /**
+             * Format: int64
+             * @description 1, 2, 3, … without gaps.
+             */
+            number: number;
+            reference?: components["schemas"]["Reference"];
+            time: components["schemas"]["Time"];
+            /** @description The name of the token that has made the change. Bound tokens and anonymous readers see no other names. */
+            token?: string;
+            /** @enum {string} */
+            type: "hold_made" | "hold_changed" | "hold_confirmed" | "hold_cancelled" | "hold_expired";
+        };
+        /** @description A change of stocks or of a hold. Events never change. */
+        StockEvent: {
+            account?: components["schemas"]["AccountId"];
+            /** @description One for each stock that the event is about. */
+            changes: components["schemas"]["UnitChange"][];
+            /**
+             * Format: int64
+             * @description 1, 2, 3, … without gaps.
+             */
+            number: number;
+            reference?: components["schemas"]["Reference"];
+            /** @description For the type `stock_changed`: the stock afterwards. */
+            stock: components["schemas"]["InventoryStock"];
+            time: components["schemas"]["Time"];
+            /** @description The name of the token that has made the change. Bound tokens and anonymous readers see no other names. */
+            token?: string;
+            /** @enum {string} */
+            type: "stock_changed";
+        };
+        ListStockBody: {
+            /** @enum {string} */
+            action: "list";
+            key?: components["schemas"]["IdempotencyKey"] | null;
+            /** Format: int64 */
+            max_per_account?: number | null;
+            /** Format: int64 */
+            max_quantity?: number | null;
+            name: components["schemas"]["StockName"];
+            price: components["schemas"]["RequestedPrice"];
+            /** Format: int64 */
+            quantity: number;
+            reference?: components["schemas"]["Reference"] | null;
+            sellers?: components["schemas"]["Sellers"] | null;
+        };
+        RepriceStockBody: {
+            /** @enum {string} */
+            action: "reprice";
+            key?: components["schemas"]["IdempotencyKey"] | null;
+            name: components["schemas"]["StockName"];
+            price: components["schemas"]["RequestedPrice"];
+            reference?: components["schemas"]["Reference"] | null;
+        };
+        RestockStockBody: {
+            /** @enum {string} */
+            action: "restock";
+            key?: components["schemas"]["IdempotencyKey"] | null;
+            name: components["schemas"]["StockName"];
+            /** Format: int64 */
+            quantity: number;
+            reference?: components["schemas"]["Reference"] | null;
+        };
+        RemoveStockBody: {
+            /** @enum {string} */
+            action: "remove";
+            key?: components["schemas"]["IdempotencyKey"] | null;
+            name: components["schemas"]["StockName"];
+            reference?: components["schemas"]["Reference"] | null;
+        };
+        /** @description Subtracts from the units on hand, even below those that are held. */
+        LowerStockBody: {
+            /** @enum {string} */
+            action: "lower";
+            key?: components["schemas"]["IdempotencyKey"] | null;
+            name: components["schemas"]["StockName"];
+            /** Format: int64 */
+            quantity: number;
+            reference?: components["schemas"]["Reference"] | null;
+            /**
+             * Format: uint64
+             * @description The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+             */
+            version?: number;
+        };
+        /** @description Changes the given fields together. Null removes a maximum. */
+        SetStockBody: {
+            /** @enum {string} */
+            action: "set";
+            key?: components["schemas"]["IdempotencyKey"] | null;
+            /** Format: int64 */
+            max_per_account?: number | null;
+            /** Format: int64 */
+            max_quantity?: number | null;
+            name: components["schemas"]["StockName"];
+            /**
+             * Format: int64
+             * @description The units that exist, including held ones. It can be less than is held.
+             */
+            on_hand?: number | null;
+            /** @description False closes the stock. */
+            open?: boolean | null;
+            price?: components["schemas"]["RequestedPrice"] | null;
+            /**
+             * Format: int64
+             * @description In place of `on_hand`: what can be bought now, without held units.
+             */
+            quantity?: number | null;
+            reference?: components["schemas"]["Reference"] | null;
+            sellers?: components["schemas"]["Sellers"] | null;
+            /** @description With `on_hand`: the stock as it was when it was counted. */
+            since?: components["schemas"]["Since"];
+            /**
+             * Format: uint64
+             * @description The change is rejected unless the stock has this version. The header `X-Cluster-Id` names its cluster.
+             */
+            version?: number;
+        };
+        KeyBasket: {
+            basket: components["schemas"]["Basket"];
+        };
+        KeyRejection: {
+            rejection: components["schemas"]["Rejection"];
+        };
+        KeyStockChange: {
+            /** Format: int64 */
+            stock_version: number;
+        };
+        KeyResult: components["schemas"]["Order"] | components["schemas"]["BasketReturn"] | components["schemas"]["KeyBasket"] | components["schemas"]["KeyRejection"] | components["schemas"]["KeyStockChange"];
+        /** @description The response to a failed request. */
+        BatchError: {
+            error: components["schemas"]["ApiError"];
+        };
     };
     responses: never;
     parameters: never;
@@ -717,34 +664,18 @@ export interface components {
     headers: never;
     pathItems: never;
 }
-export type Account = components['schemas']['Account'];
 export type AccountId = components['schemas']['AccountId'];
-export type AccountPage = components['schemas']['AccountPage'];
 export type ApiError = components['schemas']['ApiError'];
 export type Basket = components['schemas']['Basket'];
 export type BasketBody = components['schemas']['BasketBody'];
 export type BasketChangeBody = components['schemas']['BasketChangeBody'];
-export type BasketPage = components['schemas']['BasketPage'];
 export type BasketReturn = components['schemas']['BasketReturn'];
 export type BasketReturnBody = components['schemas']['BasketReturnBody'];
 export type BasketState = components['schemas']['BasketState'];
 export type BatchResult = components['schemas']['BatchResult'];
-export type BasketResponse = components['schemas']['BasketResponse'];
-export type BasketReturnResponse = components['schemas']['BasketReturnResponse'];
-export type KeyBasketResponse = components['schemas']['KeyBasketResponse'];
-export type KeyRejectionResponse = components['schemas']['KeyRejectionResponse'];
-export type KeyStockChangeResponse = components['schemas']['KeyStockChangeResponse'];
-export type LeaderResponse = components['schemas']['LeaderResponse'];
-export type OrderResponse = components['schemas']['OrderResponse'];
-export type StockResponse = components['schemas']['StockResponse'];
-export type StockChangeResponse = components['schemas']['StockChangeResponse'];
-export type TokenResponse = components['schemas']['TokenResponse'];
-export type BatchResultList = components['schemas']['BatchResultList'];
-export type EmptyBody = components['schemas']['EmptyBody'];
+export type ConfirmBody = components['schemas']['ConfirmBody'];
 export type ErrorKind = components['schemas']['ErrorKind'];
-export type ErrorResponse = components['schemas']['ErrorResponse'];
 export type Event = components['schemas']['Event'];
-export type EventPage = components['schemas']['EventPage'];
 export type EventType = components['schemas']['EventType'];
 export type IdempotencyKey = components['schemas']['IdempotencyKey'];
 export type InventoryStock = components['schemas']['InventoryStock'];
@@ -753,13 +684,11 @@ export type Leader = components['schemas']['Leader'];
 export type Line = components['schemas']['Line'];
 export type LineError = components['schemas']['LineError'];
 export type Order = components['schemas']['Order'];
-export type OrderPage = components['schemas']['OrderPage'];
 export type Outcome = components['schemas']['Outcome'];
 export type Permission = components['schemas']['Permission'];
 export type Position = components['schemas']['Position'];
 export type Price = components['schemas']['Price'];
 export type PricedLine = components['schemas']['PricedLine'];
-export type Problem = components['schemas']['Problem'];
 export type Quantity = components['schemas']['Quantity'];
 export type Reference = components['schemas']['Reference'];
 export type Rejection = components['schemas']['Rejection'];
@@ -773,7 +702,6 @@ export type Stock = components['schemas']['Stock'];
 export type StockChange = components['schemas']['StockChange'];
 export type StockChangeBody = components['schemas']['StockChangeBody'];
 export type StockName = components['schemas']['StockName'];
-export type StockPage = components['schemas']['StockPage'];
 export type Time = components['schemas']['Time'];
 export type Token = components['schemas']['Token'];
 export type Total = components['schemas']['Total'];
@@ -781,5 +709,19 @@ export type TradeBatchBody = components['schemas']['TradeBatchBody'];
 export type TradeBody = components['schemas']['TradeBody'];
 export type TradeReceipt = components['schemas']['TradeReceipt'];
 export type UnitChange = components['schemas']['UnitChange'];
+export type OrderEvent = components['schemas']['OrderEvent'];
+export type HoldEvent = components['schemas']['HoldEvent'];
+export type StockEvent = components['schemas']['StockEvent'];
+export type ListStockBody = components['schemas']['ListStockBody'];
+export type RepriceStockBody = components['schemas']['RepriceStockBody'];
+export type RestockStockBody = components['schemas']['RestockStockBody'];
+export type RemoveStockBody = components['schemas']['RemoveStockBody'];
+export type LowerStockBody = components['schemas']['LowerStockBody'];
+export type SetStockBody = components['schemas']['SetStockBody'];
+export type KeyBasket = components['schemas']['KeyBasket'];
+export type KeyRejection = components['schemas']['KeyRejection'];
+export type KeyStockChange = components['schemas']['KeyStockChange'];
+export type KeyResult = components['schemas']['KeyResult'];
+export type BatchError = components['schemas']['BatchError'];
 export type $defs = Record<string, never>;
 export type operations = Record<string, never>;

@@ -2,14 +2,18 @@
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
-import { Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome, type Line } from "stock-bazaar";
+import { once } from "node:events";
+import { createServer, type AddressInfo } from "node:net";
+import { Bazaar, BazaarError, FeedReset, Rejected, UnknownOutcome, responseInfo, type Line } from "stock-bazaar";
 
 const urls = process.argv.slice(2);
-const bazaar = new Bazaar({ urls, token: "test" });
+const authority = "certs/authority.pem";
+const bazaar = new Bazaar({ urls, authority, token: "test\n" });
 
 async function failure<E extends BazaarError>(expected: new (...words: any[]) => E, call: Promise<unknown>): Promise<E> {
   const error = await call.then(() => assert.fail(`no ${expected.name}`), (error) => error);
   assert.equal(error.constructor, expected, error);
+  assert.ok(error.message.includes(error.requestId));
   return error;
 }
 
@@ -26,28 +30,71 @@ await bazaar.changeStock({ action: "list", name: "A/B +", price: "999999999.99",
 const hold = await bazaar.createBasket({ lines: [buy("A/B +", 1e9 - 1)], hold_seconds: 600, account: "a/b" }, { key: "cart" });
 assert.equal(hold.total, "999999998990000000.01");
 assert.equal((await bazaar.getStock("A/B +")).quantity, 1);
-assert.deepEqual(await bazaar.confirmBasket(hold.id), await bazaar.confirmBasket(hold.id));
+assert.equal((await failure(Rejected, bazaar.confirmBasket(hold.id, { total: "1" }))).kind, "basket_changed");
+assert.deepEqual(await bazaar.confirmBasket(hold.id, { total: hold.total }), await bazaar.confirmBasket(hold.id));
 assert.deepEqual((await all(bazaar.listPositions("a/b"))).map((position) => position.quantity), [1e9 - 1]);
 assert.equal((await bazaar.returnBasket(hold.id)).total, "-999999998990000000.01");
 
 assert.equal((await failure(Rejected, bazaar.createOrder(buy("S1", 1e9)))).kind, "insufficient_quantity");
 assert.equal((await failure(BazaarError, bazaar.createOrder(buy("S1", 0)))).kind, "invalid_request");
 assert.equal((await failure(BazaarError, bazaar.getStock("Nobody"))).kind, "stock_not_found");
-assert.equal((await failure(BazaarError, new Bazaar({ urls }).getStock("S1"))).kind, "unauthenticated");
+assert.equal((await failure(BazaarError, new Bazaar({ urls, authority }).getStock("S1"))).kind, "unauthenticated");
 const unreachable = new Bazaar({ urls: ["https://127.0.0.1:2"], retrySeconds: 0 });
 const { key } = await failure(UnknownOutcome, unreachable.createOrder(buy("S1", 1)));
 assert.equal((await bazaar.createOrder(buy("S1", 1), { key })).number, (await bazaar.createOrder(buy("S1", 1), { key })).number);
 assert.equal((await failure(BazaarError, bazaar.createOrder(buy("S1", 2), { key }))).kind, "key_reused");
-await assert.rejects(bazaar.changeStock({ action: "set", name: "S1", max_per_account: NaN }), TypeError);
+assert.ok(responseInfo(await bazaar.createOrder(buy("S1", 1), { key })).replayed);
+assert.ok("number" in (await bazaar.getOrderByKey(key)));
+const batch = await bazaar.createOrders({ orders: [{ ...buy("S1", 1), key: "b1" }, { ...buy("Nobody", 1), key: "b2" }] });
+assert.deepEqual(batch.map((result) => "error" in result), [false, true]);
+assert.deepEqual((await all(bazaar.listOrders({ order: "desc", after: 1, pageSize: 1 }))).map((it) => it.number), [4, 3, 2]);
+const stock = await bazaar.getStock("S1");
+assert.equal(await bazaar.getStock("S1", { ifNoneMatch: responseInfo(stock).etag }), undefined);
+const count = { action: "set", name: "S1", on_hand: 5000, since: { version: stock.version, on_hand: stock.on_hand } } as const;
+assert.equal((await failure(Rejected, bazaar.changeStock(count, { clusterId: "another" }))).kind, "stock_changed");
+await bazaar.changeStock(count, { clusterId: responseInfo(stock).clusterId });
+await Promise.all([bazaar.getReadiness(), bazaar.getLiveness()]);
+
+const untyped: any = bazaar;
+for (const mistake of [
+  () => untyped.createOrder(buy("S1", 1), { idempotencyKey: "k" }),
+  () => untyped.createOrder(buy("S1", 1), { key: undefined }),
+  () => untyped.createOrder(buy("S1", 1), "k"),
+  () => untyped.createBasket({ lines: [buy("S1", 1)], hold_seconds: undefined }),
+  () => untyped.changeStock({ action: "set", name: "S1", max_per_account: NaN }),
+  () => untyped.streamEvents({ after: null }).next(),
+  async () => new Bazaar({ urls, token: "secret\nword" }),
+  async () => new Bazaar({ urls: ["https://user:secret@127.0.0.1"] }),
+]) {
+  await assert.rejects(mistake, (error) => error instanceof TypeError && !error.message.includes("secret"));
+}
+
+// Only what time can cure is retried, and each retry is logged.
+const retries: string[] = [];
+const logger = { warn: (message: string) => retries.push(message) };
+await failure(BazaarError, new Bazaar({ urls: [urls[0]], logger }).createOrder(buy("S1", 1)));
+await failure(BazaarError, new Bazaar({ urls: [urls[0]], logger }).streamEvents().next());
+assert.equal(retries.length, 0);
+const server = createServer((socket) => socket.on("error", () => {}).once("data", () => socket.destroy()));
+await once(server.listen(0, "127.0.0.1").unref(), "listening");
+const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 // A refusal says nothing about the attempt before it.
-const revoked = new Bazaar({ urls: ["https://127.0.0.1:2", urls[0]], token: "revoked" });
+const revoked = new Bazaar({ urls: [url, urls[0]], authority, token: "revoked", logger });
 assert.equal((await failure(UnknownOutcome, revoked.createOrder(buy("S1", 1)))).kind, "unauthenticated");
+assert.equal(retries.length, 1);
+const patient = new Bazaar({ urls: [url], retrySeconds: 3600, logger });
+await failure(UnknownOutcome, patient.createOrder(buy("S1", 1), { signal: AbortSignal.timeout(100) }));
+
+const streams = Array.from({ length: 110 }, () => bazaar.streamOrders({ after: 3 }));
+for (const stream of streams) assert.equal((await stream.next()).value.order.number, 4);
+await bazaar.getStock("S1");
+for (const stream of streams) await stream.return(undefined);
 await failure(FeedReset, bazaar.streamEvents({ after: "1@another-cluster" }).next());
 
 async function follow() {
   for await (const { event } of bazaar.streamEvents()) {
     if (event.type === "stock_changed" && event.reference === "end") return;
-    if (event.order?.name === "S2") console.log(`followed ${event.order.number}`);
+    if (event.type === "order" && event.order.name === "S2") console.log(`followed ${event.order.number}`);
   }
 }
 

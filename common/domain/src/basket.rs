@@ -39,14 +39,15 @@ pub enum BasketState {
 }
 
 /// A line of an accepted basket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PricedLine {
     pub name: StockName,
-    #[serde(rename = "type")]
     pub side: Side,
     pub quantity: Quantity,
     /// The price per unit when these units were bought or first held.
     pub price: Cents,
+    /// A manager has set the price, so it belongs to this line and not to its units.
+    pub has_own_price: bool,
 }
 
 impl Basket {

@@ -63,6 +63,7 @@ pub enum ErrorKind {
     HoldExpired,
     BasketCancelled,
     BasketConfirmed,
+    BasketChanged,
     /// A return of more than is left of the order.
     ReturnLimit,
     /// The stock's rules need an account.
@@ -103,6 +104,7 @@ impl ErrorKind {
             | Self::HoldExpired
             | Self::BasketCancelled
             | Self::BasketConfirmed
+            | Self::BasketChanged
             | Self::ReturnLimit
             | Self::AccountRequired
             | Self::AccountLimit
@@ -170,6 +172,7 @@ impl ErrorKind {
             Self::HoldExpired => "hold_expired",
             Self::BasketCancelled => "basket_cancelled",
             Self::BasketConfirmed => "basket_confirmed",
+            Self::BasketChanged => "basket_changed",
             Self::ReturnLimit => "return_limit",
             Self::AccountRequired => "account_required",
             Self::AccountLimit => "account_limit",

@@ -16,7 +16,7 @@ pub struct Stock {
     pub name: StockName,
     /// The price per unit.
     pub price: Cents,
-    /// The units that exist, including those that are held.
+    /// The units that exist and are not sold. Held units count; sold ones do not, even if they are not shipped yet.
     pub on_hand: u64,
     /// The total quantity bought and sold. It stops counting at [`STOCK_QUANTITY_MAX`].
     pub trade_volume: u64,
@@ -174,6 +174,8 @@ pub enum Rejection {
     StockClosed,
     #[error("with kept and added units at different prices, the hold would have more than {BASKET_LINES_MAX} lines")]
     TooManyLines,
+    #[error("the basket has another total than the one that you named; read it again")]
+    BasketChanged,
 }
 
 impl From<Rejection> for ApiError {
@@ -212,6 +214,7 @@ impl Rejection {
             Self::HoldExpired => ErrorKind::HoldExpired,
             Self::BasketCancelled => ErrorKind::BasketCancelled,
             Self::BasketConfirmed => ErrorKind::BasketConfirmed,
+            Self::BasketChanged => ErrorKind::BasketChanged,
             Self::OrderNotFound => ErrorKind::OrderNotFound,
             Self::ReturnLimit { .. } | Self::NotABuy => ErrorKind::ReturnLimit,
             Self::OtherToken => ErrorKind::Forbidden,

@@ -14,6 +14,9 @@ pub const PRICE_CENTS_MAX: u64 = 100_000_000_000;
 /// Trades in one `POST /orders/batch`, and in one log entry.
 pub const BATCH_TRADES_MAX: usize = 8_192;
 pub const BASKET_LINES_MAX: usize = 2_048;
+/// A request about a basket counts as this many lines, until the leader says that the basket has more. All replicas must
+/// use the same number: changing it needs a new cluster version.
+pub const BASKET_LINES_USUAL: u16 = 64;
 /// A week.
 pub const HOLD_SECONDS_MAX: u32 = 604_800;
 /// Open holds in a cluster. Replicas keep their deadlines in memory, and their lines on disk.

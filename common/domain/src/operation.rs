@@ -8,9 +8,9 @@ use utoipa::ToSchema;
 use crate::{
     codec,
     error::ApiError,
-    limits::{BASKET_LINES_MAX, HOLD_SECONDS_MAX},
+    limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL, HOLD_SECONDS_MAX},
     values::{
-        AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, Side, StockName, Timestamp,
+        AccountId, Cents, IdempotencyKey, InvalidValue, Quantity, Reference, Side, StockName, Timestamp, Total,
         escape::shell_word,
     },
     version::{self, ClusterVersion},
@@ -99,7 +99,7 @@ impl Operation {
         match self {
             Self::Trade(_) | Self::Listing(_) | Self::Return(_) => 1,
             Self::Basket(basket) => basket.lines.len().max(1),
-            Self::OnBasket(request) => (usize::from(request.lines) + request.action.line_count()).max(1),
+            Self::OnBasket(request) => usize::from(request.lines_max()) + request.action.line_count(),
         }
     }
 
@@ -172,6 +172,8 @@ pub struct Trade {
     pub account: Option<AccountId>,
     /// The client has not named the account; its token is bound to it.
     pub is_account_implied: bool,
+    /// See [`crate::Order::legacy_side`].
+    pub legacy_side: Option<Box<str>>,
 }
 
 impl Trade {
@@ -188,6 +190,7 @@ impl Trade {
             reference: None,
             account: None,
             is_account_implied: false,
+            legacy_side: None,
         }
     }
 
@@ -214,6 +217,7 @@ impl Trade {
             reference,
             account,
             is_account_implied,
+            legacy_side: _,
         } = self;
         let account = account.as_ref().filter(|_| !is_account_implied);
         fingerprint(0, &(name, side, quantity, limit_price, price, stock_version, reference, account))
@@ -278,13 +282,23 @@ pub struct BasketRequest {
     pub id: u64,
     pub action: BasketAction,
     pub actor: Actor,
-    /// The number of lines in the basket, for [`Operation::weight`]; 0 if the frontend has not found it for this sender.
-    pub lines: u16,
+    /// The number of lines in the basket, if an earlier attempt has shown that it has more than usual.
+    pub lines: Option<u16>,
+}
+
+impl BasketRequest {
+    /// The largest basket for which queues and log entries have made room. Apply does not read a larger one.
+    pub fn lines_max(&self) -> u16 {
+        self.lines.unwrap_or(0).max(BASKET_LINES_USUAL)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BasketAction {
-    Confirm,
+    /// With a total, only if the basket has it.
+    Confirm {
+        total: Option<Total>,
+    },
     Cancel,
     /// Gives a hold other lines, a deadline that counts from now, or both.
     Change {
@@ -312,7 +326,7 @@ impl BasketAction {
     /// As in the command line.
     pub fn verb(&self) -> &'static str {
         match self {
-            Self::Confirm => "confirm",
+            Self::Confirm { .. } => "confirm",
             Self::Cancel => "cancel",
             Self::Change { .. } => "change",
             Self::Return { .. } => "return",
@@ -322,7 +336,7 @@ impl BasketAction {
     /// The number of lines in the request.
     pub fn line_count(&self) -> usize {
         match self {
-            Self::Confirm | Self::Cancel => 0,
+            Self::Confirm { .. } | Self::Cancel => 0,
             Self::Change { lines, .. } => lines.as_ref().map_or(0, Vec::len),
             Self::Return { lines, .. } => lines.as_ref().map_or(0, Vec::len),
         }
@@ -331,7 +345,7 @@ impl BasketAction {
     /// See [`Operation::validate`].
     pub fn validate(&self) -> Result<(), ApiError> {
         match self {
-            Self::Confirm | Self::Cancel | Self::Return { lines: None, .. } => Ok(()),
+            Self::Confirm { .. } | Self::Cancel | Self::Return { lines: None, .. } => Ok(()),
             Self::Change { lines: None, hold_seconds: None } => {
                 Err(ApiError::invalid("send lines, hold_seconds or both"))
             }

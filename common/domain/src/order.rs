@@ -18,6 +18,8 @@ pub struct Order {
     pub key: IdempotencyKey,
     pub name: StockName,
     pub side: Side,
+    /// The side as a legacy client has spelled it, such as `Buy`, unless that is our spelling. It reads that back.
+    pub legacy_side: Option<Box<str>>,
     pub quantity: Quantity,
     /// The price per unit at the time of the trade.
     pub price: Cents,
@@ -105,8 +107,8 @@ pub enum Decision {
     BasketRejected(RejectedLines),
     /// The leader knows no outcome for the key, and has not put the operation into the log, because disks are full.
     NoSpace,
-    /// The basket has grown since the frontend weighed the request. Nothing is stored; the frontend sends it again.
-    Underweight,
+    /// The basket has more lines than the request has made room for. Nothing is stored; the frontend sends it again.
+    Underweight { lines: u16 },
 }
 
 impl Decision {
@@ -117,7 +119,7 @@ impl Decision {
             Self::BasketRejected(_) => Some(Outcome::BasketRejected),
             Self::Basket(basket) => Some(Outcome::Basket { id: basket.id }),
             &Self::Ordered { number, stock_version, .. } => Some(Outcome::Accepted { number, stock_version }),
-            Self::KeyReused | Self::NoSpace | Self::Underweight => None,
+            Self::KeyReused | Self::NoSpace | Self::Underweight { .. } => None,
         }
     }
 

@@ -10,14 +10,13 @@ use bazaar_domain::{
     AccountId, ApiError, ErrorKind, KeyScope, Operation, Outcome,
     api::{
         Data, ErrorBody,
-        baskets::{BasketBody, BasketChangeBody, BasketPage, BasketReturn, BasketReturnBody, BasketView},
+        baskets::{BasketBody, BasketChangeBody, BasketPage, BasketReturn, BasketReturnBody, BasketView, ConfirmBody},
     },
     basket::Basket,
-    limits::BASKET_BODY_BYTES_MAX,
-    limits::TRADE_BODY_BYTES_MAX,
+    limits::{BASKET_BODY_BYTES_MAX, BASKET_LINES_USUAL, TRADE_BODY_BYTES_MAX},
     operation::{BasketAction, BasketRequest},
     order::Decision,
-    query::{BasketById, OpenHolds},
+    query::OpenHolds,
 };
 use bazaar_service::{
     ApiFailure, Query,
@@ -89,15 +88,21 @@ struct EmptyBody {}
 #[utoipa::path(
     post, path = "/baskets/{id}/confirm", operation_id = "confirm_basket", tag = "baskets",
     params(KeyHeader, ("id" = u64, Path, minimum = 1, description = "The id of the basket.")),
-    request_body = Option<EmptyBody>,
+    request_body = Option<ConfirmBody>,
     responses((
         status = 200, description = "The basket is confirmed.", body = Data<BasketView>,
         headers(("Idempotency-Key"), ("Idempotency-Replayed"), ("X-Cluster-Id")),
     )),
-    extensions(("x-errors" = json!([SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketCancelled, ErrorKind::BasketRejected]))),
+    extensions(("x-errors" = json!([
+        SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketCancelled, ErrorKind::BasketChanged, ErrorKind::BasketRejected,
+    ]))),
 )]
 pub(super) async fn confirm(State(app): State<Arc<App>>, path: IdPath, request: Request) -> Response {
-    settle(&app, path, request, BasketAction::Confirm).await
+    act(&app, path, request, async |request| {
+        let ConfirmBody { total } = read_optional::<_, TRADE_BODY_BYTES_MAX>(request).await?;
+        Ok(BasketAction::Confirm { total })
+    })
+    .await
 }
 
 /// Cancel a hold
@@ -114,7 +119,11 @@ pub(super) async fn confirm(State(app): State<Arc<App>>, path: IdPath, request: 
     extensions(("x-errors" = json!([SUBMIT_ERRORS, SETTLE_ERRORS, ErrorKind::BasketConfirmed]))),
 )]
 pub(super) async fn cancel(State(app): State<Arc<App>>, path: IdPath, request: Request) -> Response {
-    settle(&app, path, request, BasketAction::Cancel).await
+    act(&app, path, request, async |request| {
+        let EmptyBody {} = read_optional::<_, TRADE_BODY_BYTES_MAX>(request).await?;
+        Ok(BasketAction::Cancel)
+    })
+    .await
 }
 
 /// Change a hold
@@ -163,13 +172,6 @@ pub(super) async fn give_back(State(app): State<Arc<App>>, path: IdPath, request
     .await
 }
 
-async fn settle(app: &App, path: IdPath, request: Request, action: BasketAction) -> Response {
-    act(app, path, request, async |request| {
-        read_optional::<EmptyBody, TRADE_BODY_BYTES_MAX>(request).await.map(|_| action)
-    })
-    .await
-}
-
 /// Handles a request about an existing basket. `read` gets the action from the body.
 async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
     app: &App,
@@ -181,27 +183,24 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
     with_head(request, async |head, request| {
         let id = parse_number("basket id", &path_text(path)?)?;
         let body_bytes = announced_bytes(&request, BASKET_BODY_BYTES_MAX);
-        let reading = app.batches.reserve(body_bytes.max(1)).await?;
+        let reserve = |lines| app.batches.reserve(usize::from(lines) * LINE_BYTES + RESPONSE_GROWTH * body_bytes);
+        // Reading the basket to learn its size would make payments wait behind all readers. So assume the usual size. For
+        // a larger basket, the leader does nothing but name its size, and the second attempt makes room for that.
+        let mut memory = reserve(BASKET_LINES_USUAL).await?;
         let action = read(request).await?;
         action.validate()?;
         if let BasketAction::Change { lines: Some(lines), .. } = &action {
             check_prices(&head.sender, lines.iter().map(|line| line.price))?;
         }
-        let mut reading = Some(reading);
+        let mut request = BasketRequest { key: head.scoped_key(), id, action, actor: head.actor(), lines: None };
         for _ in 0..ATTEMPTS_MAX {
-            // This read only weighs the request. Even an unknown basket goes to the leader, which stores the rejection
-            // under the key. Otherwise `not_applied` would become false as soon as a basket gets this id.
-            let found = app.gateway.query(BasketById(id)).await?;
-            let lines =
-                found.filter(|basket| head.sender.sees(basket.account.as_ref())).map_or(0, |basket| basket.lines.len());
-            // Requests that waited for more memory while they held some could block each other.
-            drop(reading.take());
-            let memory = app.batches.reserve(lines.max(1) * LINE_BYTES + RESPONSE_GROWTH * body_bytes).await?;
-            let lines = u16::try_from(lines).unwrap_or(u16::MAX);
-            let request =
-                BasketRequest { key: head.scoped_key(), id, action: action.clone(), actor: head.actor(), lines };
-            match decide(app, Operation::OnBasket(request)).await? {
-                Decision::Underweight => {}
+            match decide(app, Operation::OnBasket(request.clone())).await? {
+                Decision::Underweight { lines } => {
+                    request.lines = Some(lines);
+                    // Requests that waited for more memory while they held some could block each other.
+                    drop(memory);
+                    memory = reserve(lines).await?;
+                }
                 decision => return respond(app, &head, decision, memory).await,
             }
         }

@@ -100,16 +100,35 @@ pub(crate) async fn lookup(
 #[serde(deny_unknown_fields)]
 struct LegacyTradeBody {
     stock_name: StockName,
-    #[serde(deserialize_with = "side_in_any_case")]
-    trade_type: Side,
+    trade_type: SpelledSide,
     quantity: Quantity,
     account: Option<AccountId>,
 }
 
-/// Existing clients write `Buy` and `Sell`.
-fn side_in_any_case<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Side, D::Error> {
-    let text = String::deserialize(deserializer)?;
-    text.to_ascii_lowercase().parse().map_err(|error| de::Error::custom(format_args!("{error}, got {text:?}")))
+/// Existing clients write `Buy` and `Sell`, and compare that with what they read back.
+#[derive(Debug)]
+struct SpelledSide {
+    side: Side,
+    /// `None` if it is our spelling.
+    spelling: Option<Box<str>>,
+}
+
+/// A trade, and the spelling of its side.
+type LegacyTrade = (TradeBody, Option<Box<str>>);
+
+impl SpelledSide {
+    fn into_trade(self, name: StockName, quantity: Quantity, account: Option<AccountId>) -> LegacyTrade {
+        (TradeBody { account, ..TradeBody::new(name, self.side, quantity) }, self.spelling)
+    }
+}
+
+impl<'de> Deserialize<'de> for SpelledSide {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        let ours = text.to_ascii_lowercase();
+        let side = ours.parse().map_err(|error| de::Error::custom(format_args!("{error}, got {text:?}")))?;
+        Ok(Self { side, spelling: if text == ours { None } else { Some(text.into()) } })
+    }
 }
 
 /// A body with one of these fields has the legacy form.
@@ -120,24 +139,21 @@ struct LegacyFields {
 }
 
 /// Parses the legacy body of `POST /orders`. Returns `None` if the body has another form.
-pub(crate) fn parse_trade(bytes: &[u8]) -> Option<Result<TradeBody, ApiFailure>> {
+pub(crate) fn parse_trade(bytes: &[u8]) -> Option<Result<LegacyTrade, ApiFailure>> {
     let fields: LegacyFields = serde_json::from_slice(bytes).ok()?;
     fields.stock_name.or(fields.trade_type)?;
     let body = parse_json::<LegacyTradeBody>(bytes);
-    Some(body.map(|body| TradeBody {
-        account: body.account,
-        ..TradeBody::new(body.stock_name, body.trade_type, body.quantity)
-    }))
+    Some(body.map(|body| body.trade_type.into_trade(body.stock_name, body.quantity, body.account)))
 }
 
 /// Executes a trade and responds in the legacy form.
-pub(crate) async fn trade_json(app: &App, head: &TradeHead, body: Result<TradeBody, ApiFailure>) -> Response {
+pub(crate) async fn trade_json(app: &App, head: &TradeHead, body: Result<LegacyTrade, ApiFailure>) -> Response {
     let render = |order: Result<OrderView, ApiError>| match order {
         Ok(order) => exact(StatusCode::OK, &json_value!({"order_no": order.number})),
         Err(error) => trade_failure(&error),
     };
     match body {
-        Ok(body) => trade_once(app, head, body, render).await,
+        Ok((body, spelling)) => trade_once(app, head, body, spelling, render).await,
         Err(failure) => trade_failure(&failure.0),
     }
 }
@@ -156,8 +172,7 @@ fn trade_failure(error: &ApiError) -> Response {
 struct TradeForm {
     name: StockName,
     quantity: Quantity,
-    #[serde(deserialize_with = "side_in_any_case")]
-    order_type: Side,
+    order_type: SpelledSide,
     account: Option<AccountId>,
 }
 
@@ -169,13 +184,13 @@ pub(crate) async fn trade_form(State(app): State<Arc<App>>, request: Request) ->
         Err(rejection) => return *rejection,
     };
     let response = match read_form(request).await {
-        Ok(body) => trade_once(&app, &head, body, trade_response).await,
+        Ok((body, spelling)) => trade_once(&app, &head, body, spelling, trade_response).await,
         Err(failure) => head.reject(failure),
     };
     head.add_key_header(response)
 }
 
-async fn read_form(request: Request) -> Result<TradeBody, ApiFailure> {
+async fn read_form(request: Request) -> Result<LegacyTrade, ApiFailure> {
     const FORM: &str = "application/x-www-form-urlencoded";
     accept_media_type(request.headers(), FORM)?;
     let Payload(bytes) = Payload::<TRADE_BODY_BYTES_MAX>::from_request(request, &()).await?;
@@ -185,14 +200,14 @@ async fn read_form(request: Request) -> Result<TradeBody, ApiFailure> {
     let Form(body) = Form::<TradeForm>::from_request(form, &())
         .await
         .map_err(|error| ApiFailure::invalid(format!("invalid form: {}", error.body_text())))?;
-    Ok(TradeBody { account: body.account, ..TradeBody::new(body.name, body.order_type, body.quantity) })
+    Ok(body.order_type.into_trade(body.name, body.quantity, body.account))
 }
 
 #[derive(Serialize)]
 struct LegacyOrder {
     order_no: u64,
     stock_name: StockName,
-    trade_type: Side,
+    trade_type: String,
     quantity: Quantity,
 }
 
@@ -202,7 +217,7 @@ pub(crate) async fn flat_order(reader: Reader<'_>, number: &str) -> Result<Respo
     let order = LegacyOrder {
         order_no: order.number,
         stock_name: order.name,
-        trade_type: order.side,
+        trade_type: order.legacy_side.map_or_else(|| order.side.to_string(), String::from),
         quantity: order.quantity,
     };
     Ok(reader.add_cluster_header(exact(StatusCode::OK, &Data { data: order })))

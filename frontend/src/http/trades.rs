@@ -141,6 +141,7 @@ pub(crate) async fn trade_once(
     app: &App,
     head: &TradeHead,
     mut body: TradeBody,
+    legacy_side: Option<Box<str>>,
     render: fn(Result<OrderView, ApiError>) -> Response,
 ) -> Response {
     let permitted =
@@ -152,10 +153,11 @@ pub(crate) async fn trade_once(
     let required = head.required_version.as_ref();
     let trade = body.clone().with_key(head.scoped_key(), required.map(|version| version.number));
     let named = required.and_then(|version| version.cluster.clone());
-    let decided = match versions::execute(&app.gateway, vec![Trade { is_account_implied, ..trade }], named).await {
-        Ok(decided) => decided,
-        Err(error) => return render(Err(head.undecided(error))),
-    };
+    let decided =
+        match versions::execute(&app.gateway, vec![Trade { is_account_implied, legacy_side, ..trade }], named).await {
+            Ok(decided) => decided,
+            Err(error) => return render(Err(head.undecided(error))),
+        };
     app.streams.wake();
     let (is_replay, receipt) = decided.receipt(0);
     let order = match (receipt, &decided.decisions[0]) {
@@ -253,7 +255,7 @@ pub(super) async fn trade(State(app): State<Arc<App>>, request: Request) -> Resp
     let response = match read_json_bytes::<TRADE_BODY_BYTES_MAX>(request).await {
         Err(failure) => head.reject(failure),
         Ok(bytes) => match parse_object::<TradeBody>(&bytes) {
-            Ok(body) => trade_once(&app, &head, body, trade_response).await,
+            Ok(body) => trade_once(&app, &head, body, None, trade_response).await,
             // The legacy form comes second, so that a current body is parsed only once.
             Err(failure) => match legacy::parse_trade(&bytes) {
                 Some(body) => legacy::trade_json(&app, &head, body).await,

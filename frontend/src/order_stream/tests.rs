@@ -9,6 +9,7 @@ use super::ring::{CHUNK_ORDERS_MAX, Filter, RING_ORDERS_MAX, Ring, RingRead, chu
 
 fn order(number: u64) -> Order {
     Order {
+        legacy_side: None,
         number,
         key: IdempotencyKey::new(&format!("k{number}")).unwrap(),
         name: StockName::new("GameStart").unwrap(),

@@ -543,6 +543,7 @@ impl World {
             Ok(stock) => {
                 self.stocks.insert(stock.name, stock);
                 self.orders.push(Order {
+                    legacy_side: trade.legacy_side.clone(),
                     number: self.orders.len() as u64 + 1,
                     key: trade.key.clone(),
                     name: trade.name,

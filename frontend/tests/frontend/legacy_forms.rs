@@ -48,14 +48,17 @@ async fn a_trade_with_the_legacy_fields() {
 }
 
 #[tokio::test]
-async fn the_legacy_forms_take_the_side_in_any_case() {
+async fn the_legacy_forms_take_the_side_in_any_case_and_read_it_back_as_it_was_sent() {
     let bazaar = bazaar().await;
-    for side in ["Buy", "SELL", "bUy"] {
+    for side in ["Buy", "SELL", "bUy", "buy"] {
         let json = format!(r#"{{"stock_name":"GameStart","trade_type":"{side}","quantity":1}}"#);
         let form = format!("name=GameStart&quantity=1&order_type={side}");
         for (path, body) in [("/orders", json), ("/order", form)] {
             let answer = send(bazaar.post_to(path).body(body)).await;
             assert_eq!(answer.status, 200, "{path}, {side}: {}", answer.text);
+            let number = bazaar.shared.world().orders.len();
+            assert_eq!(bazaar.get(&format!("/orders?order_no={number}")).await.json()["data"]["trade_type"], side);
+            assert_eq!(bazaar.get(&format!("/orders/{number}")).await.json()["data"]["type"], side.to_lowercase());
         }
     }
     let current = bazaar.post("/orders", r#"{"name":"GameStart","type":"Buy","quantity":1}"#).await;

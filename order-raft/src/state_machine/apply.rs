@@ -239,6 +239,7 @@ impl<'a, S: Store> Applier<'a, S> {
         let price = trade.price.unwrap_or(order.price);
         Ok(self.put_order(&Order {
             price,
+            legacy_side: trade.legacy_side.clone(),
             reference: trade.reference.clone(),
             account: trade.account.clone(),
             ..order
@@ -333,6 +334,7 @@ impl<'a, S: Store> Applier<'a, S> {
             key: key.clone(),
             name: stock.name,
             side,
+            legacy_side: None,
             quantity,
             price: stock.price,
             stock_version: stock.version,

@@ -10,7 +10,7 @@ use bazaar_domain::{
     basket::{Basket, BasketState, PricedLine, RejectedLines},
     feed::{EventType, OtherEvent, UnitChange},
     inventory::{Balances, Movement},
-    limits::BASKET_LINES_MAX,
+    limits::{BASKET_LINES_MAX, BASKET_LINES_USUAL},
     operation::{Actor, BasketAction, BasketRequest, Line, NewBasket, Return, ReturnedLine},
     order::Decision,
 };
@@ -91,6 +91,7 @@ impl<S: Store> Applier<'_, S> {
             side: line.side,
             quantity: line.quantity,
             price: line.price.unwrap_or(after.stock.price),
+            has_own_price: line.price.is_some(),
         });
         let mut basket = Basket {
             id: self.state.last_basket,
@@ -104,12 +105,20 @@ impl<S: Store> Applier<'_, S> {
             first_order: None,
         };
         self.put_lines(&mut basket, steps);
+        self.put_line_count(&basket);
         if expires.is_some() {
             self.put_hold(&basket);
             self.put_hold_event(EventType::HoldMade, Some(key), &basket, UnitChange::of_hold(&[], &basket.lines));
         }
         self.put_row(rows::numbered(BASKET, basket.id), &basket);
         Ok(Decision::Basket(Box::new(basket)))
+    }
+
+    fn put_line_count(&mut self, basket: &Basket) {
+        let lines = u16::try_from(basket.lines.len()).expect("at most BASKET_LINES_MAX");
+        if lines > BASKET_LINES_USUAL {
+            self.put_row(rows::numbered(LINE_COUNT, basket.id), &lines);
+        }
     }
 
     fn deadline(&self, hold_seconds: u32) -> Timestamp {
@@ -133,7 +142,7 @@ impl<S: Store> Applier<'_, S> {
     fn put_hold(&mut self, basket: &Basket) {
         let expires = basket.expires.expect("a hold has a deadline");
         let token = basket.key.scope().map(str::to_owned);
-        let hold = Hold { id: basket.id, made: basket.time, expires, account: basket.account.clone(), token };
+        let hold = Hold { id: basket.id, made: self.time, expires, account: basket.account.clone(), token };
         self.put_row(rows::numbered(HOLD, hold.id), &hold);
         self.state.holds.insert(hold);
     }
@@ -152,12 +161,11 @@ impl<S: Store> Applier<'_, S> {
     }
 
     pub(super) fn on_basket(&mut self, key: &IdempotencyKey, request: &BasketRequest) -> Result<Decision, Failure> {
-        if request.lines == 0 {
-            // The client has guessed the id. If the basket exists by now, queues have counted none of its lines.
-            return Err(Rejection::BasketNotFound.into());
-        }
-        if self.row::<usize>(&rows::numbered(LINE_COUNT, request.id))? > Some(request.lines.into()) {
-            return Ok(Decision::Underweight);
+        // Before the basket is read, because that is the work which an entry must bound.
+        if let Some(lines) =
+            self.row(&rows::numbered(LINE_COUNT, request.id))?.filter(|lines| *lines > request.lines_max())
+        {
+            return Ok(Decision::Underweight { lines });
         }
         let mut basket: Basket = self.row(&rows::numbered(BASKET, request.id))?.ok_or(Rejection::BasketNotFound)?;
         check_owner(&request.actor, key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)?;
@@ -167,7 +175,13 @@ impl<S: Store> Applier<'_, S> {
             self.release(None, &mut basket, BasketState::Expired)?;
         }
         match (basket.state, &request.action) {
-            (BasketState::Held, BasketAction::Confirm) => self.confirm(key, &mut basket)?,
+            // Also if it is confirmed already: a success must mean that the customer has got what they paid for.
+            (BasketState::Held | BasketState::Confirmed, BasketAction::Confirm { total: Some(paid) })
+                if *paid != basket.total() =>
+            {
+                return Err(Rejection::BasketChanged.into());
+            }
+            (BasketState::Held, BasketAction::Confirm { .. }) => self.confirm(key, &mut basket)?,
             (BasketState::Held, BasketAction::Cancel) => {
                 self.release(Some(key), &mut basket, BasketState::Cancelled)?
             }
@@ -181,7 +195,8 @@ impl<S: Store> Applier<'_, S> {
                 return self.return_basket(key, &basket, lines.as_deref(), *restock);
             }
             // A second request with another key, such as a payment notification that arrives twice.
-            (BasketState::Confirmed, BasketAction::Confirm) | (BasketState::Cancelled, BasketAction::Cancel) => {}
+            (BasketState::Confirmed, BasketAction::Confirm { .. }) | (BasketState::Cancelled, BasketAction::Cancel) => {
+            }
             (BasketState::Confirmed, _) => return Err(Rejection::BasketConfirmed.into()),
             (BasketState::Cancelled, _) => return Err(Rejection::BasketCancelled.into()),
             (BasketState::Expired, _) => return Err(Rejection::HoldExpired.into()),
@@ -256,8 +271,9 @@ impl<S: Store> Applier<'_, S> {
         if let Some(wanted) = wanted {
             let (lines, steps) = self.try_change(basket, wanted)?;
             steps.into_iter().for_each(|after| self.put_balances(after, basket.account.as_ref()));
-            self.put_row(rows::numbered(LINE_COUNT, basket.id), &lines.len());
             basket.lines = lines;
+            self.changes.rows.insert(rows::numbered(LINE_COUNT, basket.id), None);
+            self.put_line_count(basket);
         }
         if let Some(seconds) = hold_seconds {
             basket.expires = Some(self.deadline(seconds));
@@ -273,7 +289,7 @@ impl<S: Store> Applier<'_, S> {
     /// already do not move, so no rule about units applies to them.
     fn try_change(&self, basket: &Basket, wanted: &[Line]) -> Result<(Vec<PricedLine>, Vec<Balances>), Failure> {
         let mut unused = basket.lines.iter().map(|line| line.quantity.get()).collect::<Vec<_>>();
-        let kept = keep_units(&basket.lines, &mut unused, wanted);
+        let kept = keep_units(&basket.lines, &mut unused, wanted, |name| self.state.stocks[name].price);
         let part = |units| Quantity::new(units).expect("a part of a line");
         let mut draft = Draft::new(basket.account.as_ref());
         let mut lines = Vec::with_capacity(wanted.len());
@@ -292,7 +308,13 @@ impl<S: Store> Applier<'_, S> {
             }
             for same in parts.chunk_by(|one, other| one.1 == other.1) {
                 let quantity = part(same.iter().map(|(units, _)| units).sum());
-                lines.push(PricedLine { name: line.name, side: Side::Buy, quantity, price: same[0].1 });
+                lines.push(PricedLine {
+                    name: line.name,
+                    side: Side::Buy,
+                    quantity,
+                    price: same[0].1,
+                    has_own_price: line.price.is_some(),
+                });
             }
         }
         for (line, units) in basket.lines.iter().zip(unused).filter(|(_, units)| *units > 0) {
@@ -393,11 +415,14 @@ pub(super) fn decide_without_log(
     let Some(basket) = basket.filter(is_own) else { return Some(Decision::NoSpace) };
     let exists = |units: &UnitChange| state.stocks[&units.name].on_hand.cast_signed() >= units.held;
     match (basket.state, &request.action) {
+        (_, BasketAction::Confirm { total: Some(paid) }) if *paid != basket.total() => Some(Decision::NoSpace),
         (BasketState::Held, BasketAction::Cancel) => None,
-        (BasketState::Held, BasketAction::Confirm) if UnitChange::of_hold(&[], &basket.lines).iter().all(exists) => {
+        (BasketState::Held, BasketAction::Confirm { .. })
+            if UnitChange::of_hold(&[], &basket.lines).iter().all(exists) =>
+        {
             None
         }
-        (BasketState::Confirmed, BasketAction::Confirm) | (BasketState::Cancelled, BasketAction::Cancel) => {
+        (BasketState::Confirmed, BasketAction::Confirm { .. }) | (BasketState::Cancelled, BasketAction::Cancel) => {
             Some(Decision::Basket(Box::new(basket)))
         }
         _ => Some(Decision::NoSpace),
@@ -407,30 +432,50 @@ pub(super) fn decide_without_log(
 /// Shares the `unused` units of the `held` lines among the `wanted` ones. Returns the units that each gets, with their
 /// prices.
 ///
-/// Lines with a price of their own take units of that price first, and any others last. In between, the other lines take
-/// the earliest units. So a free line never takes a paid unit that another line wants, wherever it stands.
-fn keep_units(held: &[PricedLine], unused: &mut [u64], wanted: &[Line]) -> Vec<Vec<(u64, Cents)>> {
-    let mut offers = BTreeMap::<(StockName, Option<Cents>), VecDeque<usize>>::new();
+/// A line without a price keeps the price at which the customer has reserved its units. It never inherits one that a
+/// manager has set: such units cost the `current_price` of their stock, or a paid line could get the 0.00 of a gift.
+fn keep_units(
+    held: &[PricedLine],
+    unused: &mut [u64],
+    wanted: &[Line],
+    current_price: impl Fn(&StockName) -> Cents,
+) -> Vec<Vec<(u64, Cents)>> {
+    // The held lines of each stock, the earliest first.
+    let mut all = BTreeMap::<StockName, VecDeque<usize>>::new();
+    let mut at_reserved_prices = all.clone();
     for (index, line) in held.iter().enumerate() {
-        for price in [None, Some(line.price)] {
-            offers.entry((line.name, price)).or_default().push_back(index);
+        all.entry(line.name).or_default().push_back(index);
+        if !line.has_own_price {
+            at_reserved_prices.entry(line.name).or_default().push_back(index);
         }
     }
     let mut missing: Vec<u64> = wanted.iter().map(|line| line.quantity.get()).collect();
     let mut kept = vec![Vec::new(); wanted.len()];
-    for (has_price, takes_any) in [(true, false), (false, true), (true, true)] {
-        for (index, line) in wanted.iter().enumerate().filter(|(_, line)| line.price.is_some() == has_price) {
-            let offers = offers.entry((line.name, line.price.filter(|_| !takes_any))).or_default();
-            while missing[index] > 0
-                && let Some(&offer) = offers.front()
-            {
-                let taken = unused[offer].min(missing[index]);
-                unused[offer] -= taken;
-                missing[index] -= taken;
-                kept[index].extend((taken > 0).then_some((taken, line.price.unwrap_or(held[offer].price))));
-                offers.pop_front_if(|_| unused[offer] == 0);
+    let mut take = |index: usize, offers: &mut VecDeque<usize>| {
+        while missing[index] > 0
+            && let Some(&offer) = offers.front()
+        {
+            let taken = unused[offer].min(missing[index]);
+            if taken == 0 {
+                offers.pop_front();
+                continue;
             }
+            unused[offer] -= taken;
+            missing[index] -= taken;
+            let price = match wanted[index].price {
+                Some(own) => own,
+                None if held[offer].has_own_price => current_price(&held[offer].name),
+                None => held[offer].price,
+            };
+            kept[index].push((taken, price));
         }
+    };
+    // Lines without a price choose first, because a reserved price matters only to them.
+    for (index, line) in wanted.iter().enumerate().filter(|(_, line)| line.price.is_none()) {
+        take(index, at_reserved_prices.entry(line.name).or_default());
+    }
+    for (index, line) in wanted.iter().enumerate() {
+        take(index, all.entry(line.name).or_default());
     }
     kept
 }

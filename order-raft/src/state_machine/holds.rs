@@ -20,6 +20,7 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 pub struct Hold {
     /// The id of the basket.
     pub id: u64,
+    /// When its deadline was last set.
     pub made: Timestamp,
     pub expires: Timestamp,
     pub account: Option<AccountId>,

@@ -122,8 +122,8 @@ impl Pass<'_> {
             self.basket(&basket, &mut add);
             Ok(())
         })?;
-        let holds = self.scan(ROWS, &[HOLD], codec::decode, |_, Hold { id, made, expires, account, token }| {
-            add(Subject::Hold { basket: id }, self.hasher.hash_one((made, Some(expires), account, token)).into(), 0);
+        let holds = self.scan(ROWS, &[HOLD], codec::decode, |_, Hold { id, expires, account, token, .. }| {
+            add(Subject::Hold { basket: id }, self.hasher.hash_one((Some(expires), account, token)).into(), 0);
             Ok(())
         })?;
         let returns = self.scan(ROWS, &[RETURNED], codec::decode, |key, returned: u64| {
@@ -164,20 +164,16 @@ impl Pass<'_> {
     }
 
     fn basket(&self, basket: &Basket, add: &mut impl FnMut(Subject, i128, i128)) {
-        let Basket { id, key, state, lines, account, time, expires, first_order, .. } = basket;
+        let Basket { id, key, state, lines, account, expires, first_order, .. } = basket;
         match state {
             BasketState::Confirmed => {
-                for (order, PricedLine { name, side, quantity, price }) in (first_order.unwrap_or(0)..).zip(lines) {
+                for (order, PricedLine { name, side, quantity, price, .. }) in (first_order.unwrap_or(0)..).zip(lines) {
                     let hash = self.hasher.hash_one((name, side, quantity, price, account, key));
                     add(Subject::Line { basket: *id, order }, 0, hash.into());
                 }
             }
             BasketState::Held => {
-                add(
-                    Subject::Hold { basket: *id },
-                    0,
-                    self.hasher.hash_one((time, expires, account, key.scope())).into(),
-                );
+                add(Subject::Hold { basket: *id }, 0, self.hasher.hash_one((expires, account, key.scope())).into());
                 for PricedLine { name, quantity, .. } in lines {
                     let units = quantity.get().into();
                     add(Subject::Held(*name), 0, units);

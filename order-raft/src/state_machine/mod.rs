@@ -280,10 +280,13 @@ impl State {
         for (operation, stored) in operations.iter().zip(db.outcomes(&keys)?) {
             decisions.push(match (stored, operation) {
                 (Some(stored), _) => Some(stored.repeated_by(operation)),
-                (None, Operation::OnBasket(request)) if request.lines > 0 => {
-                    let basket = db.row(&rows::numbered(rows::BASKET, request.id))?;
-                    baskets::decide_without_log(&self.inner().state, request, basket)
-                }
+                (None, Operation::OnBasket(request)) => match db.row(&rows::numbered(rows::LINE_COUNT, request.id))? {
+                    Some(lines) if lines > request.lines_max() => Some(Decision::Underweight { lines }),
+                    _ => {
+                        let basket = db.row(&rows::numbered(rows::BASKET, request.id))?;
+                        baskets::decide_without_log(&self.inner().state, request, basket)
+                    }
+                },
                 (None, _) => Some(Decision::NoSpace),
             });
         }

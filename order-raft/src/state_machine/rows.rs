@@ -12,7 +12,7 @@ pub const EVENT: u8 = b'e';
 pub const HOLD: u8 = b'h';
 /// Idempotency key -> [`bazaar_domain::basket::RejectedLines`].
 pub const REJECTED: u8 = b'j';
-/// Basket id -> the number of its lines, if these were ever changed.
+/// Basket id -> the number of its lines, if it has more than usual.
 pub const LINE_COUNT: u8 = b'l';
 /// Account, stock -> [`bazaar_domain::inventory::AccountPosition`], unless it is all zero.
 pub const POSITION: u8 = b'p';

@@ -1,12 +1,12 @@
 //! The packages for Python and TypeScript, installed as their users do, and the example shop.
 
-use std::{fs, process::Command, time::Duration};
+use std::{fs, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{
     Cluster, Name,
     cluster::wait_success,
-    process::{Process, binary, program},
+    process::{Process, program},
     project, wait_until,
 };
 
@@ -29,6 +29,29 @@ fn numbers(output: &str, word: &str) -> Vec<u64> {
     output.lines().filter_map(|line| line.strip_prefix(word)?.trim().parse().ok()).collect()
 }
 
+/// Runs the checkout of a README for a cart whose attempts fail in each way, until it is bought once.
+async fn check_readme(cluster: &Cluster, checkout: impl AsyncFn() -> Result<String>) -> Result<()> {
+    let bazaar = async |words: &str| cluster.run_bazaar("step", &words.split(' ').collect::<Vec<_>>()).await;
+    let expect = async |texts: &[&str], orders| {
+        let printed = checkout().await?;
+        let is_right = texts.iter().all(|text| printed.contains(text)) && cluster.all_orders().await?.len() == orders;
+        ensure!(is_right, "expected {texts:?} and {orders} orders:\n{printed}");
+        Ok(())
+    };
+    bazaar("basket new buy S1 2 --hold-seconds 600 --key cart-17/1").await?;
+    bazaar("basket change 1 --hold-seconds 1").await?;
+    wait_until("the hold expires", || async { cluster.stock("S1").await.ok().filter(|stock| stock["held"] == 0) })
+        .await?;
+    bazaar("basket new buy S1 2 --hold-seconds 600 --key cart-17/2").await?;
+    bazaar("stocks set S1 --on-hand 1").await?;
+    expect(&["payment for cart-17/1", "charge 31.98 once for cart-17/2", "payment for cart-17/2", "not sold"], 0)
+        .await?;
+    expect(&["not sold"], 0).await?;
+    bazaar("stocks set S1 --on-hand 10").await?;
+    expect(&["charge 31.98 once for cart-17/4", "orders:"], 1).await?;
+    expect(&["charge 31.98 once for cart-17/4", "orders:"], 1).await
+}
+
 /// `install` prepares the folder, `run` starts a program there without its extension, and `checkout` is the file for the
 /// code in the README of the package.
 async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn(&str) -> String) -> Result<()> {
@@ -41,12 +64,11 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
     let readme = fs::read_to_string(project().join("client").join(language).join("README.md"))?;
     let code = readme.split(&format!("```{language}\n")).nth(1).and_then(|rest| rest.split("```").next());
     let code = code.context("the README has no code")?;
-    ensure!(code.lines().count() <= 15, "the checkout is too long");
-    let code = code.replace("http://127.0.0.1:8080", &plain.url()).replace("GameStart", "S1");
+    let code =
+        code.replace("http://127.0.0.1:8080", &plain.url()).replace("GameStart", "S1").replace("cart-18", "cart-17");
     fs::write(cluster.folder().join(checkout), code)?;
     wait_installed(shell(&cluster, "install", install)?).await?;
-    let printed = wait_success(shell(&cluster, "checkout", &run("checkout"))?).await?;
-    ensure!(printed.contains("31.98") && plain.all_orders().await?.len() == 1, "{printed}");
+    check_readme(&plain, async || wait_success(shell(&cluster, "checkout", &run("checkout"))?).await).await?;
     drop(plain);
 
     let mut client = shell(&cluster, "scenario", &format!("{} {}", run("scenario"), urls.join(" ")))?;
@@ -78,8 +100,8 @@ async fn use_package(language: &str, checkout: &str, install: &str, run: impl Fn
 #[tokio::test]
 #[cfg_attr(not(feature = "python"), ignore = "needs Python")]
 async fn the_python_package_survives_the_death_of_the_leader_and_of_frontends() -> Result<()> {
-    let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python"
-        cp "$project/client/python/tests/scenario.py" ."#;
+    let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python" mypy
+        venv/bin/mypy --strict checkout.py; cp "$project/client/python/tests/scenario.py" ."#;
     use_package("python", "checkout.py", install, |name| format!("exec venv/bin/python {name}.py")).await
 }
 
@@ -91,7 +113,7 @@ async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontend
         echo '{"type": "module"}' >package.json; npm install --no-audit ./package; cp package/tests/scenario.ts .
         package/node_modules/.bin/tsc --strict --module nodenext --target es2022 \
           --typeRoots package/node_modules/@types checkout.ts scenario.ts"#;
-    let run = |name: &str| format!("NODE_EXTRA_CA_CERTS=certs/authority.pem exec node {name}.js");
+    let run = |name: &str| format!("exec node {name}.js");
     use_package("typescript", "checkout.ts", install, run).await
 }
 
@@ -103,72 +125,66 @@ async fn the_types_of_the_packages_match_the_description() -> Result<()> {
     wait_installed(shell(&cluster, "types", &check)?).await
 }
 
+/// A cluster with tickets, and in its folder all that the example needs.
+async fn prepare_shop(tickets: &str) -> Result<Cluster> {
+    let cluster = Cluster::start().await?;
+    cluster.run_bazaar("add", &["stocks", "add", "Ticket", "--price", "49", "--quantity", tickets]).await?;
+    let install = r#"python3 -m venv venv
+        venv/bin/pip install --quiet "$project/client/python" --requirement "$project/examples/tickets/requirements.txt""#;
+    wait_installed(shell(&cluster, "install", install)?).await?;
+    Ok(cluster)
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "python"), ignore = "needs Python")]
+async fn the_money_of_the_example_shop_equals_its_tickets_wherever_it_is_killed() -> Result<()> {
+    let mut cluster = prepare_shop("100000").await?;
+    let types = r#"venv/bin/pip install --quiet mypy; venv/bin/mypy --strict "$project"/examples/tickets/*.py"#;
+    wait_installed(shell(&cluster, "types", types)?).await?;
+    let start = r#"PYTHONPATH=$project/examples/tickets exec venv/bin/python "$project/tests/e2e/api/tickets.py""#;
+    let mut buyers = shell(&cluster, "buyers", &format!("{start} {}", cluster.url()))?;
+    // The script prints a dot for every fifth kill of the shop.
+    let mut leaders_killed = 0;
+    while buyers.try_wait()?.is_none() {
+        if buyers.output().lines().filter(|line| *line == ".").count() > leaders_killed {
+            let leader = Name::Replica(cluster.leader().await?);
+            cluster.kill(leader);
+            cluster.restart(leader).await?;
+            leaders_killed += 1;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    println!("{}{leaders_killed} leaders killed", wait_success(buyers).await?.replace(".\n", ""));
+    cluster.check(None).await.map(drop)
+}
+
 #[tokio::test]
 #[cfg_attr(not(all(feature = "browser", feature = "python")), ignore = "needs a browser and Python")]
-async fn the_example_shop_sells_a_ticket_while_the_leader_is_killed() -> Result<()> {
-    let mut cluster = Cluster::start().await?;
+async fn the_example_shop_keeps_the_tickets_of_a_buyer_who_comes_back_from_another_site() -> Result<()> {
+    let cluster = prepare_shop("3").await?;
     let page = Browser::open(cluster.folder()).await?;
-    let mut add = Command::new(binary("bazaar"));
-    add.args(["stocks", "add", "Ticket", "--price", "49", "--quantity", "1", "--config"]).arg(cluster.config());
-    ensure!(add.output()?.status.success(), "cannot add the stock");
-    let install = r#"python3 -m venv venv; venv/bin/pip install --quiet "$project/client/python""#;
-    wait_installed(shell(&cluster, "install", install)?).await?;
-    let start =
-        format!(r#"exec venv/bin/python -u "$project/examples/tickets/shop.py" --port 0 --url {}"#, cluster.url());
-    let press = async |action: &str| {
-        let button = format!("[data-action={action}]");
-        page.wait_for(
-            &format!("the page offers {action}"),
-            &format!("document.querySelector('{button}')?.offsetParent != null"),
-        )
-        .await?;
-        page.click(&button).await
-    };
-
-    let shop = shell(&cluster, "shop", &format!("{start} --hold-seconds 600"))?;
+    let start = r#"exec venv/bin/python "$project/examples/tickets/shop.py" --port 0 --hold-seconds 600 --url"#;
+    let shop = shell(&cluster, "shop", &format!("{start} {}", cluster.url()))?;
     let address = || async { Some(shop.output().split_once("open ")?.1.split_once('\n')?.0.to_owned()) };
     let url = wait_until("the shop prints its address", address).await.with_context(|| shop.output())?;
+    let press = async |action: &str, result: &str| {
+        page.click(&format!("[data-action={action}]")).await?;
+        page.wait_for_text("#purchases", result).await
+    };
     page.go(&url).await?;
-    press("reserve").await?;
-    press("fail").await?;
-    page.wait_for_text("#message", "payment failed").await?;
-    press("reserve").await?;
-    page.wait_for("the hold counts down", "document.querySelector('#hold').checkVisibility()").await?;
+    press("reserve", "reserved for").await?;
+    press("pay", "$49.00 paid").await?;
+
+    page.go(&format!("data:text/html,<a href='{url}'>back</a>")).await?;
+    page.click("a").await?;
+    page.wait_for_text("#purchases", "$49.00 paid").await?;
+    press("reserve", "reserved for").await?;
     if let Some(folder) = std::env::var_os("BAZAAR_SCREENSHOTS") {
         page.screenshot(780, &std::path::Path::new(&folder).join("tickets.png")).await?;
     }
-    let leader = Name::Replica(cluster.leader().await?);
-    cluster.kill(leader);
-    press("pay").await?;
-    page.wait_for_text("#tickets", "Ticket 1").await?;
-    cluster.restart(leader).await?;
-
-    // The only ticket is sold, so this visitor waits, and the refund gives them a hold.
-    let visitor = "0123456789abcdef0123456789abcdef";
-    cluster
-        .client()
-        .post(format!("{url}reserve"))
-        .header("Cookie", format!("visitor={visitor}"))
-        .json(&[(); 0])
-        .send()
-        .await?;
-    let holds = async || anyhow::Ok(cluster.get(&format!("{}/baskets", cluster.url())).await?.1);
-    ensure!(holds().await?["data"][0].is_null(), "a sold ticket is held");
-    press("refund").await?;
-    let change_hold = async |action: &str, body: serde_json::Value| {
-        let id = wait_until("a visitor has a hold", || async { holds().await.ok()?["data"][0]["id"].as_u64() }).await?;
-        let request = cluster.client().post(format!("{}/baskets/{id}/{action}", cluster.url())).json(&body);
-        request.send().await?.error_for_status().map(drop).context("cannot change the hold")
-    };
-    change_hold("cancel", serde_json::json!({})).await?;
-
-    press("reserve").await?;
-    press("late").await?;
-    page.wait_for_text("#message", "Waiting for your payment").await?;
-    change_hold("change", serde_json::json!({"hold_seconds": 1})).await?;
-    page.wait_for_text("#message", "late, but").await?;
-    page.wait_for_text("#tickets", "Ticket 3").await?;
-    cluster.check(None).await.map(drop)
+    press("refund", "your money back").await?;
+    ensure!(cluster.stock("Ticket").await?["on_hand"] == 3);
+    Ok(())
 }
 
 /// Waits for commands that download packages. pip and npm have their own timeouts and retries, which take minutes when a

@@ -81,9 +81,9 @@ fn shop_operations() -> Vec<Operation> {
         Operation::OnBasket(BasketRequest {
             key: key("confirm"),
             id: 1,
-            action: BasketAction::Confirm,
+            action: BasketAction::Confirm { total: Some(bazaar_domain::values::Total(1)) },
             actor,
-            lines: 2,
+            lines: None,
         }),
         Operation::Return(Return { key: key("return"), number: 1, quantity: None, restock: true, actor: Actor::Token }),
     ]

@@ -4,7 +4,7 @@
 
 use bazaar_domain::{
     IdempotencyKey, KeyScope, ListingChange, Operation, Order, Side, Stock,
-    basket::Basket,
+    basket::{Basket, PricedLine},
     feed::Event,
     operation::{BasketAction, QuantityChange},
 };
@@ -65,11 +65,13 @@ pub(crate) fn basket(basket: &Basket) -> Value {
         let lines = basket.lines.iter().filter(|line| line.side == side);
         lines.map(|line| i128::from(line.quantity.get()) * i128::from(line.price.get())).sum()
     };
+    let line = |line: &PricedLine| json!({"name": line.name, "type": line.side, "quantity": line.quantity, "price": line.price});
+    let lines: Vec<Value> = basket.lines.iter().map(line).collect();
     let orders = basket.first_order.map_or(0..0, |first| first..first + basket.lines.len() as u64);
     without_nulls(json!({
         "id": basket.id,
         "state": basket.state,
-        "lines": basket.lines,
+        "lines": lines,
         "total": money(sum_of(Side::Buy) - sum_of(Side::Sell)),
         "orders": Vec::from_iter(orders),
         "time": basket.time,
@@ -135,7 +137,7 @@ pub(crate) fn request(operation: &Operation) -> (String, Value) {
         Operation::Return(request) => (format!("/orders/{}/returns", request.number), json!(request)),
         Operation::OnBasket(request) => {
             let (action, body) = match &request.action {
-                BasketAction::Confirm => ("confirm", json!({})),
+                BasketAction::Confirm { total } => ("confirm", json!({ "total": total })),
                 BasketAction::Cancel => ("cancel", json!({})),
                 BasketAction::Change { lines, hold_seconds } => {
                     ("change", json!({ "lines": lines, "hold_seconds": hold_seconds }))

@@ -41,13 +41,18 @@ fn quantity(units: Number) -> Quantity {
 /// The units of a hold that are still to be shared among its new lines, each with its price.
 type Unused = Vec<(PricedLine, Number)>;
 
-/// Gives `line` what it lacks of those unused units whose price `fits`.
-fn take(unused: &mut Unused, line: &Line, parts: &mut Vec<PricedLine>, fits: impl Fn(Cents) -> bool) {
-    for (old, left) in unused.iter_mut().filter(|(old, _)| old.name == line.name && fits(old.price)) {
+/// Gives `line` what it lacks of those unused units for which `price_of` has a price.
+fn take(
+    unused: &mut Unused,
+    line: &Line,
+    parts: &mut Vec<PricedLine>,
+    price_of: impl Fn(&PricedLine) -> Option<Cents>,
+) {
+    for (old, left) in unused.iter_mut().filter(|(old, _)| old.name == line.name) {
         let units = (*left).min(signed(Side::Buy, line.quantity) - units_of(parts, line.name));
-        if units > 0 {
+        if let Some(price) = price_of(old).filter(|_| units > 0) {
             *left -= units;
-            parts.push(PricedLine { quantity: quantity(units), price: line.price.unwrap_or(old.price), ..*old });
+            parts.push(PricedLine { quantity: quantity(units), price, has_own_price: line.price.is_some(), ..*old });
         }
     }
 }
@@ -132,8 +137,12 @@ impl Model {
         self.events.push(Event::Other(Box::new(event)));
     }
 
+    fn deadline_set_at(&self, hold: &Basket) -> Timestamp {
+        *self.renewed.get(&hold.id).unwrap_or(&hold.time)
+    }
+
     fn has_expired(&self, hold: &Basket) -> bool {
-        hold.expires <= Some(self.time) || hold.time.millis() > self.now() + SKEW_MS_MAX
+        hold.expires <= Some(self.time) || self.deadline_set_at(hold).millis() > self.now() + SKEW_MS_MAX
     }
 
     pub(crate) fn sweep(&mut self) {
@@ -142,7 +151,7 @@ impl Model {
         let mut holds: Vec<_> = self.holds().cloned().collect();
         holds.sort_by_key(|hold| (hold.expires, hold.id));
         let first_live = holds.iter().take_while(|hold| self.has_expired(hold)).count();
-        holds[first_live..].sort_by_key(|hold| Reverse((hold.time, hold.id)));
+        holds[first_live..].sort_by_key(|hold| Reverse((self.deadline_set_at(hold), hold.id)));
         let mut lines = 0;
         for hold in holds {
             if lines < SWEPT_LINES_MAX && self.has_expired(&hold) {
@@ -154,11 +163,10 @@ impl Model {
 
     pub(crate) fn on_basket(&mut self, request: &BasketRequest) -> Result<Decision, Rejection> {
         let BasketRequest { key, id, action, actor, lines } = request;
-        // Without lines, the basket did not exist yet when the frontend looked for it.
-        let basket = self.baskets.iter().find(|basket| basket.id == *id && *lines > 0);
+        let basket = self.baskets.iter().find(|basket| basket.id == *id);
         let basket = basket.ok_or(Rejection::BasketNotFound)?.clone();
-        if self.changed_holds.contains(id) && basket.lines.len() > usize::from(*lines) {
-            return Ok(Decision::Underweight);
+        if basket.lines.len() > usize::from(lines.unwrap_or(0)).max(64) {
+            return Ok(Decision::Underweight { lines: basket.lines.len() as u16 });
         }
         if !can_see(actor, basket.account.as_ref()) {
             return Err(Rejection::BasketNotFound);
@@ -170,7 +178,12 @@ impl Model {
                 self.enter(None, *id, BasketState::Expired);
                 return Err(Rejection::HoldExpired);
             }
-            (BasketState::Held, BasketAction::Confirm) => failing = self.confirm(key, &basket),
+            (BasketState::Held | BasketState::Confirmed, BasketAction::Confirm { total })
+                if total.is_some_and(|total| total != basket.total()) =>
+            {
+                return Err(Rejection::BasketChanged);
+            }
+            (BasketState::Held, BasketAction::Confirm { .. }) => failing = self.confirm(key, &basket),
             (BasketState::Held, BasketAction::Cancel) => self.enter(Some(key), *id, BasketState::Cancelled),
             (BasketState::Held, BasketAction::Change { lines, hold_seconds }) => {
                 failing = self.change(key, basket, lines.as_deref(), *hold_seconds)?;
@@ -179,7 +192,8 @@ impl Model {
             (BasketState::Confirmed, BasketAction::Return { lines, restock }) => {
                 return self.give_back_lines(key, &basket, lines.as_deref(), *restock);
             }
-            (BasketState::Confirmed, BasketAction::Confirm) | (BasketState::Cancelled, BasketAction::Cancel) => {}
+            (BasketState::Confirmed, BasketAction::Confirm { .. }) | (BasketState::Cancelled, BasketAction::Cancel) => {
+            }
             (BasketState::Confirmed, _) => return Err(Rejection::BasketConfirmed),
             (BasketState::Cancelled, _) => return Err(Rejection::BasketCancelled),
             (BasketState::Expired, _) => return Err(Rejection::HoldExpired),
@@ -221,12 +235,11 @@ impl Model {
         if let Some(wanted) = wanted {
             let mut unused: Unused = before.lines.iter().map(|line| (*line, line.quantity.get().into())).collect();
             let mut kept = vec![Vec::new(); wanted.len()];
-            for round in 0..3 {
-                for (line, parts) in wanted.iter().zip(&mut kept) {
-                    take(&mut unused, line, parts, |price| {
-                        line.price.map_or(round >= 1, |own| own == price || round == 2)
-                    });
-                }
+            for (line, parts) in wanted.iter().zip(&mut kept).filter(|(line, _)| line.price.is_none()) {
+                take(&mut unused, line, parts, |old| Some(old.price).filter(|_| !old.has_own_price));
+            }
+            for (line, parts) in wanted.iter().zip(&mut kept) {
+                take(&mut unused, line, parts, |old| line.price.or(Some(self.stocks[&old.name].price)));
             }
             let mut added = Vec::new();
             let mut failing = Vec::new();
@@ -246,7 +259,9 @@ impl Model {
             for line in unused.iter().filter(|(_, left)| *left > 0).map(|(line, _)| line).chain(&added) {
                 self.stock_mut(line.name).version += 1;
             }
-            self.changed_holds.insert(before.id);
+        }
+        if seconds.is_some() {
+            self.renewed.insert(before.id, self.time);
         }
         self.reserve(EventType::HoldChanged, Some(key), &after, &before.lines, &after.lines);
         self.baskets[before.id as usize - 1] = after;
@@ -346,7 +361,13 @@ impl Model {
         if !(1..=available).contains(&units) {
             return Err(Rejection::ReturnLimit { available });
         }
-        Ok(PricedLine { name: bought.name, side: Side::Sell, quantity: quantity(units.into()), price: bought.price })
+        Ok(PricedLine {
+            name: bought.name,
+            side: Side::Sell,
+            quantity: quantity(units.into()),
+            price: bought.price,
+            has_own_price: false,
+        })
     }
 
     fn check_owned(&self, bought: &Order, line: PricedLine, earlier: Number) -> Result<(), Rejection> {

@@ -6,7 +6,7 @@
 mod baskets;
 mod stock;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bazaar_domain::{
     AccountId, Command, IdempotencyKey, Listing, Operation, Order, Outcome, Quantity, Rejection, Sellers, Side, Stock,
@@ -37,8 +37,8 @@ pub struct Model {
     pub orders: Vec<Order>,
     pub baskets: Vec<Basket>,
     pub events: Vec<Event>,
-    /// The holds that have got other lines.
-    changed_holds: BTreeSet<u64>,
+    /// When holds last got a new deadline.
+    renewed: BTreeMap<u64, Timestamp>,
     /// The digest after each order.
     digests: Vec<Digest>,
     /// The log index and the time of the current entry.
@@ -62,7 +62,7 @@ fn is_retry(first: &Operation, second: &Operation) -> bool {
     }
 }
 
-/// Without the account that a token has supplied.
+/// Without the account that a token has supplied, and without the spelling of the side.
 fn as_sent(operation: &Operation) -> Operation {
     let mut sent = operation.clone();
     if let Operation::Trade(Trade { account, is_account_implied, .. })
@@ -70,6 +70,9 @@ fn as_sent(operation: &Operation) -> Operation {
         && std::mem::take(is_account_implied)
     {
         *account = None;
+    }
+    if let Operation::Trade(trade) = &mut sent {
+        trade.legacy_side = None;
     }
     sent
 }
@@ -167,12 +170,12 @@ impl Model {
         }
         stock.check_account(signed(side, quantity), account.map(|account| self.position(account, name)), earlier)?;
         stock.check_shelf(signed(side, quantity), earlier)?;
-        Ok(PricedLine { name, side, quantity, price })
+        Ok(PricedLine { name, side, quantity, price, has_own_price: line.price.is_some() })
     }
 
     /// Changes the stock, and returns the order for [`Self::record`].
     fn fill(&mut self, key: &IdempotencyKey, line: PricedLine) -> Order {
-        let PricedLine { name, side, quantity, price } = line;
+        let PricedLine { name, side, quantity, price, .. } = line;
         let stock = self.stock_mut(name);
         stock.on_hand -= signed(side, quantity);
         stock.volume += Number::from(quantity.get());
@@ -187,6 +190,7 @@ impl Model {
             key,
             name,
             side,
+            legacy_side: None,
             quantity,
             price,
             stock_version,
@@ -211,11 +215,11 @@ impl Model {
     }
 
     fn trade(&mut self, trade: &Trade) -> Result<Decision, Rejection> {
-        let Trade { key, name, stock_version, reference, account, .. } = trade.clone();
+        let Trade { key, name, stock_version, reference, account, legacy_side, .. } = trade.clone();
         self.listed(name)?.check_version(stock_version)?;
         let line = self.check(&trade.line(), account.as_ref(), 0)?;
         let order = self.fill(&key, line);
-        Ok(self.record(Order { reference, account, ..order }))
+        Ok(self.record(Order { reference, account, legacy_side, ..order }))
     }
 
     /// How much of this order has been returned.

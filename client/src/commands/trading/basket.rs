@@ -8,10 +8,14 @@ use std::{
 use anyhow::{Context as _, Result, anyhow};
 use bazaar_domain::{
     AccountId, ApiError, IdempotencyKey, KeyScope, Operation, Reference,
-    api::baskets::{BasketBody, BasketChangeBody, BasketPage, BasketReturn, BasketReturnBody, BasketView, LineBody},
-    basket::{BasketState, PricedLine},
+    api::baskets::{
+        BasketBody, BasketChangeBody, BasketPage, BasketReturn, BasketReturnBody, BasketView, ConfirmBody, LineBody,
+        PricedLineView,
+    },
+    basket::BasketState,
     limits::{HOLD_SECONDS_MAX, PAGE_ORDERS_MAX},
     operation::{BasketAction, ReturnedLine},
+    values::Total,
 };
 use clap::{ArgGroup, Args, Subcommand};
 use futures::future::join_all;
@@ -69,8 +73,14 @@ enum Action {
         id: u64,
     },
     /// Buy what a hold has reserved. Confirming again shows the same orders.
-    #[command(after_help = "Examples:\n  bazaar basket confirm 5")]
-    Confirm(SettleArgs),
+    #[command(after_help = "Examples:\n  bazaar basket confirm 5\n  bazaar basket confirm 5 --total 31.98")]
+    Confirm {
+        #[command(flatten)]
+        args: SettleArgs,
+        /// Confirm only if the basket has this total, such as the amount that was paid.
+        #[arg(long, value_name = "AMOUNT", value_parser = parse_total)]
+        total: Option<Total>,
+    },
     /// Release what a hold has reserved.
     #[command(after_help = "Examples:\n  bazaar basket cancel 5")]
     Cancel(SettleArgs),
@@ -177,8 +187,8 @@ struct HoldsArgs {
 pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
     match args.action {
         Action::New(args) => create(context, args).await,
-        Action::Confirm(args) => settle(context, "confirm", args).await,
-        Action::Cancel(args) => settle(context, "cancel", args).await,
+        Action::Confirm { args, total } => settle(context, "confirm", args, &ConfirmBody { total }).await,
+        Action::Cancel(args) => settle(context, "cancel", args, &Nothing {}).await,
         Action::Change(args) => change_hold(context, args).await,
         Action::Return(args) => return_lines(context, args).await,
         Action::Holds(args) => holds(context, args).await,
@@ -279,9 +289,13 @@ fn parse_line(line: &str) -> Result<LineBody> {
     })
 }
 
-async fn settle(context: &Context, action: &str, args: SettleArgs) -> Result<()> {
+fn parse_total(text: &str) -> Result<Total, &'static str> {
+    serde_json::from_str(text).map_err(|_| "expected an amount with at most two decimals, such as 31.98")
+}
+
+async fn settle(context: &Context, action: &str, args: SettleArgs, body: &impl Serialize) -> Result<()> {
     let change = Change::new(args.key);
-    let request = context.frontend.on_basket::<BasketView>(&change.key, args.id, action, &Nothing {});
+    let request = context.frontend.on_basket::<BasketView>(&change.key, args.id, action, body);
     let sent = change.send_to_frontend(context, request).await;
     change.print(context, &sent.map_err(|error| name_lines(context, error, &[], &[]))?)
 }
@@ -318,7 +332,7 @@ impl Report for Receipt<BasketView> {
 impl Report for BasketView {
     fn to_text(&self, colour: bool) -> String {
         let mut rows = table(&["ORDER", "NAME", "TYPE", "QUANTITY", "PRICE"], colour);
-        for (index, PricedLine { name, side, quantity, price }) in self.lines.iter().enumerate() {
+        for (index, PricedLineView { name, side, quantity, price }) in self.lines.iter().enumerate() {
             let order = or_dash(self.orders.get(index));
             rows.add_row([order, name.to_string(), side.to_string(), quantity.to_string(), price.to_string()]);
         }

@@ -71,7 +71,7 @@ pub struct BasketView {
     #[schema(minimum = 1)]
     pub id: u64,
     pub state: BasketState,
-    pub lines: Vec<PricedLine>,
+    pub lines: Vec<PricedLineView>,
     /// Buys minus sells.
     pub total: Total,
     /// One order number for each line; empty unless the basket is confirmed.
@@ -95,6 +95,7 @@ impl BasketView {
         let total = basket.total();
         let Basket { id, state, lines, account, reference, time, expires, first_order, key } = basket;
         let orders = first_order.map_or_else(Vec::new, |first| (first..).take(lines.len()).collect());
+        let lines = lines.into_iter().map(PricedLineView::from).collect();
         Self { id, state, lines, total, orders, time, expires, account, reference, key: key.seen_by(scope, id) }
     }
 }
@@ -123,11 +124,40 @@ pub struct ReturnBody {
     pub restock: Option<bool>,
 }
 
+/// A line of an accepted basket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = PricedLine)]
+pub struct PricedLineView {
+    pub name: StockName,
+    #[serde(rename = "type")]
+    pub side: Side,
+    pub quantity: Quantity,
+    /// The price per unit when these units were bought or first held.
+    pub price: Cents,
+}
+
+impl From<PricedLine> for PricedLineView {
+    fn from(PricedLine { name, side, quantity, price, has_own_price: _ }: PricedLine) -> Self {
+        Self { name, side, quantity, price }
+    }
+}
+
+/// The confirmation of a hold.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConfirmBody {
+    /// What the customer has paid. If the basket has another total, the error is `basket_changed`, and the hold stays open.
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
+    #[schema(nullable = false)]
+    pub total: Option<Total>,
+}
+
 /// A change of a hold. It needs at least one field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BasketChangeBody {
     /// In place of its lines. Units that it has already keep their price, so a line becomes two if the price has changed.
+    /// A price that a manager has set is not kept: send it again.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "not_null")]
     #[schema(min_items = 1, max_items = 2048, nullable = false)]
     pub lines: Option<Vec<LineBody>>,

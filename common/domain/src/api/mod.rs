@@ -146,6 +146,7 @@ impl TradeBody {
             reference,
             account,
             is_account_implied: false,
+            legacy_side: None,
         }
     }
 }

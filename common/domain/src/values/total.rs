@@ -6,7 +6,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-/// A sum in whole cents. The largest basket needs 78 bits. Only for JSON, where it is a number with all its digits.
+/// A sum in whole cents. The largest basket needs 78 bits. In JSON, it is a number with all its digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ToSchema)]
 #[schema(description = "An exact amount with two decimals.", value_type = f64, format = "decimal", examples(47.97))]
 pub struct Total(pub i128);
@@ -21,6 +21,9 @@ impl fmt::Display for Total {
 
 impl Serialize for Total {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if !serializer.is_human_readable() {
+            return self.0.serialize(serializer);
+        }
         RawValue::from_string(self.to_string()).map_err(ser::Error::custom)?.serialize(serializer)
     }
 }
@@ -28,6 +31,9 @@ impl Serialize for Total {
 impl<'de> Deserialize<'de> for Total {
     /// Reads the digits, because a float would round large sums. This does not work inside an untagged enum.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if !deserializer.is_human_readable() {
+            return i128::deserialize(deserializer).map(Self);
+        }
         let text = Box::<RawValue>::deserialize(deserializer)?;
         let (whole, decimals) = text.get().split_once('.').unwrap_or((text.get(), ""));
         match format!("{whole}{decimals:0<2}").parse() {

@@ -26,6 +26,7 @@ fn a_fingerprint_covers_every_field_of_a_trade_but_its_key() {
 fn a_digest_hashes_the_previous_digest_and_the_record() {
     for key_bytes in [1, 190, 191, 192, 193, 194, 195, 196, 197, 198, 199, 200, 201, 202, 255] {
         let order = Order {
+            legacy_side: None,
             number: 1,
             key: IdempotencyKey::new(&"k".repeat(key_bytes)).unwrap(),
             name: StockName::new("GameStart").unwrap(),

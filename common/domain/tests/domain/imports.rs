@@ -37,6 +37,12 @@ fn encodings_delimiters_and_number_formats_do_not_change_a_stock() {
 }
 
 #[test]
+fn a_column_on_hand_is_the_quantity() {
+    assert_eq!(notes("name;price;On hand\n007;1234.5;2000"), "");
+    assert_eq!(notes("name,price,quantity,on_hand\n007,1234.5,1990,2000"), r#"ignored columns: "quantity""#);
+}
+
+#[test]
 fn whatever_is_left_out_or_interpreted_is_named() {
     let shop = "#,name,a=[b;c],price,quantity,\n#1,007,\"5\"\", x\n\ny\",1234.5,2000,3\" wide";
     assert_eq!(notes(shop), r##"ignored columns: "#", "a=[b;c]", number 6"##);

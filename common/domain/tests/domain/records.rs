@@ -13,6 +13,7 @@ use proptest::prelude::*;
 
 fn order(number: u64) -> Order {
     Order {
+        legacy_side: None,
         number,
         key: IdempotencyKey::new("k").unwrap(),
         name: StockName::new("S").unwrap(),

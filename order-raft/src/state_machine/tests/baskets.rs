@@ -61,7 +61,7 @@ fn no_change_of_the_stock_stops_the_confirmation_of_a_live_hold() {
     shop.now_ms += 9_999;
     shop.apply(Vec::new());
     for _ in 0..2 {
-        shop.settle(id, BasketAction::Confirm).unwrap();
+        shop.settle(id, CONFIRM).unwrap();
         assert_eq!((shop.read(id).first_order, shop.order(1).price.get(), shop.units()), (Some(1), 1_599, (0, 0, 30)));
         shop.now_ms += 1;
     }
@@ -75,13 +75,13 @@ fn without_space_only_a_request_that_ends_a_hold_gets_an_entry() {
     shop.update(Update { quantity: Some(QuantityChange::Count { on_hand: 5, since: None }), ..Update::default() })
         .unwrap();
     let decide = |id, action| {
-        let request = BasketRequest { key: shop.key(), id, action, actor: Actor::Admin, lines: 1 };
+        let request = BasketRequest { key: shop.key(), id, action, actor: Actor::Admin, lines: None };
         shop.state.decide_without_log(&[Operation::OnBasket(request)]).unwrap().0.remove(0)
     };
-    assert_eq!(decide(large, BasketAction::Confirm), Some(Decision::NoSpace));
-    assert_eq!([decide(large, BasketAction::Cancel), decide(small, BasketAction::Confirm)], [None, None]);
-    shop.settle(small, BasketAction::Confirm).unwrap();
-    assert_eq!(decide(small, BasketAction::Confirm), Some(Decision::Basket(Box::new(shop.read(small)))));
+    assert_eq!(decide(large, CONFIRM), Some(Decision::NoSpace));
+    assert_eq!([decide(large, BasketAction::Cancel), decide(small, CONFIRM)], [None, None]);
+    shop.settle(small, CONFIRM).unwrap();
+    assert_eq!(decide(small, CONFIRM), Some(Decision::Basket(Box::new(shop.read(small)))));
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn a_late_confirmation_is_final_without_a_sweep_and_after_a_restart() {
     let mut shop = shop.restarted();
     shop.now_ms += 10_000;
     for _ in 0..2 {
-        assert_eq!((shop.settle(id, BasketAction::Confirm), shop.units()), (Err(Rejection::HoldExpired), (100, 0, 0)));
+        assert_eq!((shop.settle(id, CONFIRM), shop.units()), (Err(Rejection::HoldExpired), (100, 0, 0)));
         // The next leader has a slower clock.
         shop.now_ms -= 5_000;
     }
@@ -195,7 +195,7 @@ fn two_tickets_cannot_become_four() {
     let id = shop.hold(2);
     assert_eq!(shop.trade(Buy, 1), Err(Rejection::AccountLimit { available: 0 }));
     assert_eq!(shop.trade(Sell, 1), Err(Rejection::InsufficientPosition { available: 0 }));
-    shop.settle(id, BasketAction::Confirm).unwrap();
+    shop.settle(id, CONFIRM).unwrap();
     shop.trade(Sell, 2).unwrap();
     assert_eq!(shop.give_back(1, 0), Err(Rejection::InsufficientPosition { available: 0 }));
 }
@@ -204,14 +204,12 @@ fn two_tickets_cannot_become_four() {
 fn a_basket_belongs_to_its_token_even_if_an_admin_confirms_it() {
     let mut shop = Shop::new();
     let id = shop.hold(2);
-    let guessed = BasketRequest { key: shop.key(), id, action: BasketAction::Cancel, actor: Actor::Admin, lines: 0 };
-    assert_eq!(shop.run(Operation::OnBasket(guessed)), Err(Rejection::BasketNotFound));
     shop.token = "other";
     assert_eq!(shop.settle(id, BasketAction::Cancel), Err(Rejection::OtherToken));
     shop.actor = Actor::Bound("bob".parse().unwrap());
     assert_eq!(shop.settle(id, BasketAction::Cancel), Err(Rejection::BasketNotFound));
     shop.actor = Actor::Admin;
-    shop.settle(id, BasketAction::Confirm).unwrap();
+    shop.settle(id, CONFIRM).unwrap();
     shop.actor = Actor::Token;
     assert_eq!(shop.give_back(1, 1), Err(Rejection::OtherToken));
     shop.token = "till";

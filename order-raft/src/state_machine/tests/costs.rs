@@ -46,7 +46,13 @@ fn basket(text: &str, quantity: u64, hold_seconds: Option<u32>) -> Operation {
 }
 
 fn settle(text: &str, id: u64, action: BasketAction, lines: usize) -> Operation {
-    Operation::OnBasket(BasketRequest { key: long_key(text), id, action, actor: Actor::Token, lines: lines as u16 })
+    Operation::OnBasket(BasketRequest {
+        key: long_key(text),
+        id,
+        action,
+        actor: Actor::Token,
+        lines: Some(lines as u16),
+    })
 }
 
 /// Basket 1 is confirmed, and the baskets 2 to 4 are held.
@@ -74,13 +80,13 @@ fn operations() -> Vec<(&'static str, Operation)> {
         ("basket, rejected", basket("again", 1_000, None)),
         ("basket, rejected and repeated", basket("rejected", 1_000, None)),
         ("hold", basket("hold", 1, Some(60))),
-        ("confirm", settle("confirm", 2, BasketAction::Confirm, BASKET_LINES_MAX)),
-        ("confirm again", settle("twice", 2, BasketAction::Confirm, BASKET_LINES_MAX)),
+        ("confirm", settle("confirm", 2, CONFIRM, BASKET_LINES_MAX)),
+        ("confirm again", settle("twice", 2, CONFIRM, BASKET_LINES_MAX)),
         ("cancel", settle("cancel", 3, BasketAction::Cancel, BASKET_LINES_MAX)),
         ("change of the deadline", settle("later", 4, change(None), BASKET_LINES_MAX)),
         ("change to other lines", settle("other", 4, change(Some(other_lines)), BASKET_LINES_MAX)),
-        ("confirm, weighed before a change", settle("light", 4, BasketAction::Confirm, 1)),
-        ("confirm with a guessed id", settle("guess", 4, BasketAction::Confirm, 0)),
+        ("confirm, weighed before a change", settle("light", 4, CONFIRM, 1)),
+        ("confirm with a guessed id", settle("guess", 4, CONFIRM, 0)),
         ("return of a basket's line", Operation::Return(back)),
         ("return of a basket", settle("all", 1, BasketAction::Return { lines: None, restock: true }, BASKET_LINES_MAX)),
     ]

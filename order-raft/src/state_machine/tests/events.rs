@@ -2,7 +2,7 @@
 
 use bazaar_domain::{
     feed::Progress,
-    operation::{BasketAction, NewBasket, Return},
+    operation::{NewBasket, Return},
     query::FoundEvents,
 };
 
@@ -121,7 +121,7 @@ fn a_hold_passes_its_account_and_reference_to_its_events_orders_and_returns() {
         hold_seconds: Some(10),
     };
     shop.run(Operation::Basket(hold)).unwrap();
-    shop.settle(1, BasketAction::Confirm).unwrap();
+    shop.settle(1, CONFIRM).unwrap();
     let refund = Return { key: shop.key(), number: 1, quantity: None, restock: false, actor: shop.actor.clone() };
     shop.run(Operation::Return(refund)).unwrap();
 

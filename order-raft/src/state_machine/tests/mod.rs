@@ -17,6 +17,7 @@ use bazaar_domain::{
     digest::Digest,
     feed::Event,
     limits::{BASKET_LINES_MAX, STOCK_QUANTITY_MAX},
+    operation::BasketAction,
     order::{Decision, Outcome},
     query::{FindEvents, NewestOrder, OrderByNumber, OutcomeByKey, PositionsOf, Query, StocksFrom, TypedQuery},
 };
@@ -30,6 +31,8 @@ use crate::{
 };
 
 type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
+
+const CONFIRM: BasketAction = BasketAction::Confirm { total: None };
 
 fn log_id(index: u64) -> LogId {
     LogId { leader_id: LeaderId::new(1, 1).to_committed(), index }

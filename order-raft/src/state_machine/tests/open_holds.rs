@@ -80,16 +80,47 @@ fn a_change_cannot_split_a_hold_into_too_many_lines() {
 }
 
 #[test]
-fn a_request_must_count_the_lines_that_a_change_has_added() {
+fn a_request_must_make_room_for_a_basket_that_is_larger_than_usual() {
     let shop = Shop::new();
     let id = shop.hold(1);
-    change_lines(&shop, id, &[line(1), line(1)]).unwrap();
+    change_lines(&shop, id, &[line(1); 65]).unwrap();
     let confirm = |lines| {
-        let request = BasketRequest { key: key("pay"), id, action: BasketAction::Confirm, actor: Actor::Admin, lines };
+        let request = BasketRequest { key: key("pay"), id, action: CONFIRM, actor: Actor::Admin, lines };
         shop.apply(vec![Operation::OnBasket(request)]).remove(0)
     };
-    assert_eq!(confirm(1), Decision::Underweight);
-    assert_eq!(confirm(2).outcome(), Some(Outcome::Basket { id }));
+    assert_eq!(confirm(None), Decision::Underweight { lines: 65 });
+    assert_eq!(confirm(Some(65)).outcome(), Some(Outcome::Basket { id }));
+}
+
+#[test]
+fn a_line_without_a_price_never_inherits_that_of_a_gift() {
+    let shop = Shop::new();
+    let id = shop.hold(1);
+    change_lines(&shop, id, &[Line { price: Cents::new(0).ok(), ..line(1) }, line(1)]).unwrap();
+    reprice(&shop, 9);
+    change_lines(&shop, id, &[line(2)]).unwrap();
+    assert_eq!(quantities_and_prices(&shop, id), [(1, 1_599), (1, 9)]);
+}
+
+#[test]
+fn a_confirmation_with_a_total_succeeds_only_for_that_total() {
+    let shop = Shop::new();
+    let id = shop.hold(1);
+    let confirm = |cents| shop.settle(id, BasketAction::Confirm { total: Some(bazaar_domain::values::Total(cents)) });
+    change_lines(&shop, id, &[line(5)]).unwrap();
+    assert_eq!((confirm(1_599), shop.units()), (Err(Rejection::BasketChanged), (95, 5, 0)));
+    assert_eq!([confirm(7_995), confirm(7_995)], [Ok(Outcome::Basket { id }); 2]);
+    assert_eq!(confirm(1_599), Err(Rejection::BasketChanged));
+}
+
+#[test]
+fn a_deadline_that_was_set_by_a_wrong_clock_does_not_outlast_that_clock() {
+    let mut shop = Shop::new();
+    let Ok(Outcome::Basket { id }) = shop.basket(&[("A", Side::Buy, 1)], Some(7_200)) else { panic!("no hold") };
+    shop.now_ms += 3_600_000;
+    shop.settle(id, BasketAction::Change { lines: None, hold_seconds: Some(10) }).unwrap();
+    shop.now_ms -= 3_500_000;
+    assert_eq!(shop.settle(id, CONFIRM), Err(Rejection::HoldExpired));
 }
 
 #[test]

@@ -78,7 +78,7 @@ impl Shop {
             id,
             action,
             actor: self.actor.clone(),
-            lines: BASKET_LINES_MAX as u16,
+            lines: Some(BASKET_LINES_MAX as u16),
         }))
     }
 

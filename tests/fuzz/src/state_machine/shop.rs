@@ -93,6 +93,7 @@ impl Shop {
                 let Line { name, side, quantity, limit_price, price } = line(u, false)?;
                 let stock_version = self.version(u, name)?;
                 Trade {
+                    legacy_side: None,
                     key,
                     name,
                     side,
@@ -114,7 +115,7 @@ impl Shop {
             }
             11..=16 => {
                 let id = recent(u, self.model.baskets.len())?;
-                let lines = *u.choose(&[0, 1, 8, 8, 8, 8, 8, 8])?;
+                let lines = *u.choose(&[None, Some(2_048)])?;
                 Operation::OnBasket(BasketRequest { key, id, action: action(u)?, actor: actor(u)?, lines })
             }
             _ => {
@@ -223,7 +224,8 @@ fn actor(u: &mut Unstructured<'_>) -> Result<Actor> {
 
 fn action(u: &mut Unstructured<'_>) -> Result<BasketAction> {
     Ok(match u.int_in_range(0..=6)? {
-        0 | 1 => BasketAction::Confirm,
+        0 => BasketAction::Confirm { total: None },
+        1 => BasketAction::Confirm { total: Some(bazaar_domain::values::Total(u.int_in_range(0..=3)?)) },
         2 => BasketAction::Cancel,
         3 | 4 => {
             let lines: Vec<Line> = (0..u.int_in_range(0..=3)?).map(|_| line(u, true)).collect::<Result<_>>()?;

@@ -285,7 +285,9 @@ impl<'a> Clients<'a> {
             8..11 => self.new_write("/baskets", self.basket()),
             11..14 => {
                 let id = self.recent_basket(5);
-                self.new_write(format!("/baskets/{id}/{}", dice.pick(&["confirm", "confirm", "cancel"])), json!({}))
+                let action = dice.pick(&["confirm", "confirm", "cancel"]);
+                let body = if action == "confirm" && dice.one_in(3) { json!({ "total": 2.5 }) } else { json!({}) };
+                self.new_write(format!("/baskets/{id}/{action}"), body)
             }
             14..16 => {
                 let number = self.recent(self.last_order.get(), 4);

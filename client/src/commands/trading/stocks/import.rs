@@ -53,7 +53,8 @@ Numbers can be formatted like 1,234.50 or 1.234,50, but are never rounded. The w
 anything changes. If adding is interrupted, run the command again: it continues.
 
 With --update, existing stocks need only a name. Missing columns and empty cells change nothing; 'none' removes a
-maximum. The quantity is a count of the units on hand, including held ones. What is sold or returned during the import still
+maximum. The quantity is a count of the units on hand: with held ones, but without sold ones that wait for
+shipping. If the file has a column on_hand, that is the quantity. What is sold or returned during the import still
 counts. A stock that somebody else counts meanwhile keeps all its values: it is named, and the exit code is 5. Import
 each count only once: a second run puts the units on sale again that were sold since the first.";
 
@@ -151,6 +152,7 @@ fn named(stocks: &[StockName]) -> String {
 /// Parses a value of `--column`.
 fn parse_column(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
+        Some(("on_hand", column)) => Ok(("quantity".into(), column.into())),
         Some((field, column)) if FIELDS.contains(&field) => Ok((field.into(), column.into())),
         _ => Err(format!("expected FIELD=COLUMN, where FIELD is one of {}", FIELDS.join(", "))),
     }

@@ -19,7 +19,7 @@ pub(super) fn entries(
     if let Some(field) = FIELDS.iter().find(|field| renamed.iter().filter(|(of, _)| of == *field).count() > 1) {
         return Err(ConfigError(format!("--column names several columns for {field}; choose one")));
     }
-    let names = FIELDS.map(|field| renamed.iter().find(|(of, _)| of == field).map_or(field, |(_, name)| name));
+    let mut names = FIELDS.map(|field| renamed.iter().find(|(of, _)| of == field).map_or(field, |(_, name)| name));
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut rest = text.as_str();
     let mut line = 1;
@@ -44,7 +44,14 @@ pub(super) fn entries(
         let header = reader(*delimiter).headers().cloned().unwrap_or_default();
         (header.iter().filter(|cell| names.map(simplified).contains(&simplified(cell))).count(), header.len())
     });
-    let mut reader = reader(delimiter.expect("there are delimiters"));
+    let delimiter = delimiter.expect("there are delimiters");
+    // The quantity of an import is the units on hand. Beside a column of that name, `quantity` lacks the held units.
+    let has_on_hand =
+        reader(delimiter).headers().is_ok_and(|header| header.iter().any(|cell| simplified(cell) == "onhand"));
+    if has_on_hand && renamed.iter().all(|(field, _)| field != "quantity") {
+        names = names.map(|name| if name == "quantity" { "on_hand" } else { name });
+    }
+    let mut reader = reader(delimiter);
 
     let mut entries = Vec::new();
     let mut header = None;

@@ -1,0 +1,48 @@
+"""Reads the OpenAPI description, and fails unless the package for Python has each operation and each parameter.
+
+Prints a TypeScript program that checks the same for the other package.
+"""
+
+import inspect
+import json
+import re
+import sys
+
+from stock_bazaar import Bazaar
+
+RENAMED = {
+    "get_account": "list_positions",
+    "Idempotency-Key": "key",
+    "X-Cluster-Id": "cluster_id",
+    "If-Match": "if_match",
+    "If-None-Match": "if_none_match",
+    "Last-Event-ID": "after",
+    "limit": "page_size",
+    "token": "made_by",
+}
+
+
+def camel_case(name):
+    return re.sub("_(.)", lambda found: found[1].upper(), name)
+
+
+print("""import assert from "node:assert/strict";
+import { Bazaar } from "./dist/index.js";
+const bazaar = new Bazaar({ urls: ["http://127.0.0.1:1"] });
+// A call accepts its options before it looks at the signal.
+const signal = AbortSignal.abort("accepted");
+const check = (result: any) => assert.rejects(result.next?.() ?? result, (error) => error === "accepted");
+const any: any = "1", body: any = { orders: [{ key: "k" }] };""")
+for path in json.load(sys.stdin)["paths"].values():
+    for operation in path.values():
+        method = RENAMED.get(operation["operationId"], operation["operationId"])
+        signature = inspect.signature(getattr(Bazaar, method)).parameters
+        parameters = operation.get("parameters", [])
+        options = {RENAMED.get(it["name"], it["name"]) for it in parameters if it["in"] != "path"}
+        missing = (options | {"timeout"}) - set(signature)
+        assert not missing, f"{method} lacks {missing}"
+        has_body = "requestBody" in operation and "EmptyBody" not in json.dumps(operation["requestBody"])
+        assert has_body == ("body" in signature), f"{method} and its operation differ in their body"
+        arguments = ["any" for it in parameters if it["in"] == "path"] + (["body"] if has_body else [])
+        arguments.append("{ signal, " + ", ".join(f"{camel_case(name)}: any" for name in sorted(options)) + " }")
+        print(f"await check(bazaar.{camel_case(method)}({', '.join(arguments)}));")

@@ -1,0 +1,50 @@
+"""Reads the OpenAPI description, and prints the schemas from which scripts/client-types generates the packages' types."""
+
+import json
+import sys
+
+description = json.load(sys.stdin)
+schemas = description["components"]["schemas"]
+
+
+def define_union(name, members):
+    """Gives each member a name. The generators would number them."""
+    schemas.update(members)
+    schemas[name] = {"oneOf": [{"$ref": f"#/components/schemas/{member}"} for member in members]}
+
+
+def event(kinds, required, absent):
+    """The events of some types, so that a type checker knows their fields from their `type`."""
+    common = schemas["Event"]
+    fields = {name: field for name, field in common["properties"].items() if name not in absent}
+    fields["type"] = {"type": "string", "enum": kinds}
+    return {**common, "properties": fields, "required": common["required"] + required}
+
+
+of_holds = [kind for kind in schemas["EventType"]["enum"] if kind.startswith("hold_")]
+assert set(schemas["EventType"]["enum"]) == {"order", "stock_changed", *of_holds}, "a new type of event needs a schema"
+events = {
+    "OrderEvent": event(["order"], ["order"], ["stock", "expires"]),
+    "HoldEvent": event(of_holds, ["basket", "expires"], ["order", "stock"]),
+    "StockEvent": event(["stock_changed"], ["stock"], ["order", "basket", "expires"]),
+}
+define_union("Event", events)
+
+actions = schemas["StockChangeBody"]["oneOf"]
+define_union(
+    "StockChangeBody", {body["properties"]["action"]["enum"][0].title() + "StockBody": body for body in actions}
+)
+
+of_keys = {
+    name: schemas[f"{name}Response"]["properties"]["data"] for name in ["KeyBasket", "KeyRejection", "KeyStockChange"]
+}
+define_union("KeyResult", {"Order": schemas["Order"], "BasketReturn": schemas["BasketReturn"], **of_keys})
+define_union("BatchResult", {"TradeReceipt": schemas["TradeReceipt"], "BatchError": schemas["ErrorResponse"]})
+
+# The packages unwrap responses and pages.
+for name in list(schemas):
+    if name.endswith(("Response", "Page")) or name in ["BatchResultList", "Account", "EmptyBody", "Problem"]:
+        del schemas[name]
+json.dump(
+    {"openapi": description["openapi"], "info": description["info"], "components": {"schemas": schemas}}, sys.stdout
+)

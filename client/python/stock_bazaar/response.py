@@ -1,0 +1,47 @@
+"""What the headers of a response say about its result."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True)
+class ResponseInfo:
+    request_id: str
+    """The servers log slow and failed requests with this id."""
+    headers: Mapping[str, str]
+    """With names in lower case. Empty if there was no response."""
+
+    @property
+    def replayed(self) -> bool:
+        """Whether an earlier request with this key has decided the outcome. That can be an attempt of the same call."""
+        return self.headers.get("idempotency-replayed") == "true"
+
+    @property
+    def cluster_id(self) -> str | None:
+        """Save it with order numbers and versions, and send it back with them. A restored cluster uses them again."""
+        return self.headers.get("x-cluster-id")
+
+    @property
+    def etag(self) -> str | None:
+        """Of a stock, for `if_match` and `if_none_match`."""
+        return self.headers.get("etag")
+
+
+class _Result(dict[str, Any]):
+    info: ResponseInfo
+
+
+def with_info(data: Any, info: ResponseInfo) -> Any:
+    if isinstance(data, list):
+        return [with_info(item, info) for item in data]
+    result = _Result(data)
+    result.info = info
+    return result
+
+
+def response_info(result: Mapping[str, object]) -> ResponseInfo:
+    """Describes the response that has brought this result, or this item of a list."""
+    if not isinstance(result, _Result):
+        raise TypeError("expected a result of a call, not a copy or a part of one")
+    return result.info

@@ -1,0 +1,51 @@
+// Connections to the frontends, by the same rules as those of the command `bazaar`.
+
+import { BlockList, isIP } from "node:net";
+import { Agent, ProxyAgent, type Dispatcher } from "undici";
+
+/** A frontend itself retries for 10 seconds, and a stream sends something every 2. */
+const SILENCE_MS_MAX = 15_000;
+const CONNECT_MS_MAX = 2_000;
+
+export class Frontend {
+  readonly url: string;
+  /** It opens as many connections as there are requests, so open streams block no call. */
+  readonly dispatcher: Dispatcher;
+  hasResponded = false;
+
+  constructor(url: string, ca?: string) {
+    const parsed = URL.canParse(url) ? new URL(url) : undefined;
+    if (!parsed || !/^https?:$/.test(parsed.protocol) || parsed.href !== parsed.origin + parsed.pathname) {
+      // Without the value, which may contain a password.
+      throw new TypeError(
+        "expected the URL of a frontend, such as http://127.0.0.1:8080, without a user name or a query",
+      );
+    }
+    this.url = parsed.href.replace(/\/+$/, "");
+    const connect = { ca, timeout: CONNECT_MS_MAX, autoSelectFamily: true };
+    const timeouts = { headersTimeout: SILENCE_MS_MAX, bodyTimeout: SILENCE_MS_MAX };
+    const uri = proxyFor(parsed);
+    this.dispatcher = uri
+      ? new ProxyAgent({ ...timeouts, uri, requestTls: connect })
+      : new Agent({ ...timeouts, connect });
+  }
+}
+
+/** Only requests with TLS use a proxy, and never those for this machine. */
+function proxyFor({ protocol, hostname }: URL) {
+  const proxy = process.env.HTTPS_PROXY || process.env.https_proxy;
+  const direct = process.env.NO_PROXY || process.env.no_proxy || "";
+  const patterns = ["localhost", "127.0.0.0/8", "::1", ...direct.toLowerCase().split(/[ ,]+/).filter(Boolean)];
+  const host = hostname.replace(/^\[|\]$/g, "");
+  if (!proxy || protocol !== "https:" || patterns.some((pattern) => matches(host, pattern))) return undefined;
+  return proxy.includes("://") ? proxy : `http://${proxy}`;
+}
+
+function matches(host: string, pattern: string) {
+  const [address, bits] = pattern.split("/");
+  if (!bits || !isIP(address)) return pattern === "*" || `.${host}`.endsWith(pattern.replace(/^\.?/, "."));
+  const family = isIP(address) === 4 ? "ipv4" : "ipv6";
+  const network = new BlockList();
+  network.addSubnet(address, Number(bits), family);
+  return network.check(host, family);
+}

@@ -1,0 +1,33 @@
+/** What the headers of a response say about its result. */
+export interface ResponseInfo {
+  /** The servers log slow and failed requests with this id. */
+  requestId: string;
+  /** Whether an earlier request with this key has decided the outcome. That can be an attempt of the same call. */
+  replayed: boolean;
+  /** Save it with order numbers and versions, and send it back with them. A restored cluster uses them again. */
+  clusterId: string | undefined;
+  /** Of a stock, for `ifMatch` and `ifNoneMatch`. */
+  etag: string | undefined;
+  /** With names in lower case. */
+  headers: Record<string, string>;
+}
+
+const infos = new WeakMap<object, ResponseInfo>();
+
+/** Describes the response that has brought this result, or this item of a list. */
+export function responseInfo(result: object): ResponseInfo {
+  const info = infos.get(result);
+  if (!info) throw new TypeError("expected a result of a call, not a copy or a part of one");
+  return info;
+}
+
+export function infoOf(requestId: string, headers: Record<string, string> = {}): ResponseInfo {
+  const replayed = headers["idempotency-replayed"] === "true";
+  return { requestId, replayed, clusterId: headers["x-cluster-id"], etag: headers.etag, headers };
+}
+
+export function withInfo<T extends object>(data: T, info: ResponseInfo): T {
+  infos.set(data, info);
+  if (Array.isArray(data)) for (const item of data) infos.set(item, info);
+  return data;
+}
