@@ -171,7 +171,7 @@ impl Catalog {
             let store = store.as_ref().ok_or_else(stopping)?;
             let warning = format!(
                 "its copy at log index {} did not match the order log, and was replaced; if the replicas were set back \
-                 to old disks, the later orders are lost, so give the cluster a new id with 'bazaar recover'",
+                 to old disks, the later orders are lost; follow \"Disk snapshots\" in the operations guide",
                 catalog.read().applied()
             );
             warnings::set(Topic::Cluster, "copy", Some(warning));

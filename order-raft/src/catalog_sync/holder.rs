@@ -96,6 +96,11 @@ impl CatalogHolder {
         Ok(())
     }
 
+    /// Whether a catalog of this cluster has connected since the start.
+    pub fn has_connected(&self) -> bool {
+        self.known.lock().link.is_some()
+    }
+
     /// Whether a second catalog tries to connect. An earlier leader may have chosen that one, so the connected catalog
     /// cannot speak for all caches. Then none gets a lease, and entries are released by time alone (R3).
     pub(super) fn has_rival(&self) -> bool {

@@ -23,7 +23,7 @@ use std::{
 
 use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, MonotonicTime, Operation, ReplicaId,
-    api::{Health, LOST_CLUSTER_ADVICE, Role},
+    api::{Health, LOST_CLUSTER_ADVICE, Role, is_restored_after},
     config::ClusterConfig,
     internal::{LeaseGrant, StatusReport, Submitted},
     query::{Query, QueryResult, TypedQuery},
@@ -233,18 +233,19 @@ impl Node {
         let round_trip_ms = self.peers.quorum_round_trip.lock().map_or(0, |time| time.as_millis() as u64);
         status.admit(self.config.raft.quorum_ack_age_max_ms.saturating_add(round_trip_ms), Instant::now())?;
         if let Some(expected) = self.expected_cluster() {
-            let text =
-                format!("the replicas are empty, but the catalog remembers cluster {expected}; {LOST_CLUSTER_ADVICE}");
+            let text = format!("the replicas lack the data of the catalog's cluster {expected}; {LOST_CLUSTER_ADVICE}");
             return Err(ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied));
         }
         Ok(status)
     }
 
-    /// The catalog's cluster, if this one was created in its place while the catalog was down. This one would then tell
-    /// every client that its stocks and orders do not exist. A cluster that has stocks is never stopped in this way.
+    /// The catalog's cluster, if this one has taken its place by mistake and must not serve. Either this one was created
+    /// while the catalog was down, and has nothing. Or it is back from old directories after a restore.
     fn expected_cluster(&self) -> Option<String> {
-        let expected = self.witnesses.expected_by(Witness::Catalog)?;
-        if expected != self.cluster_id && self.state.stock_count() == 0 { Some(expected) } else { None }
+        let expected = self.witnesses.expected_by(Witness::Catalog).filter(|expected| *expected != self.cluster_id)?;
+        let is_outranked = self.state.stock_count() == 0 || is_restored_after(&expected, &self.cluster_id);
+        // A stray catalog with wrong addresses must not stop a cluster that has its own.
+        if is_outranked && !self.catalog.has_connected() { Some(expected) } else { None }
     }
 
     /// Submits operations to the log, and returns once they are committed, applied and released.

@@ -99,3 +99,24 @@ async fn a_change_of_the_members_that_has_succeeded_succeeds_again() -> Result<(
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn the_directories_from_before_a_restore_do_not_come_back_unnoticed() -> Result<()> {
+    let mut cluster = Cluster::start().await?;
+    let backup = cluster.folder().join("orders.backup");
+    cluster.run_bazaar("backup", &["backup", &backup.to_string_lossy()]).await?;
+    for name in REPLICAS.map(Name::Replica) {
+        cluster.kill(name);
+        fs::rename(cluster.data(name), cluster.data(name).with_extension("old"))?;
+    }
+    cluster.restore(&backup).await?;
+    start_replicas(&mut cluster).await?;
+    cluster.wait_status("Healthy").await?;
+    for name in REPLICAS.map(Name::Replica) {
+        cluster.kill(name);
+        fs::remove_dir_all(cluster.data(name))?;
+        fs::rename(cluster.data(name).with_extension("old"), cluster.data(name))?;
+    }
+    REPLICAS.into_iter().try_for_each(|id| cluster.launch(Name::Replica(id), false))?;
+    cluster.wait_status("has run here").await.map(drop)
+}

@@ -143,12 +143,7 @@ pub async fn run(context: &Context, args: MembersArgs) -> Result<()> {
         }
         MembersCommand::Remove { id } => {
             let members = cluster.change(&MemberChange::Remove { id }).await?;
-            (
-                format!(
-                    "removed replica {id}; stop it, and delete it from the configuration; its data cannot be used again"
-                ),
-                members,
-            )
+            (format!("removed replica {id}; stop it, and delete it from the configuration"), members)
         }
     };
     context.printer.print(&Changed { done, members });

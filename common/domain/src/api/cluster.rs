@@ -59,7 +59,7 @@ pub struct Health {
     /// The id of the cluster. Order numbers, versions and log indexes are only comparable within one cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// Set if this replica has no stocks, but the catalog or a frontend expects another cluster at its address.
+    /// Set if this replica is empty or outdated, and the catalog or a frontend expects another cluster at its address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expected_cluster_id: Option<String>,
     /// The addresses of the voting members that this replica knows. They may be newer than the configuration file.

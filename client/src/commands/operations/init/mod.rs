@@ -126,7 +126,7 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
             },
         };
         if Instant::now() >= deadline {
-            let next = "start all processes, check that no firewall blocks this machine, then run 'bazaar init' again";
+            let next = "start all processes, check that no firewall blocks this machine, then run this command again";
             let message = format!("cannot create the cluster: {why}; {next}");
             bail!(CliError::new(Exit::Unavailable, message));
         }

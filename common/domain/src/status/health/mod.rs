@@ -73,7 +73,7 @@ impl FrontendReport {
 pub enum Blocker {
     /// All replicas have empty data directories.
     NotBootstrapped,
-    /// The replicas are empty, but the catalog or a frontend remembers a cluster.
+    /// The replicas lack the data of the cluster that the catalog or a frontend remembers.
     LostCluster,
     /// Too few voting replicas are reachable.
     Quorum,

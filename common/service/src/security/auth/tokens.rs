@@ -153,6 +153,9 @@ impl Tokens {
 
     /// Names the clients whose last valid token expires soon. Bound tokens are left out: customers come and go.
     pub(super) fn expiry_warning(&self) -> Option<String> {
+        if !self.0.values().any(|token| token.is_valid()) {
+            return Some("no token is valid, so nobody can trade; add one to the tokens file".into());
+        }
         let mut ends = BTreeMap::new();
         for token in self.0.values().filter(|token| token.is_valid() && token.account.is_none()) {
             let end = ends.entry(token.name.as_str()).or_insert(Date::MIN);

@@ -16,7 +16,7 @@ use rustls::{
     },
 };
 
-use super::{expiry, pem, provider};
+use super::{Identity, expiry, pem, provider};
 use crate::security::reload::{Reloaded, warn_of_skipped};
 
 /// Verifies the certificates of servers and clients against the CA certificates of one file.
@@ -36,6 +36,11 @@ struct Verifiers {
 
 impl Verifiers {
     fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
+        // Each process is both a server and a client.
+        if let Some(process) = Identity::of(&chain[0]) {
+            let name = ServerName::try_from(process.dns_name()).expect("processes have valid names");
+            self.of_servers.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now())?;
+        }
         self.of_clients.verify_client_cert(&chain[0], &chain[1..], UnixTime::now()).map(drop)
     }
 
