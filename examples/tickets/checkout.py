@@ -2,8 +2,7 @@
 
     holding -> held -> paying -> sold -> returning
        |                  |                  |
-       v                  v                  |
-     ended <--------- refunding <------------+
+       +--------------> ended <--------------+
 
 A purchase is one attempt to buy. Its state says what must happen next, and is saved before that happens. Each step has
 an idempotency key, so it has one outcome, however often it runs. After a crash, the shop simply runs the step again.
@@ -19,7 +18,7 @@ from decimal import Decimal
 from pathlib import Path
 
 from payments import Payments
-from stock_bazaar import Bazaar, BazaarError, Rejected
+from stock_bazaar import Bazaar, Rejected
 from stock_bazaar.types import Line
 
 STOCK = "Ticket"
@@ -30,6 +29,9 @@ NOT_HELD = {
     "insufficient_quantity": "There are not enough tickets left.",
     "account_limit": "That would be more tickets than one person may have.",
 }
+DECLINED = "Your card was declined. You have paid nothing."
+TOO_LATE = "Your reservation was no longer valid when the payment arrived. You have your money back."
+RETURNED = "You have returned the tickets, and have your money back."
 
 
 @dataclass(frozen=True)
@@ -80,15 +82,15 @@ class Checkout:
 
     def advance(self, key: str) -> None:
         """Takes steps until the purchase waits for something. Several threads or processes may do this at once."""
-        steps = {"holding": self._hold, "paying": self._pay, "returning": self._return, "refunding": self._refund}
+        steps = {"holding": self._hold, "paying": self._pay, "returning": self._return}
         while due := self._run("SELECT * FROM purchases WHERE key = ? AND not_before <= ?", key, time.time()):
             if due[0].state not in steps:
                 return
             try:
                 steps[due[0].state](due[0])
-            except BazaarError as error:
+            except Exception as error:
                 # Never guess an outcome. The state stays, and `resume` asks again with the same key.
-                logging.warning("purchase %s must wait: %s", key, error)
+                logging.warning("purchase %s must wait: %r", key, error)
                 return
 
     def _hold(self, purchase: Purchase) -> None:
@@ -108,35 +110,28 @@ class Checkout:
     def _pay(self, purchase: Purchase) -> None:
         # 2. Take the payment.
         paid = self.payments.charge(purchase.key, Decimal(purchase.total), purchase.card)
-        if paid is None:
-            self._move(purchase.key, "paying", "refunding", note="Your card was declined. You have paid nothing.")
-            return
-        # 3. Confirm what was paid. With this key a rejection is final, so no later run delivers what we refund.
-        try:
-            self.bazaar.confirm_basket(purchase.basket, {"total": paid}, key=f"{purchase.key}/confirm")
-        except Rejected:
-            note = "Your reservation was no longer valid when the payment arrived. You have your money back."
-            self._move(purchase.key, "paying", "refunding", note=note)
-            return
-        self._move(purchase.key, "paying", "sold")
 
-    def _refund(self, purchase: Purchase) -> None:
-        # 4. Free what is left of the hold, and refund.
-        with suppress(Rejected):
+        # 3. Confirm what was paid. With this key a rejection is final, so no later run delivers what we refund.
+        if paid is not None:
+            with suppress(Rejected):
+                self.bazaar.confirm_basket(purchase.basket, {"total": paid}, key=f"{purchase.key}/confirm")
+                self._move(purchase.key, "paying", "sold")
+                return
+
+        # 4. End the hold, and only then refund. If somebody else has confirmed it, a person must look at it.
+        try:
             self.bazaar.cancel_basket(purchase.basket)
+        except Rejected as error:
+            if error.kind != "hold_expired":
+                raise
         self.payments.refund(purchase.key)
-        self._move(purchase.key, "refunding", "ended")
+        self._move(purchase.key, "paying", "ended", note=DECLINED if paid is None else TOO_LATE)
 
     def _return(self, purchase: Purchase) -> None:
         # The tickets come back first, and then the money.
-        try:
-            self.bazaar.return_basket(purchase.basket, key=f"{purchase.key}/return")
-        except Rejected:
-            self._move(purchase.key, "returning", "sold", note="We cannot take these tickets back. Please contact us.")
-            return
-        self._move(
-            purchase.key, "returning", "refunding", note="You have returned the tickets, and have your money back."
-        )
+        self.bazaar.return_basket(purchase.basket, key=f"{purchase.key}/return")
+        self.payments.refund(purchase.key)
+        self._move(purchase.key, "returning", "ended", note=RETURNED)
 
     def _move(self, key: str, old: str, new: str, **fields: object) -> None:
         """Changes the state, unless somebody else was faster."""

@@ -85,7 +85,8 @@ def keep_resuming(checkout: Checkout) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="A ticket shop. For TLS and tokens, set BAZAAR_CA and BAZAAR_TOKEN.")
-    parser.add_argument("--url", nargs="+", default=["http://127.0.0.1:8080"], help="the frontends")
+    scheme = "https" if os.getenv("BAZAAR_CA") else "http"
+    parser.add_argument("--url", nargs="+", default=[f"{scheme}://127.0.0.1:8080"], help="the frontends")
     parser.add_argument("--port", type=int, default=8000)
     parser.add_argument("--hold-seconds", type=int, default=30)
     parser.add_argument("--data", type=Path, default=Path("data/tickets"), help="the folder for the databases")

@@ -70,7 +70,9 @@ def _proxy_for(url: httpx.URL) -> str | None:
     patterns = ["localhost", "127.0.0.0/8", "::1", *direct.lower().replace(",", " ").split()]
     if not proxy or url.scheme != "https" or any(_matches(url.host, pattern) for pattern in patterns):
         return None
-    return proxy if "://" in proxy else f"http://{proxy}"
+    with suppress(httpx.InvalidURL):
+        return str(httpx.URL(proxy if "://" in proxy else f"http://{proxy}"))
+    raise ValueError("HTTPS_PROXY is not a URL; special characters in its password must be percent-encoded")
 
 
 def _matches(host: str, pattern: str) -> bool:

@@ -92,7 +92,7 @@ class Transport:
                             if event["event"] == "reset":
                                 raise FeedReset(event["id"], ResponseInfo(call.id, {}))
                             if event["event"] != "start":
-                                yield event["id"], _parse(event["data"])
+                                yield event["id"], _parse_event(event["data"])
                         call.note_stream_works(has_news=event.get("event") != "start")
                         if os.getpid() != process:
                             break
@@ -167,6 +167,8 @@ class Call:
         untried = [frontend for frontend in in_turn if frontend not in self.failures]
         hopeful = untried or [frontend for frontend in in_turn if self.failures[frontend].cure == "time"]
         pause = random.uniform(self.pause / 2, self.pause)
+        if not untried and failure.headers.get("retry-after", "").isdigit():
+            pause += int(failure.headers["retry-after"])
         then = time.monotonic() + pause
         # Also if this call gives up: with short timeouts, no call would otherwise get past a silent frontend.
         if failure.cure != "nothing":
@@ -231,6 +233,13 @@ def _connection_failure(error: Exception, frontend: Frontend) -> Failure:
 
 def _parse(text: str | bytes) -> Any:
     return json.loads(text, parse_float=Decimal)
+
+
+def _parse_event(text: str) -> Any:
+    try:
+        return _parse(text)
+    except ValueError:
+        raise Failure("an event is not JSON", "nothing", False) from None
 
 
 def _given(fields: dict[str, Any]) -> dict[str, Any]:

@@ -21,10 +21,12 @@ class Default(Enum):
 
     NEW_KEY = "a new key"
     ANY_ACCOUNT = "any account"
+    ANY_VERSION = "any version"
 
 
 NEW_KEY: Any = Default.NEW_KEY
 ANY_ACCOUNT: Any = Default.ANY_ACCOUNT
+ANY_VERSION: Any = Default.ANY_VERSION
 
 
 class Bazaar:
@@ -37,6 +39,7 @@ class Bazaar:
     - `key`: a change happens at most once for it. Without one, each call gets its own. Pass a key that you have saved
       if your program may repeat the call, for example after a crash.
     - `timeout`: the seconds for all attempts together, in place of `retry_seconds`. A list has them for each page.
+      If a response stalls halfway, the call can take up to twice as long.
     - `cluster_id`: the cluster from which you have an order number or a version; see `response_info`.
     - `after`: a list begins after the item with this number, id or name, and goes on through all pages.
     """
@@ -129,12 +132,15 @@ class Bazaar:
         body: types.TradeBody,
         *,
         key: str = NEW_KEY,
-        if_match: str | None = None,
+        if_match: str | None = ANY_VERSION,
         cluster_id: str | None = None,
         timeout: float | None = None,
     ) -> types.Order:
         """With the ETag of a stock in `if_match`, trades only if the stock has not changed."""
-        return cast(types.Order, self._post("/orders", body, key, timeout, cluster_id, if_match))
+        if if_match is None:
+            raise TypeError("if_match: expected the ETag from get_stock; leave it out to trade at any version")
+        etag = None if if_match is ANY_VERSION else if_match
+        return cast(types.Order, self._post("/orders", body, key, timeout, cluster_id, etag))
 
     def create_orders(
         self, body: types.TradeBatchBody, *, cluster_id: str | None = None, timeout: float | None = None

@@ -71,7 +71,7 @@ async fn every_command_has_the_same_exit_code_if_the_cluster_is_down() {
     ended(&bazaar(&fake, &["trade", "buy", "BoarCo", "1", "--url", &url]).await, 3, "bazaar cluster start");
     ended(&bazaar(&fake, &["ready", &url]).await, 3, "is not ready");
     ended(&bazaar(&fake, &["ready", "--live", &url]).await, 3, "is not live");
-    ended(&bazaar(&fake, &["init", "--config", &config, "--wait-s", "0"]).await, 3, "bazaar init");
+    ended(&bazaar(&fake, &["init", "--config", &config, "--wait-s", "0"]).await, 3, "run this command again");
     ended(&bazaar(&fake, &["members", "list", "--config", &config]).await, 3, "bazaar status");
     let backup = folder.path().join("backup");
     ended(&bazaar(&fake, &["backup", backup.to_str().unwrap(), "--config", &config]).await, 3, "bazaar status");

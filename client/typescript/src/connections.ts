@@ -38,7 +38,9 @@ function proxyFor({ protocol, hostname }: URL) {
   const patterns = ["localhost", "127.0.0.0/8", "::1", ...direct.toLowerCase().split(/[ ,]+/).filter(Boolean)];
   const host = hostname.replace(/^\[|\]$/g, "");
   if (!proxy || protocol !== "https:" || patterns.some((pattern) => matches(host, pattern))) return undefined;
-  return proxy.includes("://") ? proxy : `http://${proxy}`;
+  const url = proxy.includes("://") ? proxy : `http://${proxy}`;
+  if (URL.canParse(url)) return url;
+  throw new TypeError("HTTPS_PROXY is not a URL; special characters in its password must be percent-encoded");
 }
 
 function matches(host: string, pattern: string) {

@@ -16,9 +16,9 @@ export type * from "./types.js";
 export interface Settings {
   /** The frontends. */
   urls: string[];
-  token?: string;
+  token?: string | undefined;
   /** The path of `authority.pem`, for TLS. */
-  authority?: string;
+  authority?: string | undefined;
   /** A call tries each frontend, and goes on for this long. The default is 30. */
   retrySeconds?: number;
   /** Gets a warning for each retry. The default is `console`. */
@@ -43,7 +43,7 @@ export interface AllOptions<Cursor> {
   /** Accept an old value while there is no leader. */
   consistency?: "stale";
   /** Begin after the item with this number, id, name or position. */
-  after?: Cursor;
+  after?: Cursor | undefined;
   before?: number;
   order?: "asc" | "desc";
   /** Items for each request. A list always goes on through all pages. */
@@ -98,14 +98,28 @@ export class Bazaar {
   }
 
   /** Lists, counts, reprices or closes a stock. Needs a token with the scope `manage`. */
-  async changeStock(body: types.StockChangeBody, options?: Options<"key" | "clusterId">): Promise<types.StockChange> {
-    return this.#post("/admin/stocks", body, "key" in body ? { key: body.key!, ...options } : options, "clusterId");
+  async changeStock(
+    body: types.StockChangeBody,
+    options?: Options<"key" | "clusterId">,
+    ...surplus: never[]
+  ): Promise<types.StockChange> {
+    return this.#post(
+      "/admin/stocks",
+      body,
+      "key" in body ? { key: body.key!, ...options } : options,
+      surplus,
+      "clusterId",
+    );
   }
 
   // Orders
 
-  async createOrder(body: types.TradeBody, options?: Options<"key" | "ifMatch" | "clusterId">): Promise<types.Order> {
-    return this.#post("/orders", body, options, "ifMatch", "clusterId");
+  async createOrder(
+    body: types.TradeBody,
+    options?: Options<"key" | "ifMatch" | "clusterId">,
+    ...surplus: never[]
+  ): Promise<types.Order> {
+    return this.#post("/orders", body, options, surplus, "ifMatch", "clusterId");
   }
 
   /** Each trade has its own key and its own result. That of a failed one has the field `error`. */
@@ -133,8 +147,9 @@ export class Bazaar {
     number: number,
     body: types.ReturnBody = {},
     options?: Options<"key" | "clusterId">,
+    ...surplus: never[]
   ): Promise<types.Order> {
-    return this.#post(`/orders/${digits(number)}/returns`, body, options, "clusterId");
+    return this.#post(`/orders/${digits(number)}/returns`, body, options, surplus, "clusterId");
   }
 
   /** Like `streamEvents`. Orders have their own positions. */
@@ -145,8 +160,8 @@ export class Bazaar {
   // Baskets and accounts
 
   /** Trades all lines or none, or holds them. A repeated call returns the basket as it is now. */
-  async createBasket(body: types.BasketBody, options?: Options<"key">): Promise<types.Basket> {
-    return this.#post("/baskets", body, options);
+  async createBasket(body: types.BasketBody, options?: Options<"key">, ...surplus: never[]): Promise<types.Basket> {
+    return this.#post("/baskets", body, options, surplus);
   }
 
   async getBasket(id: number, options?: Options): Promise<types.Basket> {
@@ -159,17 +174,27 @@ export class Bazaar {
   }
 
   /** Pass what was paid as `{ total: paid }`. Use another key than the one that made the basket. */
-  async confirmBasket(id: number, body: types.ConfirmBody = {}, options?: Options<"key">): Promise<types.Basket> {
-    return this.#post(`/baskets/${digits(id)}/confirm`, body, options);
+  async confirmBasket(
+    id: number,
+    body: types.ConfirmBody = {},
+    options?: Options<"key">,
+    ...surplus: never[]
+  ): Promise<types.Basket> {
+    return this.#post(`/baskets/${digits(id)}/confirm`, body, options, surplus);
   }
 
   /** Safe to repeat without a key, because a hold ends only once. */
-  async cancelBasket(id: number, options?: Options<"key">): Promise<types.Basket> {
-    return this.#post(`/baskets/${digits(id)}/cancel`, {}, options);
+  async cancelBasket(id: number, options?: Options<"key">, ...surplus: never[]): Promise<types.Basket> {
+    return this.#post(`/baskets/${digits(id)}/cancel`, {}, options, surplus);
   }
 
-  async changeBasket(id: number, body: types.BasketChangeBody, options?: Options<"key">): Promise<types.Basket> {
-    return this.#post(`/baskets/${digits(id)}/change`, body, options);
+  async changeBasket(
+    id: number,
+    body: types.BasketChangeBody,
+    options?: Options<"key">,
+    ...surplus: never[]
+  ): Promise<types.Basket> {
+    return this.#post(`/baskets/${digits(id)}/change`, body, options, surplus);
   }
 
   /** The `total` of the result is negative. A repeated call returns it again, so give the refund a key too. */
@@ -177,8 +202,9 @@ export class Bazaar {
     id: number,
     body: types.BasketReturnBody = {},
     options?: Options<"key">,
+    ...surplus: never[]
   ): Promise<types.BasketReturn> {
-    return this.#post(`/baskets/${digits(id)}/returns`, body, options);
+    return this.#post(`/baskets/${digits(id)}/returns`, body, options, surplus);
   }
 
   listPositions(account: string, options?: ListOptions<never, string>): AsyncGenerator<types.Position> {
@@ -232,7 +258,8 @@ export class Bazaar {
     return body && withInfo(body.data, info);
   }
 
-  #post(path: string, body: object, options?: AnyOptions, ...names: Name[]) {
+  #post(path: string, body: object, options: AnyOptions | undefined, surplus: unknown[], ...names: Name[]) {
+    if (surplus.length > 0) throw new TypeError("too many arguments; a key among them would be ignored");
     const wanted = request(path, options, "key", ...names);
     const key = checkedKey(options?.key ?? randomUUID());
     wanted.headers["Idempotency-Key"] = key;

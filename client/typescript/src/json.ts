@@ -3,8 +3,6 @@
 import { LosslessNumber, parse, stringify } from "lossless-json";
 
 const MONEY = new Set(["price", "limit_price", "total"]);
-/** Without one of these, a request buys, returns or overwrites more. */
-const LIMITS = new Set([...MONEY, "hold_seconds", "quantity", "lines", "stock_version", "since", "restock"]);
 
 export function decode(text: string): any {
   return parse(text, (name, value) => {
@@ -19,8 +17,13 @@ export function encode(body: object) {
 }
 
 function exact(name: string, value: unknown) {
-  // JSON leaves undefined out, and has null in place of NaN.
-  if (value === undefined && LIMITS.has(name))
+  // JSON drops undefined and functions, empties a promise or a map, and has null in place of NaN. Without a field, a
+  // request can buy, return or overwrite more.
+  const kind = Object.prototype.toString.call(value).slice("[object ".length, -1);
+  if (!["Object", "Array", "String", "Number", "BigInt", "Boolean", "Null", "Undefined"].includes(kind)) {
+    throw new TypeError(`${name || "body"}: expected plain data, got a ${kind}`);
+  }
+  if (value === undefined && name !== "reference")
     throw new TypeError(`${name} is undefined; pass a value, or leave it out`);
   if (typeof value === "number" && !Number.isFinite(value))
     throw new TypeError(`${name}: expected a number, got ${value}`);

@@ -77,7 +77,7 @@ export class Transport {
           call.noteStreamWorks(event !== "start");
           if (!id) continue;
           if (event === "reset") throw new FeedReset(id, info);
-          if (event !== "start") yield { position: id, item: decode(data) };
+          if (event !== "start") yield { position: id, item: decodeEvent(data) };
           request.query.after = id;
         }
         throw new Failure("the stream has ended", "time", false);
@@ -150,7 +150,8 @@ class Call {
     this.#throwIfAborted();
     const untried = inTurn.find((frontend) => !this.#failures.has(frontend));
     const next = untried ?? inTurn.find((frontend) => this.#failures.get(frontend)?.cure === "time");
-    const pause = (this.#pause * (1 + Math.random())) / 2;
+    const askedMs = untried ? 0 : 1_000 * (Number(failure.headers?.["retry-after"]) || 0);
+    const pause = askedMs + (this.#pause * (1 + Math.random())) / 2;
     if (!next || (!untried && performance.now() + pause > this.#retryUntil)) throw this.#error(failure);
     warn(`${this.#frontend.url}${this.request.path}: ${failure.reason}; retrying (request ${this.#id})`);
     this.#frontend = next;
@@ -209,6 +210,14 @@ function connectionFailure(error: unknown, frontend: Frontend) {
   if (code === "ENOTFOUND" && !frontend.hasResponded)
     return new Failure(`${reason}; check the URL`, "another frontend", false);
   return new Failure(reason, "time", !NOT_CONNECTED.includes(code));
+}
+
+function decodeEvent(text: string) {
+  try {
+    return decode(text);
+  } catch {
+    throw new Failure("an event is not JSON", "nothing", false);
+  }
 }
 
 function given(fields: object): Record<string, string> {

@@ -380,7 +380,7 @@ export interface components {
             name: components["schemas"]["StockName"];
             /**
              * Format: int64
-             * @description The units that exist, including those that are held.
+             * @description The units that exist and are not sold. Held units count; sold ones do not, even before they are shipped.
              * @example 100
              */
             on_hand: number;
@@ -621,7 +621,8 @@ export interface components {
             name: components["schemas"]["StockName"];
             /**
              * Format: int64
-             * @description The units that exist, including held ones. It can be less than is held.
+             * @description The units that exist and are not sold: with held ones, but without sold ones that wait for shipping.
+             *     It can be less than is held.
              */
             on_hand?: number | null;
             /** @description False closes the stock. */

@@ -60,6 +60,8 @@ for (const mistake of [
   () => untyped.createOrder(buy("S1", 1), { idempotencyKey: "k" }),
   () => untyped.createOrder(buy("S1", 1), { key: undefined }),
   () => untyped.createOrder(buy("S1", 1), "k"),
+  () => untyped.createOrder(buy("S1", 1), {}, { key: "k" }),
+  () => untyped.returnBasket(hold.id, Promise.resolve({})),
   () => untyped.createBasket({ lines: [buy("S1", 1)], hold_seconds: undefined }),
   () => untyped.changeStock({ action: "set", name: "S1", max_per_account: NaN }),
   () => untyped.streamEvents({ after: null }).next(),

@@ -38,18 +38,19 @@ async fn check_readme(cluster: &Cluster, checkout: impl AsyncFn() -> Result<Stri
         ensure!(is_right, "expected {texts:?} and {orders} orders:\n{printed}");
         Ok(())
     };
-    bazaar("basket new buy S1 2 --hold-seconds 600 --key cart-17/1").await?;
+    bazaar("basket new buy S1 2 --hold-seconds 600 --key cart-17/1/reserve").await?;
     bazaar("basket change 1 --hold-seconds 1").await?;
     wait_until("the hold expires", || async { cluster.stock("S1").await.ok().filter(|stock| stock["held"] == 0) })
         .await?;
-    bazaar("basket new buy S1 2 --hold-seconds 600 --key cart-17/2").await?;
+    bazaar("basket new buy S1 2 --hold-seconds 600 --key cart-17/2/reserve").await?;
     bazaar("stocks set S1 --on-hand 1").await?;
     expect(&["payment for cart-17/1", "charge 31.98 once for cart-17/2", "payment for cart-17/2", "not sold"], 0)
         .await?;
     expect(&["not sold"], 0).await?;
     bazaar("stocks set S1 --on-hand 10").await?;
     expect(&["charge 31.98 once for cart-17/4", "orders:"], 1).await?;
-    expect(&["charge 31.98 once for cart-17/4", "orders:"], 1).await
+    ensure!(!checkout().await?.contains("charge"), "a cart that is paid is charged again");
+    expect(&["orders:"], 1).await
 }
 
 /// `install` prepares the folder, `run` starts a program there without its extension, and `checkout` is the file for the

@@ -134,5 +134,12 @@ for order in bazaar.list_orders(name="Ticket"):
 for account, total in rows("shop.sqlite", "SELECT account, total FROM purchases WHERE state = 'sold'"):
     shown[account] += Decimal(total)
 assert kept == owned == shown, (kept - owned, owned - kept)
+
+# A hold that somebody else has changed and confirmed is not refunded.
+buyer = Buyer()
+buyer.click("reserve")
+bazaar.confirm_basket(bazaar.change_basket(buyer.purchase().basket, FIVE)["id"])
+buyer.click("pay")
+assert len(rows("payments.sqlite", "SELECT key FROM refunds")) == len(refunds)
 print(f"{kills} kills, {interrupted} resumed, {len(charges)} charges, {len(refunds)} refunds")
 print(f"kept {kept.total()}, tickets worth {owned.total()}")

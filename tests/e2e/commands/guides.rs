@@ -134,7 +134,7 @@ fn tokens_certificates_and_the_authority_are_replaced_while_a_client_trades() ->
         bazaar cluster restart 3
         bazaar check --token "$(cat client.token)"
         echo 'mistake' >>config/tokens.toml
-        until bazaar status --output json | jq --exit-status '.warnings[] | contains("tokens.toml")'; do sleep 0.2; done"#
+        until bazaar status --output json | jq --exit-status '.warnings | any(contains("tokens.toml"))'; do sleep 0.2; done"#
     ))?;
     println!("{}", output.lines().find(|line| line.starts_with("trades: ")).context("the trader has not ended")?);
     Ok(())

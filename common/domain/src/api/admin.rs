@@ -141,7 +141,8 @@ pub enum ListingRequest {
         name: StockName,
         #[schema(value_type = Option<RequestedPrice>)]
         price: Option<Cents>,
-        /// The units that exist, including held ones. It can be less than is held.
+        /// The units that exist and are not sold: with held ones, but without sold ones that wait for shipping.
+        /// It can be less than is held.
         #[schema(maximum = 1_000_000_000_000_000_u64)]
         on_hand: Option<u64>,
         /// With `on_hand`: the stock as it was when it was counted.

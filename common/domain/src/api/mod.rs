@@ -47,7 +47,7 @@ pub struct StockView {
     /// The quantity available to buy: `on_hand` minus `held`, and never below 0.
     #[schema(maximum = 1_000_000_000_000_000_u64, example = 100)]
     pub quantity: u64,
-    /// The units that exist, including those that are held.
+    /// The units that exist and are not sold. Held units count; sold ones do not, even before they are shipped.
     #[schema(maximum = 1_000_000_000_000_000_u64, example = 100)]
     pub on_hand: u64,
     /// A stock that is not open takes no buys, sells or new holds.

@@ -118,7 +118,8 @@ enum StocksCommand {
         /// Price per unit, with at most two decimals.
         #[arg(long, allow_negative_numbers = true)]
         price: Option<Cents>,
-        /// Units that exist, including held ones. If fewer exist than are held, the first to confirm get them.
+        /// Units on the shelf, with held ones, but without sold ones that wait for shipping.
+        /// If fewer exist than are held, the first to confirm get them.
         #[arg(long, value_name = "QUANTITY", value_parser = clap::value_parser!(u64).range(..=STOCK_QUANTITY_MAX), allow_negative_numbers = true, conflicts_with = "quantity")]
         on_hand: Option<u64>,
         /// Whether clients can buy, sell and hold.
