@@ -22,13 +22,16 @@ pub struct Gate {
     release: Mutex<Release>,
     state: Arc<State>,
     clock: Clock,
-    /// The term in which this replica leads. Sent again whenever the catalog reports what it has exposed.
-    changed: watch::Sender<Option<u64>>,
+    /// The term in which this replica leads.
+    term: watch::Sender<Option<u64>>,
+    /// Sent with each term, and whenever more may be released.
+    changed: watch::Sender<()>,
 }
 
 impl Gate {
     pub fn new(config: LeaseConfig, state: Arc<State>, clock: Clock) -> Self {
-        Self { release: Mutex::new(Release::new(config)), state, clock, changed: watch::Sender::new(None) }
+        let release = Mutex::new(Release::new(config));
+        Self { release, state, clock, term: watch::Sender::default(), changed: watch::Sender::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, Release> {
@@ -43,14 +46,15 @@ impl Gate {
             None => release.follow(),
         }
         drop(release);
-        self.changed.send_replace(term);
+        self.term.send_replace(term);
+        self.changed.send_replace(());
     }
 
     /// See [`Release::earlier_leases_end`].
     pub fn earlier_leases_end(&self, term: u64, end: MonotonicTime) {
         let is_sooner = self.lock().earlier_leases_end(term, end);
         if is_sooner {
-            self.changed.send_modify(|_| {});
+            self.changed.send_replace(());
         }
     }
 
@@ -65,8 +69,13 @@ impl Gate {
         self.lock().term()
     }
 
+    /// Notifies when [`Self::term`] changes.
+    pub fn watch_term(&self) -> watch::Receiver<Option<u64>> {
+        self.term.subscribe()
+    }
+
     /// Notifies of a new term and of every release.
-    pub fn watch(&self) -> watch::Receiver<Option<u64>> {
+    pub fn watch(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 
@@ -87,7 +96,7 @@ impl Gate {
     /// Records that the catalog has exposed everything up to `index`.
     pub fn exposed(&self, index: u64) {
         self.lock().exposed(index);
-        self.changed.send_modify(|_| {});
+        self.changed.send_replace(());
     }
 
     /// The highest index that the catalog has reported as exposed.

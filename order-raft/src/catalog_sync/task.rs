@@ -65,7 +65,7 @@ struct Driver {
 impl PublishTask {
     /// Serves the newest of `links` until `shutdown`.
     pub async fn run(self, mut links: mpsc::Receiver<CatalogLink>, shutdown: CancellationToken) {
-        let mut term = self.gate.watch();
+        let mut term = self.gate.watch_term();
         // This replica may lead already, so handle the current term first.
         term.mark_changed();
         let mut applied = self.state.watch_applied();
@@ -79,7 +79,7 @@ impl PublishTask {
                     let leads = *term.borrow_and_update();
                     driver.follow_term(leads);
                 }
-                _ = applied.changed() => {
+                _ = applied.changed(), if driver.leads.is_some() => {
                     let index = index_of(*applied.borrow_and_update());
                     driver.step(Event::Applied(index));
                 }
@@ -111,7 +111,6 @@ impl Driver {
     }
 
     fn follow_term(&mut self, leads: Option<u64>) {
-        // The gate also notifies of each release.
         if leads != self.leads {
             self.leads = leads;
             self.waiting_since = None;

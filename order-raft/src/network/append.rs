@@ -27,8 +27,9 @@ use crate::raft::types::{LogId, TypeConfig};
 
 /// Most appends in flight to one follower.
 const PIPELINE_APPENDS_MAX: usize = 16;
-/// How long the commit index may wait for an append with entries that can carry it to a follower.
-const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
+/// An append carries the commit index after this many bytes of entries. That is about fifty trades, which a follower
+/// applies in less time than its disk needs for a sync.
+const COMMIT_EVERY_BYTES: usize = 4 * 1024;
 /// How long the next heartbeat waits for the reply to this one. Reads that arrive meanwhile share that next heartbeat.
 const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(5);
 /// Larger appends are worth one more round trip to find out whether the follower can use them.
@@ -96,7 +97,7 @@ pub(super) async fn replicate(
     // Send each append without waiting for the reply to the one before (Raft dissertation, section 10.2.2). They share
     // one link, so they arrive in order, and `buffered` returns the replies in order.
     let replies = stream::once(future::ready(first))
-        .chain(skip_empty_appends(rest))
+        .chain(commit_in_steps(rest))
         .map(move |request| {
             let previous = request.prev_log_id;
             let last = last_log_id(&request);
@@ -126,15 +127,7 @@ fn skip_common_entries(peer: &Peer, request: &mut Request) -> bool {
 
 /// Returns the result of a large append without sending it, if the follower has all its entries or would reject it.
 async fn try_without_entries(follower: &Follower, request: &Request) -> Result<Option<AppendItem>, PeerError> {
-    let bytes: usize = request
-        .entries
-        .iter()
-        .map(|entry| match &entry.payload {
-            EntryPayload::Normal(command) => command.bytes.len(),
-            EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-        })
-        .sum();
-    if bytes <= GUESS_BYTES_MAX {
+    if command_bytes(request) <= GUESS_BYTES_MAX {
         return Ok(None);
     }
     let has = |entry| {
@@ -176,18 +169,30 @@ pub(super) async fn heartbeat(
     }
 }
 
-/// Drops appends without entries if another append follows soon. They only tell the follower the commit index, which each
-/// later append repeats. Raft needs no reply to them, because a reply acknowledges all earlier appends.
-fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl Stream<Item = Request> + Send {
-    stream::unfold(input.fuse(), |mut input| async move {
-        let mut request = input.next().await?;
-        let deadline = tokio::time::Instant::now() + COMMIT_DELAY_MAX;
-        while request.entries.is_empty() {
-            let Ok(Some(next)) = tokio::time::timeout_at(deadline, input.next()).await else { break };
-            request = next;
+/// Tells the follower the commit index in larger steps than Raft would. No client waits for a follower to apply an entry,
+/// and applying many together is much less work. Each heartbeat also carries the index, so none stays untold for long.
+pub(super) fn commit_in_steps(appends: impl Stream<Item = Request>) -> impl Stream<Item = Request> {
+    // An append without entries would only tell the index. Raft needs no reply to it, because the reply to a later append
+    // acknowledges all earlier ones.
+    let with_entries = appends.filter(|request| future::ready(!request.entries.is_empty()));
+    let mut untold_bytes = 0;
+    with_entries.map(move |mut request| {
+        untold_bytes += command_bytes(&request);
+        if untold_bytes < COMMIT_EVERY_BYTES {
+            request.leader_commit = None;
+        } else {
+            untold_bytes = 0;
         }
-        Some((request, input))
+        request
     })
+}
+
+fn command_bytes(request: &Request) -> usize {
+    let bytes = request.entries.iter().map(|entry| match &entry.payload {
+        EntryPayload::Normal(command) => command.bytes.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    });
+    bytes.sum()
 }
 
 /// An accepted append without entries still proves that the logs match up to the previous one (Raft paper, section 5.3).

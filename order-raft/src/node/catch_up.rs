@@ -43,7 +43,7 @@ impl Node {
         let work = Duration::from_millis(self.config.raft.election_max_ms);
         let limit = members.voter_ids().map(|id| self.peers.get(id).timeout(work)).max()?;
         let confirmed = self.wait_acknowledged(limit, || self.quorum_ack(term, &members) > Some(began));
-        let mut leads = self.gate.watch();
+        let mut leads = self.gate.watch_term();
         tokio::select! {
             is_confirmed = confirmed => if is_confirmed { committed.map(|id| id.index) } else { None },
             _ = leads.wait_for(|leads| *leads != Some(term)) => None,

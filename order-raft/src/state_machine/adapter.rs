@@ -40,11 +40,13 @@ pub type OrderRaft = openraft::Raft<TypeConfig, StateMachine>;
 #[derive(Debug, Clone)]
 pub struct StateMachine {
     state: Arc<State>,
+    /// The time spent on entries since this task last yielded.
+    busy: Duration,
 }
 
 impl StateMachine {
     pub fn new(state: Arc<State>) -> Self {
-        Self { state }
+        Self { state, busy: Duration::ZERO }
     }
 }
 
@@ -74,24 +76,22 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 // Let the thread that syncs run first if it is queued on this processor.
                 std::thread::yield_now();
             }
-            let mut busy = Duration::ZERO;
             for (entry, responder) in chunk {
-                if busy >= APPLY_TIME_MAX {
-                    tokio::task::yield_now().await;
-                    busy = Duration::ZERO;
-                }
                 let started = Instant::now();
                 let response = self.state.apply(&[&entry]).map_err(io::Error::other)?.remove(0);
                 let elapsed = started.elapsed();
-                busy += elapsed;
+                self.busy += elapsed;
                 APPLY_SECONDS.histogram().record(elapsed);
                 record_span(&entry, elapsed);
                 if let Some(responder) = responder {
                     responder.send(response);
                 }
+                // Let heartbeats and other tasks run, however much there is to apply.
+                if self.busy >= APPLY_TIME_MAX {
+                    self.busy = Duration::ZERO;
+                    tokio::task::yield_now().await;
+                }
             }
-            // Let heartbeats and other tasks run, however much there is to apply.
-            tokio::task::yield_now().await;
         }
         Ok(())
     }
