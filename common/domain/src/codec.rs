@@ -23,8 +23,38 @@ pub enum DecodeError {
 
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(128);
+    encode_into(&mut bytes, value);
+    bytes
+}
+
+/// Appends a record to `bytes`.
+pub fn encode_into<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     bytes.push(RECORD_VERSION);
-    postcard::to_extend(value, bytes).expect("all records can be serialized")
+    postcard::serialize_with_flavor(value, Append(bytes)).expect("all records can be serialized");
+}
+
+/// Postcard's own `to_extend` copies byte by byte.
+struct Append<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Append<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    #[inline]
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
 }
 
 /// Decodes a record that fills `bytes`.

@@ -1,6 +1,7 @@
 //! Serves the catalog's connection: runs the [`Publisher`], renews the lease, and tells the gate what is exposed.
 
 use std::{
+    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -72,9 +73,10 @@ impl PublishTask {
         let mut ticks = ticks(self.holder.leases.renew_every());
         let publisher = Publisher::default();
         let mut driver = Driver { task: self, publisher, link: None, sent: None, leads: None, waiting_since: None };
+        let mut stopping = pin!(shutdown.cancelled());
         loop {
             tokio::select! {
-                () = shutdown.cancelled() => return,
+                () = &mut stopping => return,
                 _ = term.changed() => {
                     let leads = *term.borrow_and_update();
                     driver.follow_term(leads);

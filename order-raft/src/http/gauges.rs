@@ -38,7 +38,7 @@ fn update_status(admin: &Admin) {
     LAST_INDEX.gauge().set(status.last_log_index.unwrap_or(0) as f64);
     COMMITTED_INDEX.gauge().set(health.committed.unwrap_or(0) as f64);
     SNAPSHOT_INDEX.gauge().set(status.snapshot.map_or(0, |id| id.index) as f64);
-    VOTERS.gauge().set(status.voters.len() as f64);
+    VOTERS.gauge().set(admin.node.voters().len() as f64);
     DAMAGED_COPIES.gauge().set(health.damaged_copies as f64);
     DAMAGED.gauge().set(f64::from(admin.node.is_damaged()));
     PROBLEMS.gauge().set(health.problems.len() as f64);

@@ -132,7 +132,8 @@ impl LinkedClient {
                 self.link.reply(caller, &self.submit(operations).await.map_err(Refusal::from));
             }
             ToReplica::Read(queries, caller) => {
-                self.link.reply(caller, &self.read(&queries).await.map_err(Refusal::from));
+                // In a box, because this future is much larger than that of a trade.
+                self.link.reply(caller, &Box::pin(self.read(&queries)).await.map_err(Refusal::from));
             }
             ToReplica::CheckHealth { .. } | ToReplica::Lead | ToReplica::Leave => unreachable!("these are not calls"),
         }

@@ -3,6 +3,7 @@
 use std::{
     io,
     path::PathBuf,
+    pin::pin,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant, SystemTime},
 };
@@ -220,11 +221,12 @@ impl<P: RaftPeer> Server<P> {
         let mut snapshot = None;
         let mut ticks = ticks(STATUS_EVERY);
         let mut lost_leader = self.peers.lost_leader.subscribe();
+        let mut closed = pin!(sender.closed());
         loop {
             tokio::select! {
                 biased;
                 // What a peer has sent before it gave up is of no use any more.
-                () = sender.closed() => break,
+                () = &mut closed => break,
                 Some(()) = calls.next() => {}
                 _ = ticks.tick(), if lane == Lane::Control => sender.offer(&self.status()),
                 _ = lost_leader.changed(), if lane == Lane::Control => sender.offer(&self.status()),

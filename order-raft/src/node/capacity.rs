@@ -18,7 +18,7 @@ use bazaar_service::{
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::Node;
-use crate::{membership::is_quorum, state_machine::audit::STALL_MAX};
+use crate::{membership::is_quorum, raft::types::RaftId, state_machine::audit::STALL_MAX};
 
 /// At 100,000 orders a second, a disk loses about 6 MB in this time.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -63,22 +63,27 @@ impl Node {
 
     fn is_quorum_down_to(&self, low: Room) -> bool {
         let own = *self.audit.room.lock();
-        let members = self.membership();
-        let mut is_any_full = false;
-        let mut with_room = BTreeSet::new();
-        for id in members.voter_ids() {
-            let is_full = if id == self.raft_id {
-                own >= low
-            } else {
-                match &self.peers.get(id).state().status {
-                    Some((status, arrived)) if arrived.elapsed() < STALL_MAX => status.room >= low,
-                    _ => continue,
-                }
-            };
-            is_any_full |= is_full;
-            with_room.extend((!is_full).then_some(id));
+        if own == Room::Exhausted {
+            return true;
         }
-        own == Room::Exhausted || (is_any_full && !is_quorum(&members, &with_room))
+        // `None` for a voter that has not reported recently.
+        let has_room = |id: RaftId| {
+            if id == self.raft_id {
+                return Some(own < low);
+            }
+            match &self.peers.get(id).state().status {
+                Some((status, arrived)) if arrived.elapsed() < STALL_MAX => Some(status.room < low),
+                _ => None,
+            }
+        };
+        let members = self.membership();
+        let voters = || members.membership().get_joint_config().iter().flatten().copied();
+        // A quorum that is missing without a full disk is an outage, and has another error.
+        if !voters().any(|id| has_room(id) == Some(false)) {
+            return false;
+        }
+        let with_room: BTreeSet<RaftId> = voters().filter(|id| has_room(*id) == Some(true)).collect();
+        !is_quorum(&members, &with_room)
     }
 
     /// Answers retries from the state, and puts only the ends of holds into the log: their customers may have paid.

@@ -23,10 +23,11 @@ use std::{
 
 use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, MonotonicTime, Operation, ReplicaId,
-    api::{Health, LOST_CLUSTER_ADVICE, Role, is_restored_after},
+    api::{Health, LOST_CLUSTER_ADVICE, Role, ServiceAddress, is_restored_after},
     config::ClusterConfig,
     internal::{LeaseGrant, StatusReport, Submitted},
     query::{Query, QueryResult, TypedQuery},
+    status::events::EventDetails,
     version,
 };
 use bazaar_service::{Caller, RequestContext};
@@ -56,7 +57,7 @@ use crate::{
         data_dir,
         events::{Events, describe},
         log_store::LogStore,
-        status::ReplicaStatus,
+        status::{self, ReplicaStatus},
         types::{RaftId, RaftMetrics, StoredMembership},
     },
     state_machine::{
@@ -150,7 +151,7 @@ impl Node {
             no_space: status.role == Role::Leader && self.lacks_space(),
             quorum_ack_age_ms: status.quorum_ack_age_ms(Instant::now()),
             cluster_version: self.state.cluster_version(),
-            voters: status.voters,
+            voters: self.voters(),
         }
     }
 
@@ -193,11 +194,15 @@ impl Node {
             let report = metrics.borrow_watched();
             let leads = report.state.is_leader();
             let ack = if leads { self.quorum_ack(report.current_term, &report.membership_config) } else { None };
-            ReplicaStatus::of(&report, ack, &self.peers.ports)
+            ReplicaStatus::of(&report, ack)
         };
         // The gate learns of a new term a moment later. Until then, this replica cannot answer.
         status.own_term_applied &= self.gate.term() == Some(status.term);
         status
+    }
+
+    pub(crate) fn voters(&self) -> Vec<ServiceAddress> {
+        status::voters(&self.membership(), &self.peers.ports)
     }
 
     /// When this replica, as the leader of `term`, sent the newest message that a quorum has acknowledged.
@@ -267,7 +272,11 @@ impl Node {
             .iter()
             .try_for_each(Operation::validate)
             .map_err(|error| error.with_outcome(CommitStatus::NotApplied))?;
-        if self.lacks_space() { self.submit_without_space(operations).await } else { self.propose(operations).await }
+        if self.lacks_space() {
+            // In a box, or every trade would copy this large future around.
+            return Box::pin(self.submit_without_space(operations)).await;
+        }
+        self.propose(operations).await
     }
 
     async fn propose(&self, operations: Vec<Operation>) -> Result<Submitted, ApiError> {
@@ -405,7 +414,7 @@ impl Node {
             expected_cluster_id: self.expected_cluster(),
             uptime_ms: self.roster().uptime().as_millis() as u64,
             frontends: self.roster().list(now),
-            voters: status.voters,
+            voters: self.voters(),
             problems: self.problems(),
             warnings: self.warnings(),
             no_space: status.role == Role::Leader && self.lacks_space(),
@@ -470,6 +479,7 @@ impl Node {
         let mut snapshot = self.raft.watch_snapshot_progress();
         let mut all = self.raft.metrics();
         let mut before = self.status();
+        let mut voters = self.voters();
         loop {
             let status = self.status();
             let leads = if status.role == Role::Leader { Some(status.term) } else { None };
@@ -479,6 +489,11 @@ impl Node {
             let after = self.status();
             for event in describe(&before, &after) {
                 self.events.note(after.term, event);
+            }
+            if self.voters() != voters {
+                voters = self.voters();
+                let voters = voters.iter().map(|voter| voter.id).collect();
+                self.events.note(after.term, EventDetails::VotersChanged { voters });
             }
             before = after;
             self.update_report();

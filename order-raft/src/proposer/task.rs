@@ -1,6 +1,6 @@
 //! Runs the [`Proposer`]: proposes its entries to Raft, watches the gate and answers requests.
 
-use std::{collections::BTreeMap, sync::Arc, time::Instant};
+use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Instant};
 
 use bazaar_domain::{ApiError, Command, CommitStatus, ErrorKind, Operation, internal::Submitted};
 use bazaar_service::{RequestContext, telemetry::traces::Span};
@@ -71,13 +71,14 @@ pub async fn run(
     let mut changed = gate.watch();
     let mut term = gate.term();
     driver.step(Event::Leading(term.is_some()));
+    let mut stopping = pin!(shutdown.cancelled());
     loop {
         let wake = match driver.proposer.waits_for() {
             Some(_) => gate.next_change().map(|time| gate.instant(time)),
             None => None,
         };
         tokio::select! {
-            () = shutdown.cancelled() => return,
+            () = &mut stopping => return,
             Some(submission) = submissions.recv() => driver.submit(submission),
             Some((proposal, result)) = driver.proposals.next() => driver.proposed(proposal, result),
             _ = changed.changed() => {

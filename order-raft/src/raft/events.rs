@@ -161,9 +161,6 @@ pub fn describe(before: &ReplicaStatus, after: &ReplicaStatus) -> Vec<EventDetai
     {
         events.push(EventDetails::Snapshot { index: covers.index });
     }
-    if before.voters != after.voters {
-        events.push(EventDetails::VotersChanged { voters: after.voters.iter().map(|voter| voter.id).collect() });
-    }
     events
 }
 

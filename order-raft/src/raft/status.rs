@@ -10,7 +10,7 @@ use openraft::ServerState;
 
 use crate::raft::{
     ports::ConfiguredPorts,
-    types::{LogId, RaftMetrics},
+    types::{LogId, RaftMetrics, StoredMembership},
 };
 
 /// A replica's status as of Raft's last report.
@@ -30,12 +30,10 @@ pub struct ReplicaStatus {
     pub applied: Option<LogId>,
     /// The last log entry in the newest snapshot.
     pub snapshot: Option<LogId>,
-    /// The voters with their service addresses.
-    pub voters: Vec<ServiceAddress>,
 }
 
 impl ReplicaStatus {
-    pub fn of(metrics: &RaftMetrics, quorum_ack: Option<Instant>, ports: &ConfiguredPorts) -> Self {
+    pub fn of(metrics: &RaftMetrics, quorum_ack: Option<Instant>) -> Self {
         let leads = metrics.state == ServerState::Leader;
         Self {
             role: match metrics.state {
@@ -54,7 +52,6 @@ impl ReplicaStatus {
             committed: metrics.local_committed,
             applied: metrics.last_applied,
             snapshot: metrics.snapshot,
-            voters: voters(metrics, ports),
         }
     }
 
@@ -93,8 +90,9 @@ impl ReplicaStatus {
     }
 }
 
-fn voters(metrics: &RaftMetrics, ports: &ConfiguredPorts) -> Vec<ServiceAddress> {
-    let membership = metrics.membership_config.membership();
+/// The voters with their service addresses.
+pub(crate) fn voters(members: &StoredMembership, ports: &ConfiguredPorts) -> Vec<ServiceAddress> {
+    let membership = members.membership();
     let address =
         |id| membership.get_node(id).map(|member| ports.apply(*id, member).service.clone()).unwrap_or_default();
     let voters = membership.get_joint_config().iter().flatten();
@@ -110,7 +108,7 @@ mod tests {
 
     use bazaar_domain::{ErrorKind, api::Role};
 
-    use super::{ReplicaStatus, ServiceAddress};
+    use super::ReplicaStatus;
 
     fn leader(now: Instant) -> ReplicaStatus {
         ReplicaStatus {
@@ -123,7 +121,6 @@ mod tests {
             committed: None,
             applied: None,
             snapshot: None,
-            voters: [1, 2, 3].map(|id| ServiceAddress { id, service: String::new() }).to_vec(),
         }
     }
 

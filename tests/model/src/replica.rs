@@ -128,7 +128,6 @@ impl Replica {
             committed: None,
             applied: None,
             snapshot: None,
-            voters: Vec::new(),
         }
     }
 

@@ -68,6 +68,7 @@ use std::{
 
 use bazaar_domain::{codec, internal::ReplyTo};
 use bytes::{Buf, Bytes, BytesMut};
+use futures::{FutureExt, future::Either};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
@@ -75,7 +76,7 @@ use tokio::{
     sync::{mpsc, oneshot},
     time::{Interval, MissedTickBehavior},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use self::pulse::{PING_EVERY, Pulse};
 pub use self::{dial::Dialer, handshake::Hello};
@@ -131,14 +132,15 @@ impl Cause {
     }
 
     /// Runs `work` in the context of that request.
-    pub async fn scope<F: Future>(self, work: F) -> F::Output {
+    // Not an `async fn`, whose future would hold three copies of `work`.
+    pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         let id = self.request.and_then(|id| RequestId::from_sender(id.as_bytes(), REQUEST_ID_BYTES_MAX));
-        let Some(id) = id else { return work.await };
-        let mut span = self.trace.and_then(|trace| Span::serve("request", &TracePoint::parse(&trace)?));
+        let Some(id) = id else { return Either::Left(work) };
+        let mut span = self.trace.and_then(|trace| Span::serve("request", &TracePoint::parse(&trace)?).map(Box::new));
         if let Some(span) = &mut span {
             span.set("request.id", id.as_str().to_owned());
         }
-        RequestContext::of(id).within(span.as_ref()).scope(work).await
+        Either::Right(RequestContext::of(id).within(span.as_deref()).scope(work).inspect(move |_| drop(span)))
     }
 }
 
@@ -197,18 +199,19 @@ impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
         tokio::spawn(async move {
             let running = async {
                 let Some(stream) = stream.await else { return };
-                let (reader, writer) = tokio::io::split(stream);
+                // A task of its own, so that a frame does not also poll the timer of the pings.
+                let transfer =
+                    tokio::spawn(Arc::clone(&shared).transfer(stream, to_write, received.clone(), frame_bytes_max));
                 let result = tokio::select! {
-                    biased;
-                    result = write(writer, to_write) => result,
-                    // Before the pings, so that bytes which have arrived count before the silence is judged.
-                    result = shared.read(reader, &received, frame_bytes_max) => result,
+                    joined = AbortOnDropHandle::new(transfer) => joined.unwrap_or_else(|panic| Err(panic.into())),
                     error = shared.ping() => Err(error),
                 };
                 tracing::debug!(?result, "a link has closed");
             };
             shared.closed.run_until_cancelled(running).await;
+            // Whoever sees the end of the messages must find the link closed.
             shared.close();
+            drop(received);
         });
         Self { sender, incoming }
     }
@@ -366,6 +369,22 @@ impl Shared {
     fn close(&self) {
         self.closed.cancel();
         self.calls.lock().waiting.clear();
+    }
+
+    /// Writes and reads frames until the connection ends.
+    async fn transfer<In: DeserializeOwned>(
+        self: Arc<Self>,
+        stream: Box<dyn Transport>,
+        to_write: mpsc::Receiver<Vec<u8>>,
+        received: mpsc::Sender<(In, Cause)>,
+        frame_bytes_max: usize,
+    ) -> io::Result<()> {
+        let (reader, writer) = tokio::io::split(stream);
+        tokio::select! {
+            biased;
+            result = write(writer, to_write) => result,
+            result = self.read(reader, &received, frame_bytes_max) => result,
+        }
     }
 
     async fn read<In: DeserializeOwned>(

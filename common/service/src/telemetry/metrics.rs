@@ -38,13 +38,22 @@ pub struct Metric {
     pub help: &'static str,
     /// A static key caches the hash of the name.
     key: Key,
-    /// The histogram without labels. Finding it takes longer than recording a value.
+    /// The counter or the histogram without labels. Finding it takes longer than recording a value.
+    counter: OnceLock<Counter>,
     histogram: OnceLock<Histogram>,
 }
 
 impl Metric {
     const fn new(kind: MetricKind, name: &'static str, labels: &'static [&'static str], help: &'static str) -> Self {
-        Self { name, kind, labels, help, key: Key::from_static_name(name), histogram: OnceLock::new() }
+        Self {
+            name,
+            kind,
+            labels,
+            help,
+            key: Key::from_static_name(name),
+            counter: OnceLock::new(),
+            histogram: OnceLock::new(),
+        }
     }
 
     /// For [`crate::metric_table`].
@@ -69,7 +78,12 @@ impl Metric {
     }
 
     pub fn counter(&self) -> Counter {
-        self.counter_of(&[])
+        let register = || {
+            // Without the recorder, the counts would be lost forever.
+            metrics_handle();
+            self.counter_of(&[])
+        };
+        self.counter.get_or_init(register).clone()
     }
 
     /// The counter for these label values.

@@ -46,14 +46,14 @@ impl RequestId {
     /// The id of a request that also carries the work of `others` more, such as `id+2`.
     #[must_use]
     pub fn shared_with(&self, others: usize) -> Self {
-        match HeaderValue::from_str(&format!("{}+{others}", self.as_str())) {
-            Ok(id) if others > 0 => Self(id),
-            _ => self.clone(),
+        if others == 0 {
+            return self.clone();
         }
+        HeaderValue::try_from(format!("{}+{others}", self.as_str())).map_or_else(|_| self.clone(), Self)
     }
 
     pub fn as_str(&self) -> &str {
-        self.0.to_str().unwrap_or("?")
+        str::from_utf8(self.0.as_bytes()).unwrap_or("?")
     }
 }
 
