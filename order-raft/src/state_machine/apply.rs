@@ -127,8 +127,8 @@ pub struct Applier<'a, S> {
     index: u64,
     /// The time of the current entry.
     pub(super) time: Timestamp,
-    /// The stocks that the current entry has changed so far, with their versions before it.
-    changed: HashMap<StockName, Option<u64>, RandomState>,
+    /// The stocks that the current entry has changed so far, as they were before it.
+    changed: HashMap<StockName, Option<Stock>, RandomState>,
 }
 
 impl<'a, S: Store> Applier<'a, S> {
@@ -157,13 +157,17 @@ impl<'a, S: Store> Applier<'a, S> {
         let hashes: Vec<KeyHash> = keys.iter().map(IdempotencyKey::hashed).collect();
         let stored = self.stored.outcomes(&hashes)?;
         assert_eq!(stored.len(), command.operations.len(), "one lookup result for each key");
+        self.changes.outcomes.reserve(stored.len());
         let mut decisions = Vec::with_capacity(stored.len());
         for ((operation, key), stored) in command.operations.iter().zip(keys.iter().zip(hashes)).zip(stored) {
             decisions.push(self.decide_once(operation, key, stored)?);
         }
-        let changed: Vec<StockChange> = sorted(&self.changed)
-            .map(|(name, &previous_version)| StockChange { previous_version, stock: self.state.stocks[name] })
-            .collect();
+        let mut changed = Vec::with_capacity(self.changed.len());
+        for (name, before) in sorted(&self.changed) {
+            let stock = self.state.stocks[name];
+            self.state.checksum.replace(before.as_ref(), &stock);
+            changed.push(StockChange { previous_version: before.map(|before| before.version), stock });
+        }
         self.changed.clear();
         self.changes.stocks.extend(changed.iter().map(|change| change.stock.name));
         self.note_time(previous_event);
@@ -352,21 +356,16 @@ impl<'a, S: Store> Applier<'a, S> {
 
     /// The only way to change a stock. It tells the store and the catalog, which invalidates the caches.
     fn put_stock(&mut self, stock: Stock) {
-        let previous_version = match self.state.stocks.get_mut(&stock.name) {
-            Some(before) => {
-                self.state.checksum.replace(Some(before), &stock);
-                Some(std::mem::replace(before, stock).version)
-            }
-            None => {
-                self.state.checksum.replace(None, &stock);
-                self.state.stocks.insert(stock.name, stock);
-                None
-            }
-        };
-        assert_eq!(stock.version, previous_version.unwrap_or(0) + 1, "each change raises the version by one");
+        let current = self.state.stocks.get_mut(&stock.name);
+        let previous_version = current.as_ref().map_or(0, |current| current.version);
+        assert_eq!(stock.version, previous_version + 1, "each change raises the version by one");
         assert!(stock.is_listed() || stock.on_hand + stock.held == 0, "a removed stock has no units");
-        // The catalog needs the version from before the entry, and the stock from after it.
-        self.changed.entry(stock.name).or_insert(previous_version);
+        // The catalog and the checksum need the stock from before the entry, and the one from after it.
+        self.changed.entry(stock.name).or_insert_with(|| current.as_deref().copied());
+        match current {
+            Some(current) => *current = stock,
+            None => self.state.stocks.insert(stock.name, stock),
+        }
     }
 
     /// The only way to add an order.

@@ -61,6 +61,7 @@ impl Index {
         let mut orders = db.orders_from(done.orders).peekable();
         let mut others = feed::others(db, done.events + 1, Direction::Forward).peekable();
         let mut lists: HashMap<Vec<u8>, Vec<u64>, RandomState> = HashMap::default();
+        let mut prefix = Vec::new();
         let mut weight = 0;
         while weight < STEP_ORDERS_MAX {
             let next = done.events + 1;
@@ -80,7 +81,14 @@ impl Index {
                 Event::Order(order) => (Listed::Orders, order.number),
                 Event::Other(other) => (Listed::OtherEvents, other.progress.events),
             };
-            let mut add = |by, name| lists.entry(prefix(what, by, name)).or_default().push(number);
+            let mut add = |by, name| {
+                write_prefix(&mut prefix, what, by, name);
+                if let Some(numbers) = lists.get_mut(&prefix) {
+                    numbers.push(number);
+                } else {
+                    lists.insert(prefix.clone(), vec![number]);
+                }
+            };
             match &event {
                 Event::Order(order) => add(BY_STOCK, order.name.as_bytes()),
                 Event::Other(other) => other.changes.iter().for_each(|change| add(BY_STOCK, change.name.as_bytes())),
@@ -167,7 +175,17 @@ fn account_name(account: Option<&AccountId>) -> &[u8] {
 }
 
 fn prefix(what: Listed, by: u8, name: &[u8]) -> Vec<u8> {
-    [&[INDEX, what as u8, by], name, &[0]].concat()
+    let mut prefix = Vec::new();
+    write_prefix(&mut prefix, what, by, name);
+    prefix
+}
+
+/// Replaces the content of `prefix`.
+fn write_prefix(prefix: &mut Vec<u8>, what: Listed, by: u8, name: &[u8]) {
+    prefix.clear();
+    prefix.extend_from_slice(&[INDEX, what as u8, by]);
+    prefix.extend_from_slice(name);
+    prefix.push(0);
 }
 
 fn key(prefix: &[u8], last_number: u64) -> Vec<u8> {

@@ -98,7 +98,11 @@ pub type Faults = watch::Sender<Option<Fault>>;
 
 /// Records a fault, unless there already is one.
 pub(super) fn record(faults: &Faults, fault: Fault) {
-    faults.send_modify(|first| _ = first.get_or_insert(fault));
+    faults.send_modify(|first| {
+        if first.is_none() {
+            *first = Some(fault);
+        }
+    });
 }
 
 impl StateDb {
@@ -292,9 +296,16 @@ impl StateDb {
     /// Atomically writes the changes and the position after them.
     pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &Position) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
-        put_rows(changes, state, position, |family, key, record| match record {
-            Some(record) => batch.put_cf(self.family(family), key, record),
-            None => batch.delete_cf(self.family(family), key),
+        // The rows of a family come together, and finding it takes as long as adding a row.
+        let (mut current, mut family) = (ROWS, self.family(ROWS));
+        put_rows(changes, state, position, |name, key, record| {
+            if name != current {
+                (current, family) = (name, self.family(name));
+            }
+            match record {
+                Some(record) => batch.put_cf(family, key, record),
+                None => batch.delete_cf(family, key),
+            }
         });
         self.write(batch)
     }
@@ -462,6 +473,10 @@ impl StateDb {
 
 impl Store for StateDb {
     fn outcomes(&self, keys: &[KeyHash]) -> Result<Vec<Option<StoredOutcome>>, Fault> {
+        // A lookup of many keys takes long to set up.
+        if let [key] = keys {
+            return Ok(vec![self.read(OUTCOMES, key)?]);
+        }
         // RocksDB needs sorted keys, and would take longer to sort them.
         let mut sorted: Vec<(KeyHash, usize)> = keys.iter().copied().zip(0..).collect();
         sorted.sort_unstable_by_key(|(key, _)| u128::from_be_bytes(*key));
@@ -517,8 +532,11 @@ pub fn put_rows(
     let mut outcomes: Vec<_> =
         changes.outcomes.iter().map(|(key, outcome)| (u128::from_be_bytes(*key), outcome)).collect();
     outcomes.sort_unstable_by_key(|(key, _)| *key);
+    let mut record = Vec::new();
     for (key, outcome) in outcomes {
-        put(OUTCOMES, &key.to_be_bytes(), &codec::encode(outcome));
+        record.clear();
+        codec::encode_into(&mut record, outcome);
+        put(OUTCOMES, &key.to_be_bytes(), &record);
     }
     let mut stocks: Vec<_> = changes.stocks.iter().collect();
     stocks.sort();

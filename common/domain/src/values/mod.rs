@@ -58,20 +58,24 @@ pub struct IdempotencyKey(Arc<str>);
 
 impl IdempotencyKey {
     pub fn new(text: &str) -> Result<Self, InvalidValue> {
-        if text.is_empty() || text.len() > KEY_BYTES_MAX || !text.bytes().all(|b| (0x20..=0x7e).contains(&b)) {
+        Self::check(text)?;
+        Ok(Self(text.into()))
+    }
+
+    fn check(text: &str) -> Result<(), InvalidValue> {
+        if text.is_empty() || text.len() > KEY_BYTES_MAX || !text.as_bytes().iter().all(|b| matches!(b, b' '..=b'~')) {
             return Err(InvalidValue("idempotency key must be 1 to 255 printable ASCII characters".into()));
         }
-        Ok(Self(text.into()))
+        Ok(())
     }
 
     /// Also accepts a key with a scope.
     fn read_record(text: &str) -> Result<Self, InvalidValue> {
-        Self::new(text).or_else(|invalid| {
-            let (scope, key) = text.split_once(SCOPE_END).ok_or(invalid)?;
-            KeyScope::new(scope)?;
-            Self::new(key)?;
-            Ok(Self(text.into()))
-        })
+        match text.split_once(SCOPE_END) {
+            Some((scope, key)) if is_plain_name(scope, TOKEN_NAME_BYTES_MAX) => Self::check(key)?,
+            _ => Self::check(text)?,
+        }
+        Ok(Self(text.into()))
     }
 
     pub fn as_str(&self) -> &str {
@@ -102,7 +106,8 @@ impl IdempotencyKey {
     /// Also for what libraries and proxies make of a key: one with parameters (`"k";v=1`, RFC 8941), and two headers
     /// joined into a list (`"k", "k"` or `k, k`). Taken as text, they would be new keys.
     pub fn from_header(text: &str) -> Result<Self, InvalidValue> {
-        if text.len() > 2 * KEY_BYTES_MAX + 2 {
+        // Most keys have neither quotes nor commas, and so cannot be any of these.
+        if text.len() > 2 * KEY_BYTES_MAX + 2 || (!text.contains('"') && !text.contains(',')) {
             return Self::new(text);
         }
         let is_item = |end: usize| unquote(text[..end].trim_end()).is_some();
