@@ -8,7 +8,10 @@ use bazaar_domain::{
     ApiError, MonotonicTime,
     internal::{CatalogHello, CatalogToReplica, ReplicaToCatalog},
 };
-use bazaar_service::link::{Dialer, Link, replicas::Replicas, ticks};
+use bazaar_service::{
+    link::{Dialer, Link, replicas::Replicas},
+    ticks,
+};
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use uuid::Uuid;
 
@@ -84,7 +87,7 @@ async fn serve_replica(
                 link.send(&CatalogToReplica::Published { reply, waited_for_frontends }, None);
                 if catalog.read().serving(catalog.clock.now()) == Serving::NoLease && !waited_for_frontends.is_zero() {
                     // The leader has not renewed the lease during the wait (R10), but will now.
-                    renewals.reset_immediately();
+                    renewals = ticks(catalog.leases.renew_every());
                 }
             }
             received = link.receive() => match received {

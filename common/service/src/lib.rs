@@ -20,7 +20,7 @@ pub use crate::{
     client::{CallError, Caller},
     process::{
         check::{check, listener_line, parse_listener},
-        clock::Clock,
+        clock::{Clock, ticks},
         offload::offload,
         start::{CommonArgs, bind},
         supervise::ended_early,

@@ -15,8 +15,9 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     RequestContext, RequestId,
-    link::{Dialer, Link, replicas::Replicas, ticks},
+    link::{Dialer, Link, replicas::Replicas},
     telemetry::traces::Span,
+    ticks,
 };
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;

@@ -11,10 +11,9 @@ use bazaar_domain::{
     internal::{CatalogToReplica, LeaseGrant, PublishBatch, PublishReply, ReplicaToCatalog},
 };
 use bazaar_service::{
-    Clock, RequestContext,
-    link::ticks,
-    offload,
+    Clock, RequestContext, offload,
     telemetry::{request_log, traces::Span},
+    ticks,
 };
 use futures::future::OptionFuture;
 use tokio::sync::mpsc;

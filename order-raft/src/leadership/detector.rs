@@ -10,8 +10,9 @@ use std::{
 };
 
 use bazaar_domain::status::events::EventDetails;
+use bazaar_service::ticks;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver, raft::TransferLeaderRequest};
-use tokio::time::timeout;
+use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -24,9 +25,9 @@ use crate::{
 };
 
 /// The longest time between two checks of the leader.
-const CHECK_EVERY: Duration = Duration::from_millis(20);
-/// A check that runs later than this means that this replica was suspended, not that the leader is silent.
-const CHECK_LATE: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// A check that is this late means that this replica was suspended, not that the leader is silent.
+const CHECK_LATE: Duration = Duration::from_millis(80);
 
 /// How long a candidate waits for the status of the remaining voters, after a majority has lost the leader.
 const STATUS_WAIT: Duration = Duration::from_millis(20);
@@ -118,22 +119,52 @@ impl Detector {
     /// Watches the leader until `shutdown`.
     pub async fn run(mut self, shutdown: CancellationToken) {
         let peers = Arc::clone(&self.peers);
+        let mut role = self.raft.server_metrics();
+        let mut ticks = ticks(CHECK_EVERY);
+        let mut was_paused = false;
         let watching = async {
             loop {
                 // Subscribe before the check, or a change during it would be missed.
                 let changed = peers.changed.notified();
                 let began = Instant::now();
                 let lost = self.check_leader().await;
-                peers.lost_leader.send_if_modified(|known| std::mem::replace(known, lost) != lost);
-                let _ = timeout(CHECK_EVERY, changed).await;
+                if *peers.lost_leader.borrow() != lost {
+                    peers.lost_leader.send_replace(lost);
+                }
+                let heard_at = self.leader_heard_at();
+                // Raft's timer fires five times per heartbeat. On a follower it only starts elections, and none is due
+                // soon after a message from the leader. After a pause, `heard_at` is not the time of a message.
+                let is_timer_idle = !was_paused && heard_at.is_some_and(|at| at.elapsed() < peers.ack_age_max);
+                self.raft.runtime_config().tick(!is_timer_idle);
+                let deadline = match (lost, heard_at) {
+                    (None, Some(at)) => at + peers.leader_silence_max,
+                    (None, None) => began + peers.leader_silence_max,
+                    (Some(_), _) => began + STATUS_WAIT,
+                };
+                tokio::select! {
+                    () = changed => {}
+                    Ok(()) = role.changed() => {}
+                    _ = ticks.tick() => {}
+                    () = sleep_until(deadline.into()) => {}
+                }
                 // This process was suspended or starved, so heartbeats may wait unread in its sockets. Without the
                 // reset, it would blame the leader for its own pause.
-                if began.elapsed() > CHECK_LATE {
+                was_paused = Instant::now() > deadline.min(began + CHECK_EVERY) + CHECK_LATE;
+                if was_paused {
                     peers.reset_silence();
                 }
             }
         };
         shutdown.run_until_cancelled(watching).await;
+    }
+
+    /// When the last message of the leader arrived; `None` unless this replica follows a leader that it still hears.
+    fn leader_heard_at(&self) -> Option<Instant> {
+        let leader = Leader::followed(&self.raft.metrics().borrow_watched())?;
+        match self.peers.liveness(leader.id) {
+            Liveness::Heard => self.peers.get(leader.id).state().last_sign_of_life(),
+            Liveness::Unknown | Liveness::Silent | Liveness::Exited => None,
+        }
     }
 
     /// Starts an election if it is this replica's turn. Returns what its status must say.

@@ -57,7 +57,7 @@ const BETTER_MIN: Duration = Duration::from_secs(1);
 const BETTER_MAX: Duration = Duration::from_secs(600);
 const BACKOFF_RESET: Duration = Duration::from_secs(3_600);
 /// A smaller gain is not worth an election.
-const GAIN_MIN: Duration = Duration::from_millis(3);
+pub const GAIN_MIN: Duration = Duration::from_millis(3);
 
 /// Compares the leader's round trip to a quorum with that of its best follower. It outlives terms.
 #[derive(Debug, Default)]

@@ -49,9 +49,9 @@ pub struct Peers {
     /// For its status too.
     pub(crate) lost_leader: watch::Sender<Option<LostLeader>>,
     leases: LeaseConfig,
-    leader_silence_max: Duration,
+    pub(crate) leader_silence_max: Duration,
     /// For how long an acknowledgement tells Raft that the follower is there.
-    pub(super) ack_age_max: Duration,
+    pub(crate) ack_age_max: Duration,
 }
 
 /// What a follower can tell about its leader.
@@ -117,12 +117,10 @@ impl Peers {
         let is_refused =
             matches!(&*peer.dialed(Lane::Control).borrow(), Some(Err(Failure { error: CallError::Refused, .. })));
         let state = peer.state();
-        // On a narrow link, one append can take minutes, and it crowds out the heartbeats.
-        let receiving_at = state.accepted[Lane::Bulk as usize].as_ref().and_then(LinkSender::partly_received_at);
-        let Some(heard_at) = state.heard_at.max(receiving_at) else { return Liveness::Unknown };
+        let Some(heard_at) = state.last_sign_of_life() else { return Liveness::Unknown };
         if is_refused && !state.accepted.iter().flatten().any(LinkSender::is_open) {
             Liveness::Exited
-        } else if heard_at.elapsed() > self.leader_silence_max {
+        } else if heard_at.elapsed() >= self.leader_silence_max {
             Liveness::Silent
         } else {
             Liveness::Heard
@@ -192,6 +190,13 @@ pub(crate) struct PeerState {
 }
 
 impl PeerState {
+    /// When this replica last heard from it as a leader.
+    pub(crate) fn last_sign_of_life(&self) -> Option<Instant> {
+        // On a narrow link, one append can take minutes, and it crowds out the heartbeats.
+        let receiving_at = self.accepted[Lane::Bulk as usize].as_ref().and_then(LinkSender::partly_received_at);
+        self.heard_at.max(receiving_at)
+    }
+
     /// Whether it receives a snapshot, or has just installed one and will need the entries after it.
     pub(crate) fn is_restoring(&self) -> bool {
         self.snapshots > 0 || self.installed_at.is_some_and(|at| at.elapsed() < AFTER_SNAPSHOT)

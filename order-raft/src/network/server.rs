@@ -18,10 +18,11 @@ use axum::{
 use bazaar_domain::{ErrorKind, Timestamp, internal::Protocol, version};
 use bazaar_service::{
     ApiFailure, HttpLimits,
-    link::{Hello, Link, LinkSender, ticks},
+    link::{Hello, Link, LinkSender},
     security::tls::{Identity, Listener},
     serve,
     storage::disk::Room,
+    ticks,
 };
 use futures::{StreamExt, stream::FuturesOrdered};
 use openraft::{
@@ -54,7 +55,8 @@ use crate::{
 const LINKS_MAX: usize = 64;
 /// Most concurrent calls per link.
 const CALLS_IN_FLIGHT_MAX: usize = 64;
-const STATUS_EVERY: Duration = Duration::from_millis(250);
+/// As often as the pings of the link.
+const STATUS_EVERY: Duration = Duration::from_millis(200);
 
 /// The calls that a replica accepts from its peers. The peer receives the text of an error. Tests use a fake.
 pub trait RaftPeer: Clone + Send + Sync + 'static {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bazaar_domain::api::ReplicaProblem;
-use bazaar_service::offload;
+use bazaar_service::{offload, ticks};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -39,9 +39,10 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
         }
     };
     let comparing = async {
+        let mut ticks = ticks(COMPARE_EVERY);
         loop {
+            ticks.tick().await;
             compare_with_voters(&node).await;
-            sleep(COMPARE_EVERY).await;
         }
     };
     shutdown.run_until_cancelled(async { tokio::join!(comparing, scrubbing) }).await;

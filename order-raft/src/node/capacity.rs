@@ -14,19 +14,22 @@ use bazaar_domain::{
 use bazaar_service::{
     storage::disk::{Disk, Room},
     telemetry::warnings::{self, Topic},
+    ticks,
 };
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::task::spawn_blocking;
 
 use super::Node;
 use crate::{membership::is_quorum, raft::types::RaftId, state_machine::audit::STALL_MAX};
 
-/// At 100,000 orders a second, a disk loses about 6 MB in this time.
-const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// At 100,000 orders a second, a disk loses about 7 MB in this time.
+const CHECK_EVERY: Duration = Duration::from_millis(300);
 
 /// Never ends.
 pub(super) async fn watch(node: &Node) {
     let mut disk = Disk::new(&node.data);
+    let mut ticks = ticks(CHECK_EVERY);
     loop {
+        ticks.tick().await;
         let state = Arc::clone(&node.state);
         let checked = spawn_blocking(move || (disk.check(state.file_bytes().unwrap_or(0)), disk)).await;
         // It fails only while the runtime shuts down.
@@ -45,7 +48,6 @@ pub(super) async fn watch(node: &Node) {
             // Below the seven eighths at which a single client has its share of the holds.
             warnings::set(topic, "", (used >= max / 5 * 4).then(|| format!("{used} of at most {max} {what}")));
         }
-        sleep(CHECK_EVERY).await;
     }
 }
 

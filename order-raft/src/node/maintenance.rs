@@ -7,27 +7,27 @@ use std::{
 };
 
 use bazaar_domain::status::events::EventDetails;
+use bazaar_service::ticks;
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::{Node, handover::lag_entries};
 use crate::{
     leadership::{
         followers::{Contact, Followers},
-        preference::{Placement, Preference},
+        preference::{GAIN_MIN, Placement, Preference},
     },
     network::messages::Lane,
     raft::types::{RaftId, RaftMetrics},
 };
 
-const TICK_EVERY: Duration = Duration::from_millis(50);
+const TICK_EVERY: Duration = Duration::from_millis(100);
 /// A preferred replica that lacks more log entries than this is not healthy.
 const PREFERRED_LAG_ENTRIES_MAX: u64 = 100;
 /// The log size is checked every so many ticks. This leaves time to delete the files of purged entries.
-const TICKS_PER_LOG_SIZE_CHECK: u64 = 200;
+const TICKS_PER_LOG_SIZE_CHECK: u64 = 100;
 /// A replica without a leader for so many ticks reports the reason. An election takes less time.
-const LEADERLESS_TICKS: u64 = 40;
+const LEADERLESS_TICKS: u64 = 20;
 
 /// Runs the periodic work until `shutdown`.
 pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
@@ -36,8 +36,9 @@ pub(super) async fn run(node: Arc<Node>, shutdown: CancellationToken) {
 }
 
 async fn run_ticks(node: &Node) -> ! {
-    let mut ticks = tokio::time::interval(TICK_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = ticks(TICK_EVERY);
+    // The first tick has no planned time against which it could be late.
+    ticks.tick().await;
     let mut preference = Preference::default();
     let mut placement = Placement::default();
     let mut leaderless_ticks = 0;
@@ -114,9 +115,12 @@ async fn hand_over_to_closer(node: &Node, report: &RaftMetrics, placement: &mut 
     if node.config.raft.leader_preference.is_highest() {
         return;
     }
+    let own = *node.peers.quorum_round_trip.lock();
+    if own.is_some_and(|own| own < GAIN_MIN) {
+        return placement.interrupt();
+    }
     let voters = report.membership_config.voter_ids().filter(|id| can_lead(node, report, *id));
     let best = voters.filter_map(|id| Some((node.peers.get(id).status()?.quorum_round_trip?, id))).min();
-    let own = *node.peers.quorum_round_trip.lock();
     // On a congested link, replies come in bursts. The gaps between them say nothing against a follower.
     let Some((own, (theirs, to))) = own.zip(best) else { return };
     if placement.should_move(own, theirs, Instant::now()) {

@@ -8,9 +8,11 @@ use std::{
 };
 
 use bazaar_domain::{ReplicaId, Timestamp};
-use bazaar_service::telemetry::warnings::{self, Topic};
+use bazaar_service::{
+    telemetry::warnings::{self, Topic},
+    ticks,
+};
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::Node;
@@ -21,14 +23,15 @@ use crate::{
 };
 
 /// The longest time between two rounds.
-const ROUND_EVERY: Duration = Duration::from_millis(50);
+const ROUND_EVERY: Duration = Duration::from_millis(100);
 /// The share of `leases.ttl_ms` for which a leader grants leases when its quorum is close.
 const NEARBY_TTL_PERCENT: u32 = 70;
 const CLOCK_WARNING_SECONDS: u64 = 5;
 
 pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: CancellationToken) {
     let mut _connections = Vec::new();
-    while !shutdown.is_cancelled() {
+    let mut ticks = ticks(ROUND_EVERY);
+    loop {
         let changed = node.peers.changed.notified();
         let members = node.membership();
         // An earlier incarnation of this replica has this replica's address.
@@ -43,7 +46,11 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
             shorten_leases(&node, term, round_trip);
         }
         node.update_report();
-        shutdown.run_until_cancelled(timeout(ROUND_EVERY, changed)).await;
+        tokio::select! {
+            () = shutdown.cancelled() => return,
+            () = changed => {}
+            _ = ticks.tick() => {}
+        }
     }
 }
 

@@ -74,7 +74,6 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufWriter},
     sync::{mpsc, oneshot},
-    time::{Interval, MissedTickBehavior},
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
@@ -82,6 +81,7 @@ use self::pulse::{PING_EVERY, Pulse};
 pub use self::{dial::Dialer, handshake::Hello};
 use crate::{
     client::CallError,
+    process::clock::ticks,
     server::serve::Transport,
     telemetry::{
         request_context::{RequestContext, RequestId},
@@ -478,13 +478,6 @@ async fn write(writer: impl AsyncWrite + Unpin, mut frames: mpsc::Receiver<Vec<u
         }
     }
     Ok(())
-}
-
-/// Ticks at once and then at this interval, without catching up after a stall.
-pub fn ticks(every: Duration) -> Interval {
-    let mut ticks = tokio::time::interval(every);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
 }
 
 #[cfg(test)]

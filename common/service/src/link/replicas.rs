@@ -12,9 +12,10 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{Dialer, LinkSender, directory::Directory, ticks};
+use super::{Dialer, LinkSender, directory::Directory};
 use crate::{
     client::CallError,
+    process::clock::ticks,
     process::start::Replaced,
     security::tls::{Connector, Identity},
 };

@@ -39,7 +39,7 @@ const CONNECTIONS_MIN: u64 = 128;
 /// How long a process waits at its end for blocking work, such as name lookups.
 const BLOCKED_MAX: Duration = Duration::from_secs(5);
 /// Short, because the duration of an upkeep grows with the number of samples since the last one.
-const METRICS_UPKEEP_EVERY: Duration = Duration::from_millis(500);
+const METRICS_UPKEEP_EVERY: Duration = Duration::from_secs(1);
 
 /// A process belongs to one cluster for as long as it runs. With this error, [`main_with`] starts the program again.
 #[derive(Debug, thiserror::Error)]
@@ -240,10 +240,11 @@ pub fn restart_now() -> std::io::Error {
 /// This also keeps one thread for blocking work alive. Without any thread, tokio panics when the system refuses a new one.
 /// With one, the work waits for it.
 async fn upkeep_metrics() {
+    let mut ticks = super::clock::ticks(METRICS_UPKEEP_EVERY);
     loop {
+        ticks.tick().await;
         // Fails only if the upkeep panics. The next one may succeed.
         let _ = tokio::task::spawn_blocking(|| metrics_handle().run_upkeep()).await;
-        tokio::time::sleep(METRICS_UPKEEP_EVERY).await;
     }
 }
 
