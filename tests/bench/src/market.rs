@@ -5,11 +5,12 @@ use std::fmt::Write as _;
 use anyhow::{Result, ensure};
 use rand::{distr::weighted::WeightedIndex, prelude::Distribution, random_range};
 use serde_json::Value;
+use uuid::Uuid;
 
 use crate::{
     bazaar::{
         Bazaar,
-        client::{Client, Limit, drive},
+        client::{Client, Limit, Server, drive},
     },
     measure::{load_result::LoadResult, machine, repeat::repeat},
     plan::{BASKET_LINES, MARKET_STOCKS, Market, ZIPF_EXPONENT},
@@ -20,6 +21,7 @@ use crate::{
     shop::{finish_basket, start_basket},
 };
 
+const BATCH_TRADES: u64 = 8_000;
 const SOAK_CLIENTS: u64 = 64;
 const SOAK_MARKET: Market = Market { stocks: MARKET_STOCKS, trades_percent: 33, is_skewed: false };
 /// Long enough that no confirmation comes too late.
@@ -59,9 +61,26 @@ impl Customer {
     }
 }
 
-pub async fn load(bazaar: &Bazaar, clients: u64, market: Market, duration_s: u64) -> Result<LoadResult> {
+pub async fn load(server: &impl Server, clients: u64, market: Market, duration_s: u64) -> Result<LoadResult> {
     let customer = Customer::new(market)?;
-    drive(bazaar, clients, Limit::Seconds(duration_s), async |client| customer.look_up_or_trade(client).await).await
+    drive(server, clients, Limit::Seconds(duration_s), async |client| customer.look_up_or_trade(client).await).await
+}
+
+/// Sends large batches of trades. Each trade counts as an operation.
+pub async fn batches(bazaar: &Bazaar, clients: u64, duration_s: u64) -> Result<LoadResult> {
+    let step = async |client: &mut Client| {
+        let trade = |_| {
+            let (key, stock) = (Uuid::new_v4(), random_range(0..MARKET_STOCKS));
+            format!(r#"{{"key":"{key}","name":"S{stock}","type":"buy","quantity":1}}"#)
+        };
+        let trades: Vec<String> = (0..BATCH_TRADES).map(trade).collect();
+        client.post("/orders/batch", &format!(r#"{{"orders":[{}]}}"#, trades.join(","))).await.map(drop)
+    };
+    let before = bazaar.status().await?.orders;
+    let result = drive(bazaar, clients, Limit::Seconds(duration_s), step).await?;
+    let operations = result.operations * BATCH_TRADES;
+    ensure!(bazaar.status().await?.orders - before == operations, "the cluster has rejected trades");
+    Ok(LoadResult { operations, rate_per_s: result.rate_per_s * BATCH_TRADES as f64, ..result })
 }
 
 /// A row for each minute shows whether the service becomes slower or larger.

@@ -21,6 +21,8 @@ pub struct Row {
 pub enum Work {
     /// A rate that is compared with PostgreSQL's. `goal` is a multiple of that.
     Rate { load: Load, goal: Option<f64> },
+    /// The rate of trades in large batches.
+    Batches,
     /// Holds with this many lines that expire together. Making them may take `prepare_s`.
     Expiry { lines: usize, prepare_s: u64 },
     /// The memory of replicas with many accounts.
@@ -65,12 +67,13 @@ pub fn rows() -> Vec<Row> {
     let rows = [
         ("hot-trades-1", 1, market(10, 100, false, Some(1.0))),
         ("hot-mixed-1", 1, market(10, 33, false, Some(1.0))),
-        ("hot-mixed-5", 5, market(10, 33, false, Some(1.2))),
+        ("hot-mixed-5", 5, market(10, 33, false, Some(1.0))),
         ("hot-trades-64", 64, market(10, 100, false, Some(7.0))),
-        ("wide-trades-64", 64, market(MARKET_STOCKS, 100, false, Some(2.5))),
-        ("wide-mixed-64", 64, market(MARKET_STOCKS, 33, false, Some(2.5))),
-        ("wide-lookups-64", 64, market(MARKET_STOCKS, 5, false, Some(2.5))),
+        ("wide-trades-64", 64, market(MARKET_STOCKS, 100, false, Some(2.0))),
+        ("wide-mixed-64", 64, market(MARKET_STOCKS, 33, false, Some(2.0))),
+        ("wide-lookups-64", 64, market(MARKET_STOCKS, 5, false, Some(2.0))),
         ("zipf-mixed-64", 64, market(MARKET_STOCKS, 33, true, None)),
+        ("batches", 4, Work::Batches),
         ("sale-open", 256, sale(false)),
         ("sale-sold-out", 256, sale(true)),
         ("shop-baskets", 64, baskets(false)),

@@ -67,7 +67,7 @@ pub async fn run(args: Args) -> Result<()> {
 /// Measures one row, then checks that the replicas agree and that the stocks match the orders.
 async fn measure(row: &Row, with_postgres: bool, document: &mut Document) -> Result<()> {
     report(&format!("starting a new cluster for {}", row.name));
-    let is_market = matches!(row.work, Work::Rate { load: Load::Market(_), .. });
+    let is_market = matches!(row.work, Work::Rate { load: Load::Market(_), .. } | Work::Batches);
     // Baskets never name the last stock of a shop, which is the rare one of `shop::pages`.
     let bazaar = Bazaar::start(if is_market { MARKET_STOCKS } else { SHOP_STOCKS + 1 }).await?;
     let timing = document.timing;
@@ -78,6 +78,15 @@ async fn measure(row: &Row, with_postgres: bool, document: &mut Document) -> Res
             let postgres = if with_postgres { Some(Postgres::start(load).await?) } else { None };
             let point = compare(&bazaar, postgres.as_ref(), row, load, timing).await?;
             document.add(Point { goal, ..point });
+            Vec::new()
+        }
+        Work::Batches => {
+            let groups = bazaar.groups().await?;
+            let mut runs = Vec::new();
+            for _ in 0..timing.repeats {
+                runs.push(repeat(&groups, market::batches(&bazaar, row.clients, timing.duration_s)).await?);
+            }
+            document.add(Point::new(row.name, row.clients, runs).with_memory(&groups)?);
             Vec::new()
         }
         Work::Expiry { lines, prepare_s } => {
@@ -94,7 +103,7 @@ async fn measure(row: &Row, with_postgres: bool, document: &mut Document) -> Res
     bazaar.check_consistency().await
 }
 
-/// The two systems take turns, so that other load on the machine affects both.
+/// The systems take turns, so that other load on the machine affects them alike.
 async fn compare(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, load: Load, timing: Timing) -> Result<Point> {
     let run = async |duration_s| match load {
         Load::Market(market) => market::load(bazaar, row.clients, market, duration_s).await,
@@ -109,6 +118,7 @@ async fn compare(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, load: 
     let stages = bazaar.stages().await?;
     let mut ours = Vec::new();
     let mut theirs = Vec::new();
+    let mut over_http = Vec::new();
     for _ in 0..timing.repeats {
         ours.push(repeat(&groups, run(timing.duration_s)).await?);
         if let Some(postgres) = postgres {
@@ -116,6 +126,11 @@ async fn compare(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, load: 
             settle(&groups).await?;
             theirs.push(repeat(&postgres.groups(), postgres.load(row.clients, timing.duration_s)).await?);
             settle(&postgres.groups()).await?;
+            if let Load::Market(market) = load {
+                let run = market::load(postgres, row.clients, market, timing.duration_s);
+                over_http.push(repeat(&postgres.groups(), run).await?);
+                settle(&postgres.groups()).await?;
+            }
         }
     }
     let mut point = Point::new(row.name, row.clients, ours).with_memory(&groups)?;
@@ -123,6 +138,9 @@ async fn compare(bazaar: &Bazaar, postgres: Option<&Postgres>, row: &Row, load: 
     if let Some(postgres) = postgres {
         postgres.check_consistency().await?;
         point.postgres = Some(Box::new(Point::new("  PostgreSQL", row.clients, theirs)));
+    }
+    if !over_http.is_empty() {
+        point.postgres_over_http = Some(Box::new(Point::new("  PostgreSQL over HTTP", row.clients, over_http)));
     }
     Ok(point)
 }

@@ -42,11 +42,23 @@ pub struct Client {
     body: Bytes,
 }
 
+/// Something that takes our HTTP requests.
+pub trait Server {
+    /// Its `host:port`, and how to connect there.
+    fn endpoint(&self) -> Result<(String, Connector)>;
+}
+
+impl Server for Bazaar {
+    fn endpoint(&self) -> Result<(String, Connector)> {
+        let connector = Connector::load(self.cluster.certificate("authority.pem"), None)?;
+        Ok((self.cluster.url().replace("https://", ""), connector))
+    }
+}
+
 impl Client {
-    pub async fn connect(bazaar: &Bazaar) -> Result<Self> {
-        let address = bazaar.cluster.url().replace("https://", "");
+    pub async fn connect(server: &impl Server) -> Result<Self> {
+        let (address, connector) = server.endpoint()?;
         let (host, _) = address.rsplit_once(':').context("the frontend has no port")?;
-        let connector = Connector::load(bazaar.cluster.certificate("authority.pem"), None)?;
         let mut headers = HeaderMap::new();
         headers.insert("host", address.parse()?);
         headers.insert("authorization", format!("Bearer {TOKEN}").parse()?);
@@ -100,12 +112,12 @@ pub enum Limit {
 
 /// Lets each client repeat `step`, which counts as one request. Fails with the first step that does.
 pub async fn drive(
-    bazaar: &Bazaar,
+    server: &impl Server,
     clients: u64,
     limit: Limit,
     step: impl AsyncFn(&mut Client) -> Result<()>,
 ) -> Result<LoadResult> {
-    let clients = try_join_all((0..clients).map(|_| Client::connect(bazaar))).await?;
+    let clients = try_join_all((0..clients).map(|_| Client::connect(server))).await?;
     let latencies_us = RefCell::new(Histogram::<u64>::new(3)?);
     let start = Instant::now();
     let requests = Cell::new(0);

@@ -1,10 +1,18 @@
 //! Facts about this machine, and checks before a measurement.
 
-use std::{env, fs, os::unix::fs::MetadataExt, path::PathBuf, process::Command};
+use std::{
+    env, fs,
+    io::Write as _,
+    os::unix::fs::MetadataExt,
+    path::PathBuf,
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 
+const SYNCS: usize = 101;
 /// File systems in memory, as `stat` calls them.
 const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 
@@ -20,6 +28,8 @@ pub struct Machine {
     pub kernel: String,
     /// The file system of the temporary folder.
     pub file_system: String,
+    /// The median time to append a record to a file there, and to sync it.
+    pub sync_us: u128,
 }
 
 impl Machine {
@@ -35,8 +45,22 @@ impl Machine {
             memory_mib: memory_kib / 1_024,
             kernel: fs::read_to_string("/proc/sys/kernel/osrelease")?.trim().to_owned(),
             file_system: file_system("%T")?,
+            sync_us: sync_time()?.as_micros(),
         })
     }
+}
+
+fn sync_time() -> Result<Duration> {
+    let mut file = tempfile::NamedTempFile::new()?;
+    let mut times = Vec::new();
+    for _ in 0..SYNCS {
+        let started = Instant::now();
+        file.write_all(&[1; 200])?;
+        file.as_file().sync_data()?;
+        times.push(started.elapsed());
+    }
+    times.sort_unstable();
+    Ok(times[SYNCS / 2])
 }
 
 /// The output of a program, if it exists and succeeds.

@@ -9,11 +9,18 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
-use bazaar_harness::{ports::Ports, process::Process, wait::POLL_INTERVAL, wait_until};
+use bazaar_harness::{
+    ports::Ports,
+    process::{Process, binary},
+    wait::POLL_INTERVAL,
+    wait_until,
+};
+use bazaar_service::security::tls::Connector;
 use tempfile::TempDir;
 
 use super::{pgbench, script};
 use crate::{
+    bazaar::client::{Client, Server},
     measure::{child, load_result::LoadResult, machine, usage::Group},
     plan::Load,
 };
@@ -46,6 +53,8 @@ const SLACK: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Postgres {
     // Fields are dropped in this order: the processes must end before their folder is removed.
+    /// Only for lookups and trades.
+    http: Option<Process>,
     servers: Vec<Process>,
     ports: Ports,
     folder: TempDir,
@@ -69,9 +78,22 @@ impl Postgres {
         let wrapper = child::wrapper(owner.map(|_| USER));
         let servers = Vec::new();
         let ports = Ports::take()?;
-        let mut cluster = Self { servers, ports, folder, programs, wrapper, load };
+        let mut cluster = Self { http: None, servers, ports, folder, programs, wrapper, load };
         cluster.start_all().await?;
+        if matches!(load, Load::Market(_)) {
+            cluster.start_http().await?;
+        }
         Ok(cluster)
+    }
+
+    async fn start_http(&mut self) -> Result<()> {
+        let (address, _) = self.endpoint()?;
+        let primary = format!("host=127.0.0.1 port={} user={USER}", self.port(0));
+        let log = self.folder.path().join("http.log");
+        self.http = Some(child::start(&child::wrapper(None), &binary("postgres-http"), [address, primary], &log)?);
+        wait_until("the HTTP server of PostgreSQL listens", || async { Client::connect(&*self).await.ok() })
+            .await
+            .map(drop)
     }
 
     async fn start_all(&mut self) -> Result<()> {
@@ -117,7 +139,11 @@ impl Postgres {
 
     pub fn groups(&self) -> Vec<Group> {
         let pids: Vec<u32> = self.servers.iter().map(Process::id).collect();
-        vec![Group { name: "primary", pids: pids[..1].into() }, Group { name: "standbys", pids: pids[1..].into() }]
+        vec![
+            Group { name: "primary", pids: pids[..1].into() },
+            Group { name: "standbys", pids: pids[1..].into() },
+            Group { name: "http", pids: self.http.iter().map(Process::id).collect() },
+        ]
     }
 
     pub async fn load(&self, clients: u64, duration_s: u64) -> Result<LoadResult> {
@@ -176,6 +202,12 @@ impl Postgres {
 
     fn data(&self, server: u16) -> String {
         self.folder.path().join(format!("s{server}")).to_string_lossy().into_owned()
+    }
+}
+
+impl Server for Postgres {
+    fn endpoint(&self) -> Result<(String, Connector)> {
+        Ok((format!("127.0.0.1:{}", self.port(SERVERS)), Connector::default()))
     }
 }
 

@@ -39,6 +39,9 @@ pub struct Point {
     /// The same load on PostgreSQL.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub postgres: Option<Box<Point>>,
+    /// The same requests to PostgreSQL behind a minimal HTTP server.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub postgres_over_http: Option<Box<Point>>,
     /// The lowest [`Self::ratio`] that meets the goal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub goal: Option<f64>,
@@ -66,6 +69,7 @@ impl Point {
             resident_mib: BTreeMap::new(),
             stages_us: BTreeMap::new(),
             postgres: None,
+            postgres_over_http: None,
             goal: None,
         }
     }

@@ -14,20 +14,23 @@ use crate::{
 };
 
 /// Groups of processes, in the order of their columns.
-const GROUPS: [&str; 8] =
-    ["frontend", "catalog", "leader", "follower_a", "follower_b", "primary", "standbys", "client"];
+const GROUPS: [&str; 9] =
+    ["frontend", "catalog", "leader", "follower_a", "follower_b", "primary", "standbys", "http", "client"];
 
 pub fn show(document: &Document) -> String {
     let Document { machine, timing, points, notes, failures, .. } = document;
-    let Machine { time, revision, cores, processor, memory_mib, kernel, file_system } = machine;
+    let Machine { time, revision, cores, processor, memory_mib, kernel, file_system, sync_us } = machine;
     let revision = revision.as_deref().unwrap_or("unknown");
-    let both: Vec<&Point> =
-        points.iter().flat_map(|point| iter::once(point).chain(point.postgres.as_deref())).collect();
+    let both: Vec<&Point> = points
+        .iter()
+        .flat_map(|point| iter::once(point).chain(point.postgres.as_deref()).chain(point.postgres_over_http.as_deref()))
+        .collect();
     let ours: Vec<&Point> = points.iter().collect();
     let stages = STAGES.map(|(name, ..)| name);
     let mut parts = vec![
         format!(
-            "{time}, revision {revision}: {cores} cores ({processor}), {memory_mib} MiB, Linux {kernel}, {file_system}\n"
+            "{time}, revision {revision}: {cores} cores ({processor}), {memory_mib} MiB, Linux {kernel}, {file_system}, \
+             {sync_us} microseconds for a sync\n"
         ),
         rates(&both, *timing),
         details("CPU time per operation, microseconds", &GROUPS, &both, |point| &point.cpu_us_per_operation),
