@@ -58,24 +58,26 @@ pub struct IdempotencyKey(Arc<str>);
 
 impl IdempotencyKey {
     pub fn new(text: &str) -> Result<Self, InvalidValue> {
-        Self::check(text)?;
+        if !Self::is_valid(text) {
+            return Err(InvalidValue("idempotency key must be 1 to 255 printable ASCII characters".into()));
+        }
         Ok(Self(text.into()))
     }
 
-    fn check(text: &str) -> Result<(), InvalidValue> {
-        if text.is_empty() || text.len() > KEY_BYTES_MAX || !text.as_bytes().iter().all(|b| matches!(b, b' '..=b'~')) {
-            return Err(InvalidValue("idempotency key must be 1 to 255 printable ASCII characters".into()));
-        }
-        Ok(())
+    fn is_valid(text: &str) -> bool {
+        // Unlike `all`, this loop has no early exit, so the compiler checks many bytes at once.
+        let is_printable = text.as_bytes().iter().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+        is_printable && (1..=KEY_BYTES_MAX).contains(&text.len())
     }
 
     /// Also accepts a key with a scope.
     fn read_record(text: &str) -> Result<Self, InvalidValue> {
         match text.split_once(SCOPE_END) {
-            Some((scope, key)) if is_plain_name(scope, TOKEN_NAME_BYTES_MAX) => Self::check(key)?,
-            _ => Self::check(text)?,
+            Some((scope, key)) if is_plain_name(scope, TOKEN_NAME_BYTES_MAX) && Self::is_valid(key) => {
+                Ok(Self(text.into()))
+            }
+            _ => Self::new(text),
         }
-        Ok(Self(text.into()))
     }
 
     pub fn as_str(&self) -> &str {
@@ -130,7 +132,7 @@ impl IdempotencyKey {
     #[must_use]
     pub fn scoped(&self, scope: Option<&KeyScope>) -> Self {
         match scope {
-            Some(scope) => Self(format!("{scope}{SCOPE_END}{self}").into()),
+            Some(scope) => Self([scope.as_str(), SCOPE_END.encode_utf8(&mut [0]), self.as_str()].concat().into()),
             None => self.clone(),
         }
     }
@@ -301,7 +303,12 @@ impl FromStr for Timestamp {
 
 impl Serialize for Timestamp {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if serializer.is_human_readable() { serializer.collect_str(self) } else { serializer.serialize_u64(self.0) }
+        // `collect_str` would check each digit and separator for escapes on its own.
+        if serializer.is_human_readable() {
+            serializer.serialize_str(&self.to_string())
+        } else {
+            serializer.serialize_u64(self.0)
+        }
     }
 }
 

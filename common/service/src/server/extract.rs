@@ -151,7 +151,7 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Ap
 
 /// The header `X-Cluster-Id`: the cluster that issued the order numbers and versions in a message.
 pub fn named_cluster(headers: &HeaderMap) -> Result<Option<Arc<str>>, ApiFailure> {
-    let mut values = headers.get_all(names::CLUSTER_ID).iter();
+    let mut values = headers.get_all(const { HeaderName::from_static(names::CLUSTER_ID) }).iter();
     match (values.next().map(HeaderValue::to_str), values.next()) {
         (None, _) => Ok(None),
         (Some(Ok(cluster)), None) if is_cluster_id(cluster) => Ok(Some(cluster.into())),
