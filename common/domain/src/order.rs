@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     basket::{Basket, RejectedLines},
     inventory::Rejection,
-    operation::Operation,
+    operation::{Operation, Trade},
     values::{AccountId, Cents, IdempotencyKey, Quantity, Reference, Side, StockName, Timestamp},
 };
 
@@ -41,6 +41,39 @@ pub struct Order {
     pub other_events: u64,
     /// How much of this buy has been returned. Always 0 in its record, which never changes; reads of orders fill it in.
     pub returned: u64,
+}
+
+impl Order {
+    /// The order of an accepted trade. Apply stores it, and the frontend builds it again for its response, which saves a
+    /// read. Only apply knows `log_index` and `other_events`, so they are 0 here. Clients see neither.
+    pub fn of_trade(
+        trade: &Trade,
+        key: IdempotencyKey,
+        number: u64,
+        stock_version: u64,
+        price: Cents,
+        time: Timestamp,
+    ) -> Self {
+        Self {
+            number,
+            key,
+            name: trade.name,
+            side: trade.side,
+            legacy_side: trade.legacy_side.clone(),
+            quantity: trade.quantity,
+            price,
+            stock_version,
+            log_index: 0,
+            time,
+            reference: trade.reference.clone(),
+            account: trade.account.clone(),
+            basket: None,
+            returns: None,
+            restock: true,
+            other_events: 0,
+            returned: 0,
+        }
+    }
 }
 
 /// The final outcome of the request with a key. Add new variants at the end, because their position is stored.

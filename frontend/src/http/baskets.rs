@@ -32,7 +32,7 @@ use super::{
     App, LEADER_ERRORS, Timer, large_json,
     orders::{BASKET_BYTES_MAX, LINE_BYTES, ORDER_BYTES, Reader, page_limit, parse_number},
     path_text,
-    trades::{TradeHead, announced_bytes, check_prices, read_large, read_optional, unreadable, with_head},
+    writes::{self, IfMatch, WriteHead, announced_bytes, check_prices, read_large, read_optional, unreadable},
 };
 
 /// A line in a response can be this many times as long as in the request.
@@ -65,12 +65,12 @@ type IdPath = Result<Path<String>, PathRejection>;
 )]
 pub(super) async fn create(State(app): State<Arc<App>>, request: Request) -> Response {
     let _timer = Timer::start(&app.timings.basket);
-    with_head(request, async |head, request| {
+    writes::handle(request, IfMatch::Rejected, async |head, request| {
         let memory = app.batches.reserve(RESPONSE_GROWTH * announced_bytes(&request, BASKET_BODY_BYTES_MAX)).await?;
         let mut basket = read_large::<BasketBody, BASKET_BODY_BYTES_MAX>(request).await?.with_key(head.scoped_key());
         basket.is_account_implied = head.sender.imply_account(&mut basket.account)?;
         check_prices(&head.sender, basket.lines.iter().map(|line| line.price))?;
-        let decision = decide(&app, Operation::Basket(basket)).await?;
+        let decision = writes::decide(&app, Operation::Basket(basket)).await?;
         respond(&app, &head, decision, memory).await
     })
     .await
@@ -180,7 +180,7 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
     read: impl FnOnce(Request) -> F,
 ) -> Response {
     let _timer = Timer::start(&app.timings.settle);
-    with_head(request, async |head, request| {
+    writes::handle(request, IfMatch::Rejected, async |head, request| {
         let id = parse_number("basket id", &path_text(path)?)?;
         let body_bytes = announced_bytes(&request, BASKET_BODY_BYTES_MAX);
         let reserve = |lines| app.batches.reserve(usize::from(lines) * LINE_BYTES + RESPONSE_GROWTH * body_bytes);
@@ -194,7 +194,7 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
         }
         let mut request = BasketRequest { key: head.scoped_key(), id, action, actor: head.actor(), lines: None };
         for _ in 0..ATTEMPTS_MAX {
-            match decide(app, Operation::OnBasket(request.clone())).await? {
+            match writes::decide(app, Operation::OnBasket(request.clone())).await? {
                 Decision::Underweight { lines } => {
                     request.lines = Some(lines);
                     // Requests that waited for more memory while they held some could block each other.
@@ -209,17 +209,10 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
     .await
 }
 
-async fn decide(app: &App, operation: Operation) -> Result<Decision, ApiFailure> {
-    operation.validate()?;
-    let decision = app.gateway.execute(vec![operation]).await?.pop().expect("there is one decision for each operation");
-    app.streams.wake();
-    Ok(decision)
-}
-
 /// Responds with the result or the rejection, and holds `memory` until that is sent. Fails if the result is unknown.
-async fn respond(app: &App, head: &TradeHead, decision: Decision, mut memory: Share) -> Result<Response, ApiFailure> {
+async fn respond(app: &App, head: &WriteHead, decision: Decision, mut memory: Share) -> Result<Response, ApiFailure> {
     let is_replay = decision.is_replay();
-    let finish = |response| Ok(head.add_result_headers(response, is_replay, app.gateway.cluster().as_deref()));
+    let finish = |response| Ok(head.add_result_headers(app, response, is_replay));
     let reader = Reader::of_any_cluster(app, &head.sender);
     let result: Result<Basket, ApiError> = match (decision.outcome(), decision) {
         (_, Decision::Basket(basket)) => Ok(*basket),

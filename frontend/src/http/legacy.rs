@@ -28,7 +28,8 @@ use super::{
     App, Timer, json_bytes, mark_if_stale,
     orders::{Reader, serve_order},
     stocks::{ConsistencyQuery, look_up, serve_stock, stock_response},
-    trades::{TradeHead, trade_once, trade_response},
+    trades::{self, trade_response},
+    writes::{self, IfMatch, WriteHead},
 };
 use crate::lookup::catalog_client::Consistency;
 
@@ -147,13 +148,16 @@ pub(crate) fn parse_trade(bytes: &[u8]) -> Option<Result<LegacyTrade, ApiFailure
 }
 
 /// Executes a trade and responds in the legacy form.
-pub(crate) async fn trade_json(app: &App, head: &TradeHead, body: Result<LegacyTrade, ApiFailure>) -> Response {
+pub(super) async fn trade_json(app: &App, head: &WriteHead, body: Result<LegacyTrade, ApiFailure>) -> Response {
     let render = |order: Result<OrderView, ApiError>| match order {
         Ok(order) => exact(StatusCode::OK, &json_value!({"order_no": order.number})),
         Err(error) => trade_failure(&error),
     };
     match body {
-        Ok((body, spelling)) => trade_once(app, head, body, spelling, render).await,
+        Ok((body, spelling)) => match trades::execute(app, head, body, spelling, render).await {
+            Ok(response) => response,
+            Err(failure) => trade_failure(&head.undecided(failure.0)),
+        },
         Err(failure) => trade_failure(&failure.0),
     }
 }
@@ -179,15 +183,11 @@ struct TradeForm {
 /// `POST /order` with a form.
 pub(crate) async fn trade_form(State(app): State<Arc<App>>, request: Request) -> Response {
     let _timer = Timer::start(&app.timings.trade);
-    let head = match TradeHead::of(&request) {
-        Ok(head) => head,
-        Err(rejection) => return *rejection,
-    };
-    let response = match read_form(request).await {
-        Ok((body, spelling)) => trade_once(&app, &head, body, spelling, trade_response).await,
-        Err(failure) => head.reject(failure),
-    };
-    head.add_key_header(response)
+    writes::handle(request, IfMatch::Allowed, async |head, request| {
+        let (body, spelling) = read_form(request).await?;
+        trades::execute(&app, &head, body, spelling, trade_response).await
+    })
+    .await
 }
 
 async fn read_form(request: Request) -> Result<LegacyTrade, ApiFailure> {

@@ -4,6 +4,7 @@ mod accounts;
 mod baskets;
 mod docs;
 mod events;
+mod forms;
 pub(crate) mod internal;
 mod legacy;
 mod orders;
@@ -14,6 +15,7 @@ mod stocks;
 mod stream;
 mod trades;
 mod versions;
+mod writes;
 
 use std::{
     sync::{
@@ -143,11 +145,11 @@ impl Drop for Timer<'_> {
 /// Routes of the public listener, with those of the dashboard.
 pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router, origins: OriginPolicy) -> HttpService {
     let routes = OpenApiRouter::default()
-        .routes(routes!(stocks::list))
+        .routes(routes!(forms::list_stocks))
         .routes(routes!(stocks::one))
         .routes(routes!(stocks::change))
-        .routes(routes!(orders::page))
-        .routes(routes!(trades::trade))
+        .routes(routes!(forms::list_orders))
+        .routes(routes!(forms::trade))
         .routes(routes!(trades::batch))
         .routes(routes!(stream::stream))
         .routes(routes!(orders::one))

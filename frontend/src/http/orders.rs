@@ -24,7 +24,7 @@ use bazaar_domain::{
     },
 };
 use bazaar_service::{
-    ApiFailure, Query,
+    ApiFailure,
     openapi::ClusterHeader,
     security::auth::Sender,
     server::extract::{add_cluster_header, named_cluster},
@@ -32,7 +32,7 @@ use bazaar_service::{
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use super::{App, LEADER_ERRORS, Timer, json, large_json, legacy, path_text};
+use super::{App, LEADER_ERRORS, Timer, json, large_json, path_text};
 
 /// Read an order
 #[utoipa::path(
@@ -174,34 +174,11 @@ pub(super) struct PageQuery {
     /// Return only orders of this account.
     #[param(inline)]
     account: Option<AccountId>,
-    /// Legacy form for one order.
-    #[param(ignore)]
-    order_no: Option<String>,
 }
 
-/// List orders
-///
-/// Returns orders sorted by number. For the next page, set `after` to `next_after`, or with `order=desc`, `before` to
-/// `next_before`. Continue until that is null, because a page can be short or empty although more orders follow.
-#[utoipa::path(
-    get, path = "/orders", operation_id = "list_orders", tag = "orders",
-    params(ClusterHeader, PageQuery),
-    responses((
-        status = 200, description = "The orders.", body = OrderPage, headers(("X-Log-Index"), ("X-Cluster-Id")),
-        example = json!({"data": [order_example()], "next_after": null}),
-    )),
-    extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::WrongCluster]))),
-)]
-pub(super) async fn page(
-    State(app): State<Arc<App>>,
-    sender: Sender,
-    Query(query): Query<PageQuery>,
-    headers: HeaderMap,
-) -> Result<Response, ApiFailure> {
-    let reader = Reader::new(&app, &sender, &headers)?;
-    if let Some(number) = query.order_no {
-        return legacy::flat_order(reader, &number).await;
-    }
+/// `GET /orders`
+pub(super) async fn page(reader: Reader<'_>, query: PageQuery) -> Result<Response, ApiFailure> {
+    let Reader { app, sender, .. } = reader;
     let _timer = Timer::start(&app.timings.order_page);
     let wanted = FindOrders {
         name: query.name,

@@ -11,11 +11,7 @@ use axum::{
 use bazaar_domain::{
     ApiError, ErrorKind, Listing, StockName,
     api::admin::{ListingReceipt, ListingRequest},
-    api::{
-        Data, LookupQuery, StockView,
-        schemas::stock_example,
-        stock_list::{StockList, StockPageQuery},
-    },
+    api::{Data, LookupQuery, StockView, schemas::stock_example, stock_list::StockPageQuery},
     internal::headers,
     order::Decision,
 };
@@ -28,7 +24,7 @@ use bazaar_service::{
 };
 use serde::Deserialize;
 
-use super::{App, Timer, json_bytes, legacy, mark_if_stale, path_stock};
+use super::{App, Timer, json_bytes, mark_if_stale, path_stock, writes};
 use crate::lookup::{LookupResult, catalog_client::Consistency};
 
 // A name that is given as a string would be parsed and copied for each response.
@@ -38,7 +34,8 @@ const CACHE: HeaderName = HeaderName::from_static(headers::CACHE);
 /// A stock in JSON, with the longest name and numbers.
 const STOCK_BYTES_MAX: usize = 368;
 
-const LOOKUP_ERRORS: [ErrorKind; 3] = [ErrorKind::NoLeader, ErrorKind::CatalogUnavailable, ErrorKind::Overloaded];
+pub(super) const LOOKUP_ERRORS: [ErrorKind; 3] =
+    [ErrorKind::NoLeader, ErrorKind::CatalogUnavailable, ErrorKind::Overloaded];
 
 #[derive(Debug, Deserialize)]
 pub(crate) struct ConsistencyQuery {
@@ -147,38 +144,10 @@ fn matches_etag(tags: &HeaderValue, etag: &HeaderValue) -> bool {
     })
 }
 
-#[derive(Debug, Deserialize)]
-pub(super) struct ListQuery {
-    /// Legacy form for one stock.
-    stock_name: Option<String>,
-    consistency: Option<String>,
-}
-
-/// List stocks
-///
-/// Sorted by name, as of one log index. With `after`, `limit` or `prefix` this returns a page, otherwise all stocks.
-#[utoipa::path(
-    get, path = "/stocks", operation_id = "list_stocks", tag = "stocks",
-    params(LookupQuery, StockPageQuery),
-    responses((
-        status = 200, description = "The stocks.", body = StockList,
-        headers(("X-Consistency"), ("X-Log-Index"), ("X-Cluster-Id")),
-        example = json!({"data": [stock_example()]}),
-    )),
-    extensions(("x-errors" = json!([LOOKUP_ERRORS]))),
-)]
-pub(super) async fn list(
-    State(app): State<Arc<App>>,
-    Query(query): Query<ListQuery>,
-    page: Result<Query<StockPageQuery>, ApiFailure>,
-    request: Request,
-) -> Result<Response, ApiFailure> {
-    let consistency = ConsistencyQuery { consistency: query.consistency }.read()?;
-    if let Some(name) = query.stock_name {
-        return legacy::flat_stock(&app, &name, consistency, request.headers()).await;
-    }
+/// `GET /stocks`
+pub(super) async fn list(app: &App, query: StockPageQuery, consistency: Consistency) -> Result<Response, ApiFailure> {
     let _timer = Timer::start(&app.timings.list);
-    let page = page?.0.page()?;
+    let page = query.page()?;
     let memory = match &page {
         Some(page) => app.pages.reserve(page.limit * STOCK_BYTES_MAX).await?,
         None => app.lists.reserve(app.list_bytes.load(Ordering::Relaxed)).await?,
@@ -224,8 +193,6 @@ impl Leader for App {
     }
 
     async fn submit(&self, listing: Listing) -> Result<Decision, ApiError> {
-        let decision = self.gateway.execute(vec![listing.into()]).await?.pop();
-        self.streams.wake();
-        Ok(decision.expect("there is one decision for each operation"))
+        writes::decide(self, listing.into()).await
     }
 }

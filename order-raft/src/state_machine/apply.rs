@@ -239,15 +239,10 @@ impl<'a, S: Store> Applier<'a, S> {
         let before = self.balances(&trade.name, trade.account.as_ref())?.ok_or(Rejection::StockNotFound)?;
         let after = before.trade(trade)?;
         self.put_balances(after, trade.account.as_ref());
-        let order = self.next_order(key, &after.stock, trade.side, trade.quantity);
-        let price = trade.price.unwrap_or(order.price);
-        Ok(self.put_order(&Order {
-            price,
-            legacy_side: trade.legacy_side.clone(),
-            reference: trade.reference.clone(),
-            account: trade.account.clone(),
-            ..order
-        }))
+        let number = self.state.totals.orders + 1;
+        let price = trade.price.unwrap_or(after.stock.price);
+        let order = Order::of_trade(trade, key.clone(), number, after.stock.version, price, self.time);
+        Ok(self.put_order(&Order { log_index: self.index, other_events: self.state.other_events, ..order }))
     }
 
     fn listing(&mut self, key: &IdempotencyKey, listing: &Listing) -> Result<Decision, Rejection> {

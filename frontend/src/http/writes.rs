@@ -1,0 +1,192 @@
+//! The path that trades, baskets and returns share.
+//!
+//! [`handle`] reads the idempotency key and the sender. The route then turns its body into an [`Operation`], gets the
+//! leader's decision from [`decide`], and turns that into a response.
+
+use axum::{
+    body::HttpBody,
+    extract::{FromRequest, Request},
+    http::{HeaderName, HeaderValue, StatusCode},
+    response::{IntoResponse, Response},
+};
+use bazaar_domain::{
+    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, Operation, Position, internal::headers, operation::Actor,
+    order::Decision,
+};
+use bazaar_service::{
+    ApiFailure, Payload, offload,
+    security::auth::{Sender, tokens::Permission},
+    server::extract::{accept_media_type, add_cluster_header, idempotency_key, parse_object, required_version},
+};
+use serde::de::DeserializeOwned;
+use uuid::Uuid;
+
+use super::App;
+
+/// Larger bodies are parsed on another thread, so that other requests do not wait for them.
+const INLINE_BODY_BYTES_MAX: usize = 128 * 1024;
+
+/// Whether a route takes the header `If-Match`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum IfMatch {
+    Allowed,
+    Rejected,
+}
+
+/// Handles a write with one idempotency key. `respond` fails if it has no result for the client. The leader's rejections
+/// are results, so it returns them as responses.
+pub(super) async fn handle<F: Future<Output = Result<Response, ApiFailure>>>(
+    request: Request,
+    if_match: IfMatch,
+    respond: impl FnOnce(WriteHead, Request) -> F,
+) -> Response {
+    let head = match WriteHead::of(&request) {
+        Ok(head) => head,
+        Err(rejection) => return *rejection,
+    };
+    let result = if head.required_version.is_some() && if_match == IfMatch::Rejected {
+        // Ignoring the header could execute a request that the client wanted rejected.
+        Err(ApiFailure::invalid("only a single trade can have If-Match; in a basket, send limit_price"))
+    } else {
+        respond(head.clone(), request).await
+    };
+    head.add_key_header(result.unwrap_or_else(|failure| head.reject(failure)))
+}
+
+/// Sends an operation to the leader. Sending it again with the same key returns the same outcome.
+pub(super) async fn decide(app: &App, operation: Operation) -> Result<Decision, ApiError> {
+    Ok(decide_all(app, vec![operation]).await?.pop().expect("there is one decision for each operation"))
+}
+
+/// Like [`decide`], for the trades of a batch.
+pub(super) async fn decide_all(app: &App, operations: Vec<Operation>) -> Result<Vec<Decision>, ApiError> {
+    // The leader would reject the whole call, with the operations of other clients in it.
+    operations.iter().try_for_each(Operation::validate)?;
+    let decisions = app.gateway.execute(operations).await?;
+    app.streams.wake();
+    Ok(decisions)
+}
+
+/// What the headers of a write say.
+#[derive(Clone)]
+pub(super) struct WriteHead {
+    /// As the client knows it.
+    key: IdempotencyKey,
+    pub(super) sender: Sender,
+    is_generated: bool,
+    /// From `If-Match`.
+    pub(super) required_version: Option<Position>,
+}
+
+impl WriteHead {
+    /// Generates a key if the request has none. Returns the response if a header is invalid.
+    fn of(request: &Request) -> Result<Self, Box<Response>> {
+        let given =
+            idempotency_key(request.headers()).map_err(|failure| Box::new(failure.undecided(true).into_response()))?;
+        let head = given.map_or_else(Self::fresh, Self::given);
+        let required_version = required_version(request.headers())
+            .map_err(|failure| Box::new(head.add_key_header(head.reject(failure))))?;
+        Ok(Self { sender: Sender::of(request.extensions()), required_version, ..head })
+    }
+
+    fn given(key: IdempotencyKey) -> Self {
+        Self { key, sender: Sender::Anonymous, is_generated: false, required_version: None }
+    }
+
+    fn fresh() -> Self {
+        let mut buffer = Uuid::encode_buffer();
+        let text = Uuid::now_v7().hyphenated().encode_lower(&mut buffer);
+        let key = IdempotencyKey::new(text).expect("a UUID is a valid key");
+        Self { is_generated: true, ..Self::given(key) }
+    }
+
+    /// The response to a request that is not sent to the leader.
+    fn reject(&self, failure: ApiFailure) -> Response {
+        ApiFailure(self.undecided(failure.0)).into_response()
+    }
+
+    /// The error for a write whose result the client does not get.
+    pub(super) fn undecided(&self, error: ApiError) -> ApiError {
+        let mut error = error.undecided(!self.is_generated);
+        if self.is_generated && error.outcome == Some(CommitStatus::Unknown) {
+            // A client that sends no key is unlikely to look for one in the headers.
+            error.message += &format!(" (Idempotency-Key: {})", self.key);
+        }
+        error
+    }
+
+    pub(super) fn scoped_key(&self) -> IdempotencyKey {
+        self.key.scoped(self.sender.scope())
+    }
+
+    /// Whose baskets and orders the request may change.
+    pub(super) fn actor(&self) -> Actor {
+        match self.sender.account() {
+            Some(account) => Actor::Bound(account.clone()),
+            None if self.sender.permits(Permission::Admin) => Actor::Admin,
+            None => Actor::Token,
+        }
+    }
+
+    /// Marks the response to a repeated request, and names the cluster of its order numbers.
+    pub(super) fn add_result_headers(&self, app: &App, mut response: Response, is_replay: bool) -> Response {
+        // With a generated key, only this frontend can have sent the request before.
+        if is_replay && !self.is_generated {
+            response.headers_mut().insert(headers::IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
+        }
+        if response.status().is_success() {
+            add_cluster_header(response, app.gateway.cluster().as_deref())
+        } else {
+            response
+        }
+    }
+
+    /// Adds the key to a response.
+    fn add_key_header(&self, mut response: Response) -> Response {
+        let key = HeaderValue::from_str(self.key.as_str()).expect("a key is printable ASCII");
+        response.headers_mut().insert(const { HeaderName::from_static(headers::IDEMPOTENCY_KEY) }, key);
+        response
+    }
+}
+
+/// Fails if a request sets a price without the permission.
+pub(super) fn check_prices(sender: &Sender, prices: impl IntoIterator<Item = Option<Cents>>) -> Result<(), ApiError> {
+    prices.into_iter().flatten().try_for_each(|_| sender.require_manager("the field price"))
+}
+
+/// The error for an accepted request whose `result` cannot be read. The client gets it if it sends the request again.
+pub(super) fn unreadable(result: &str, mut error: ApiError) -> ApiError {
+    if error.code == StatusCode::SERVICE_UNAVAILABLE {
+        // Not the kind of the read's error: for a trade, `no_leader` would mean that this attempt had no effect.
+        error = ApiError::new(ErrorKind::OutcomeUnknown, format!("{result} was accepted, but cannot be read: {error}"));
+    }
+    error.with_outcome(CommitStatus::Unknown)
+}
+
+/// The size that a body can have. Reserve it before the body is read, so that a request costs nothing while it waits.
+pub(super) fn announced_bytes(request: &Request, bytes_max: usize) -> usize {
+    let announced = request.body().size_hint().upper().and_then(|bytes| usize::try_from(bytes).ok());
+    announced.unwrap_or(usize::MAX).min(bytes_max)
+}
+
+pub(super) async fn read_large<T: DeserializeOwned + Send + 'static, const MAX: usize>(
+    request: Request,
+) -> Result<T, ApiFailure> {
+    let bytes = read_json_bytes::<MAX>(request).await?;
+    if bytes.len() > INLINE_BODY_BYTES_MAX { offload(move || parse_object(&bytes)).await } else { parse_object(&bytes) }
+}
+
+/// Reads a body that can be left out. An empty one can have any media type, because `curl -d ''` and some
+/// libraries call it a form.
+pub(super) async fn read_optional<T: DeserializeOwned + Default, const MAX: usize>(
+    request: Request,
+) -> Result<T, ApiFailure> {
+    let media_type = accept_media_type(request.headers(), "application/json");
+    let Payload(bytes) = Payload::<MAX>::from_request(request, &()).await?;
+    if bytes.trim_ascii().is_empty() { Ok(T::default()) } else { media_type.and_then(|()| parse_object(&bytes)) }
+}
+
+pub(super) async fn read_json_bytes<const MAX: usize>(request: Request) -> Result<bytes::Bytes, ApiFailure> {
+    accept_media_type(request.headers(), "application/json")?;
+    Ok(Payload::<MAX>::from_request(request, &()).await?.0)
+}
