@@ -59,7 +59,7 @@ pub trait Store: Send + Sync {
 
 /// The cluster and the log index of the copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
+pub struct CopyOrigin {
     pub cluster_id: String,
     pub applied: u64,
 }
@@ -68,7 +68,7 @@ pub struct RocksStore {
     db: DB,
     path: PathBuf,
     /// The stocks that have changed since the last flush, and the position after those changes.
-    unwritten: Mutex<Option<(HashMap<StockName, Stock>, Position)>>,
+    unwritten: Mutex<Option<(HashMap<StockName, Stock>, CopyOrigin)>>,
     /// The first failed write. Locked during a write, and before `unwritten`. Otherwise a slow flush could overwrite a
     /// newer inventory.
     failure: Mutex<Option<rocksdb::Error>>,
@@ -88,7 +88,7 @@ impl RocksStore {
     fn load(&self) -> Result<Option<(String, InventoryCopy)>, StoreError> {
         let position = self.db.get_cf(self.family(META), POSITION).map_err(|cause| self.failed("read", cause))?;
         let Some(position) = position else { return Ok(None) };
-        let position: Position = codec::decode(&position).map_err(|cause| self.corrupt(POSITION, cause))?;
+        let position: CopyOrigin = codec::decode(&position).map_err(|cause| self.corrupt(POSITION, cause))?;
         let mut stocks = BTreeMap::new();
         for entry in self.db.iterator_cf(self.family(STOCKS), IteratorMode::Start) {
             let (key, record) = entry.map_err(|cause| self.failed("read", cause))?;
@@ -108,7 +108,7 @@ impl RocksStore {
         failure: &mut Option<rocksdb::Error>,
         mut batch: WriteBatch,
         stocks: impl Iterator<Item = &'a Stock>,
-        position: &Position,
+        position: &CopyOrigin,
     ) -> Result<(), StoreError> {
         let family = self.family(STOCKS);
         let started = Instant::now();
@@ -133,7 +133,7 @@ impl RocksStore {
 
 impl Store for RocksStore {
     fn write(&self, cluster: &str, change: &Change) -> Result<(), StoreError> {
-        let position = Position { cluster_id: cluster.to_owned(), applied: change.through };
+        let position = CopyOrigin { cluster_id: cluster.to_owned(), applied: change.through };
         match &change.update {
             StockUpdate::Changed(stocks) => {
                 let mut unwritten = self.unwritten.lock();

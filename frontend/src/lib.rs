@@ -1,11 +1,11 @@
 //! The public HTTP server. It answers lookups from a cache and forwards trades and order reads to the leader.
 //!
-//! [`cache`] and [`leader_client::machine`] are state machines without I/O; the other modules do the I/O around them.
+//! [`cache`] and [`gateway::machine`] are state machines without I/O; the other modules do the I/O around them.
 
 mod cli;
 mod dashboard;
+pub mod gateway;
 mod http;
-pub mod leader_client;
 pub mod lookup;
 mod memory;
 pub mod metrics;

@@ -24,10 +24,10 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use crate::{
     dashboard,
     dashboard::{Collector, Ui, control::Playground},
+    gateway::Gateway,
     http,
     http::{App, Timings, origin_policy::OriginPolicy},
-    leader_client::Gateway,
-    lookup::{Lookups, cache_log::CacheLog, catalog_client::Catalog, link::LinkTask, routing},
+    lookup::{Lookups, cache_log::CacheLog, catalog_client::CatalogClient, link::LinkTask, routing},
     memory::BodyMemory,
     metrics, order_stream,
     order_stream::Streams,
@@ -91,7 +91,7 @@ pub async fn run(
     let tls = Tls::load(config.tls.as_ref(), Identity::Frontend)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let clock = Clock::start();
-    let (catalog, queue) = Catalog::new(
+    let (catalog, queue) = CatalogClient::new(
         tls.caller(),
         config.catalog.service.clone(),
         config.frontend.read_consistency,
@@ -158,7 +158,7 @@ pub async fn run(
     let dashboard = ui.map_or_else(dashboard::disabled_routes, dashboard::routes);
     let public_routes = http::public_routes(Arc::clone(&app), dashboard, origins);
     let public = serve(tls.public(listeners.public), public_routes, public_limits, shutdown.clone());
-    let internal_routes = http::internal::routes(Arc::clone(&app), &tls);
+    let internal_routes = http::internal_routes(Arc::clone(&app), &tls);
     let internal = serve(tls.internal(listeners.internal), internal_routes, limits, shutdown.clone());
     let admin = serve(tls.internal(listeners.admin), http::admin_routes(app), limits, shutdown.clone());
     let serving = async {

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    Cents, ErrorKind, Position, Rejection, Stock, StockName,
+    Cents, ClusterNumber, ErrorKind, Rejection, Stock, StockName,
     api::{
         Consistency, Data, LookupQuery, StockView,
         schemas::stock_example,
@@ -89,7 +89,7 @@ fn stock_response(
     let extra = read_headers(&reading, consistency)?;
     let mut response = match &reading.value {
         Some(stock) => {
-            let version = Position { number: stock.version, cluster };
+            let version = ClusterNumber { number: stock.version, cluster };
             add_cluster_header(
                 ([(header::ETAG, version.etag())], body(stock)).into_response(),
                 version.cluster.as_deref(),

@@ -41,7 +41,9 @@ impl Ledger {
         }
         let mut records = self.stocks.len();
         for change in changes {
-            records += usize::from(change.previous_version.is_none());
+            if change.previous_version.is_none() {
+                records += 1;
+            }
             if !self.is_continued_by(change) || !is_in_range(&change.stock) || records > STOCKS_MAX {
                 // The copy and the leader disagree at the same log index, so other stocks may be wrong, too. Applying
                 // nothing keeps the copy below `through`. Then the leader's inventory is newer (R9), and if it gets

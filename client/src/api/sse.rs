@@ -4,7 +4,7 @@
 const LINE_BYTES_MAX: usize = 1024 * 1024;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Event {
+pub(crate) struct SseMessage {
     /// Empty if the event has no type.
     pub kind: String,
     pub data: String,
@@ -14,14 +14,14 @@ pub(crate) struct Event {
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
     line: Vec<u8>,
-    event: Event,
+    event: SseMessage,
     /// The last byte was a carriage return, so a following line feed belongs to the same line end.
     after_return: bool,
 }
 
 impl Parser {
     /// Takes the next bytes of the stream. Returns the events that they complete.
-    pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<Vec<Event>, String> {
+    pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<Vec<SseMessage>, String> {
         let mut events = Vec::new();
         for byte in bytes {
             let is_second_of_crlf = *byte == b'\n' && self.after_return;
@@ -42,7 +42,7 @@ impl Parser {
     }
 
     /// Handles a complete line. An empty one ends the event.
-    fn end_line(&mut self) -> Option<Event> {
+    fn end_line(&mut self) -> Option<SseMessage> {
         let line = String::from_utf8_lossy(&std::mem::take(&mut self.line)).into_owned();
         if line.is_empty() {
             let event = std::mem::take(&mut self.event);
@@ -64,12 +64,12 @@ impl Parser {
 
 #[cfg(test)]
 mod tests {
-    use super::{Event, LINE_BYTES_MAX, Parser};
+    use super::{LINE_BYTES_MAX, Parser, SseMessage};
 
     const STREAM: &str = ": keep-alive\n\nevent: order\nid: 7\ndata: {\"number\":7}\n\nevent: order\r\ndata:a\r\ndata: b\r\n\r\nid: 9\n\n";
 
-    fn expected() -> Vec<Event> {
-        let event = |kind: &str, data: &str, id: Option<&str>| Event {
+    fn expected() -> Vec<SseMessage> {
+        let event = |kind: &str, data: &str, id: Option<&str>| SseMessage {
             kind: kind.into(),
             data: data.into(),
             id: id.map(Into::into),
@@ -82,7 +82,7 @@ mod tests {
         for size in 1..=STREAM.len() {
             let mut parser = Parser::default();
             let chunks = STREAM.as_bytes().chunks(size);
-            let events: Vec<Event> = chunks.flat_map(|chunk| parser.take(chunk).unwrap()).collect();
+            let events: Vec<SseMessage> = chunks.flat_map(|chunk| parser.take(chunk).unwrap()).collect();
             assert_eq!(events, expected(), "chunks of {size} bytes");
         }
     }

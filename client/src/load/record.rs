@@ -49,7 +49,7 @@ impl std::fmt::Display for Record {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Line<R> {
+struct SavedOrder<R> {
     #[serde(flatten)]
     record: R,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,7 +72,7 @@ impl RecordFile {
 
     /// Appends a record with a single write, so that concurrent clients and processes do not mix their lines.
     pub fn append(&self, record: &Record, cluster_id: Option<String>) -> std::io::Result<()> {
-        let mut line = serde_json::to_vec(&Line { record, cluster_id })?;
+        let mut line = serde_json::to_vec(&SavedOrder { record, cluster_id })?;
         line.push(b'\n');
         self.file.lock().write_all(&line)
     }
@@ -89,9 +89,9 @@ pub fn parse_records(text: &str) -> Result<(Records, Option<String>)> {
     let mut cluster = None;
     let complete = text.rfind('\n').map_or("", |end| &text[..end]);
     for (at, line) in complete.lines().enumerate().filter(|(_, line)| !line.is_empty()) {
-        let line: Line<Record> =
+        let line: SavedOrder<Record> =
             serde_json::from_str(line).with_context(|| format!("invalid record in line {}", at + 1))?;
-        let Line { record, cluster_id } = line;
+        let SavedOrder { record, cluster_id } = line;
         // A line without an id, as the tour writes it, belongs to the same cluster as the lines around it.
         if let Some(id) = cluster_id {
             if cluster.as_ref().is_some_and(|previous| *previous != id) {

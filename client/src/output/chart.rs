@@ -111,7 +111,7 @@ impl Axis {
 }
 
 #[derive(Debug, Clone, PartialEq)]
-pub struct Line {
+pub struct Series {
     pub name: &'static str,
     /// From left to right.
     pub points: Vec<(f64, f64)>,
@@ -130,13 +130,13 @@ pub struct Chart {
     title: String,
     x: Axis,
     y: Axis,
-    lines: Vec<Line>,
+    lines: Vec<Series>,
     pub periods: Vec<Period>,
 }
 
 impl Chart {
     /// A chart whose axes run from 0 to the largest values. It has colours for at most two lines.
-    pub fn new(title: String, x_label: &'static str, y_label: &'static str, lines: Vec<Line>) -> Self {
+    pub fn new(title: String, x_label: &'static str, y_label: &'static str, lines: Vec<Series>) -> Self {
         let points = lines.iter().flat_map(|line| &line.points);
         let (right, top) = points.fold((0.0, 0.0), |(right, top), (x, y)| (x.max(right), y.max(top)));
         Self { title, x: Axis::linear(x_label, right), y: Axis::linear(y_label, top), lines, periods: Vec::new() }
@@ -184,7 +184,7 @@ impl Chart {
         }
     }
 
-    fn line(&self, line: &Line) -> Markup {
+    fn line(&self, line: &Series) -> Markup {
         let places = line.points.iter().map(|(x, y)| format!("{},{}", self.x_of(*x), self.y_of(*y)));
         let places: Vec<String> = places.collect();
         html! {
@@ -230,7 +230,7 @@ mod tests {
     }
 
     fn chart(points: Vec<(f64, f64)>) -> String {
-        svg_file("a < b", &[Chart::new("Mean".into(), "seconds", "<ms> & more", vec![Line { name: "p50", points }])])
+        svg_file("a < b", &[Chart::new("Mean".into(), "seconds", "<ms> & more", vec![Series { name: "p50", points }])])
     }
 
     fn named<'a>(document: &'a Document, name: &'static str) -> Vec<Node<'a, 'a>> {

@@ -15,6 +15,10 @@ const BURST_TTL_DIVISOR: u32 = 4;
 const SUSPENSION_TTLS_MIN: u32 = 3;
 /// A busy machine lets a healthy process wait about this long for a core.
 const JITTER: Duration = Duration::from_millis(15);
+/// Load may delay a near holder by this multiple of the usual time.
+const LOAD_FACTOR: u32 = 3;
+/// That delay is at most this fraction of the TTL.
+const LOAD_TTL_DIVISOR: u32 = 8;
 /// A holder within this round trip is never too far away, however quick commits are.
 const NEAR: Duration = Duration::from_millis(5);
 
@@ -96,17 +100,8 @@ impl DelayBudget {
     /// in which it had a lease.
     pub fn charge(&mut self, holder: Holder, took: Duration, waited: Duration, now: MonotonicTime) {
         self.tick(now);
-        // Load makes single acknowledgements late, but hardly changes the shortest round trip. So a near holder can be
-        // given much room without letting a distant one slow down every trade.
-        let tolerance = if holder.is_far() {
-            holder.usual
-        } else {
-            JITTER + holder.usual + (holder.usual * 3).min(self.leases.ttl() / 8)
-        };
-        let [took, waited] = [took, waited].map(|time| {
-            let time = time.min(now.since(self.running_since));
-            if time > tolerance { time - holder.usual } else { Duration::ZERO }
-        });
+        let took = self.excess(holder, took, now);
+        let waited = self.excess(holder, waited, now);
         let burst = self.leases.ttl() / BURST_TTL_DIVISOR;
         let is_first = self.total.time_above(burst, now).is_zero();
         self.total.add(waited, now);
@@ -126,6 +121,22 @@ impl DelayBudget {
                 Suspension { incarnation: holder.incarnation, is_first, since: now, length: owed.max(shortest) }
             }
         });
+    }
+
+    /// The part of a delay for which the holder is to blame.
+    fn excess(&self, holder: Holder, delay: Duration, now: MonotonicTime) -> Duration {
+        // What came before the end of the granter's last stall may be the granter's own delay.
+        let delay = delay.min(now.since(self.running_since));
+        let tolerance = if holder.is_far() {
+            // A distant holder is late every time, so any room for it would slow down every trade.
+            holder.usual
+        } else {
+            // Load makes single acknowledgements of a near holder late. The limit keeps that far below a whole lease.
+            let under_load = holder.usual * LOAD_FACTOR;
+            let limit = self.leases.ttl() / LOAD_TTL_DIVISOR;
+            holder.usual + JITTER + under_load.min(limit)
+        };
+        if delay > tolerance { delay - holder.usual } else { Duration::ZERO }
     }
 
     /// Call this for each request for a lease. Returns whether the holder may have one.

@@ -296,11 +296,13 @@ impl ApiError {
     #[must_use]
     pub fn undecided(mut self, may_be_retry: bool) -> Self {
         if may_be_retry {
-            self.outcome = Some(CommitStatus::Unknown);
-            // People read only the message, and the legacy form has nothing else.
-            if self.message.ends_with("try again") {
-                self.message += " with the same idempotency key";
+            // People read only the message, and the legacy form has nothing else. An error whose outcome was unknown
+            // before has said this already.
+            let is_temporary = self.kind.retry_after_secs().is_some() || self.kind == ErrorKind::NoSpace;
+            if is_temporary && self.outcome != Some(CommitStatus::Unknown) {
+                self.message += " (repeat it only with the same idempotency key)";
             }
+            self.outcome = Some(CommitStatus::Unknown);
         }
         self.outcome.get_or_insert(CommitStatus::NotApplied);
         self

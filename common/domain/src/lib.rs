@@ -21,7 +21,7 @@ pub mod status;
 pub mod values;
 pub mod version;
 
-pub use crate::{api::position::Position, config::address::Address, values::monotonic_time::MonotonicTime};
+pub use crate::{api::cluster_number::ClusterNumber, config::address::Address, values::monotonic_time::MonotonicTime};
 pub use error::{ApiError, CommitStatus, ErrorKind};
 pub use inventory::{Rejection, Stock, StockChange};
 pub use operation::{Command, Listing, ListingChange, Operation, Sellers, Trade};

@@ -64,7 +64,8 @@ impl Operation {
             Self::Trade(trade) => trade.fingerprint(),
             Self::Listing(Listing { key: _, name, change, reference }) => fingerprint(1, &(name, change, reference)),
             Self::Basket(NewBasket { key: _, lines, account, is_account_implied, reference, hold_seconds }) => {
-                fingerprint(2, &(lines, account.as_ref().filter(|_| !is_account_implied), reference, hold_seconds))
+                let sent_account = if *is_account_implied { &None } else { account };
+                fingerprint(2, &(lines, sent_account, reference, hold_seconds))
             }
             // The frontend adds the other fields, and they can differ in a retry.
             Self::OnBasket(BasketRequest { id, action, .. }) => fingerprint(3, &(id, action)),
@@ -219,7 +220,8 @@ impl Trade {
             is_account_implied,
             legacy_side: _,
         } = self;
-        let account = account.as_ref().filter(|_| !is_account_implied);
+        // Only what the client has sent counts. Its token may be bound to another account before a retry.
+        let account = if *is_account_implied { &None } else { account };
         fingerprint(0, &(name, side, quantity, limit_price, price, stock_version, reference, account))
     }
 }

@@ -27,8 +27,8 @@ use super::{
     traffic::{Counters, Meter},
 };
 use crate::{
-    leader_client::{Gateway, outages::Outage},
-    lookup::catalog_client::Catalog,
+    gateway::{Gateway, outages::Outage},
+    lookup::catalog_client::CatalogClient,
 };
 
 /// Short, so that a paused process does not delay the update.
@@ -61,7 +61,7 @@ struct LastKnown {
 
 pub(crate) struct Collector {
     gateway: Gateway,
-    catalog: Catalog,
+    catalog: CatalogClient,
     /// The URL of the catalog's list of frontends.
     frontends_url: String,
     clock: Clock,
@@ -74,7 +74,7 @@ pub(crate) struct Collector {
 impl Collector {
     pub(crate) fn new(
         gateway: Gateway,
-        catalog: Catalog,
+        catalog: CatalogClient,
         clock: Clock,
         caller: Caller,
         config: &ClusterConfig,

@@ -6,8 +6,8 @@ use bazaar_domain::{
     ReplicaId,
     api::{DigestView, Health, Role},
     status::{
-        events::{Event, EventDetails},
-        health::{ClusterHealth, State},
+        events::{EventDetails, RaftEvent},
+        health::{ClusterHealth, ClusterState},
         raft_view::{DiskView, LogPosition, LogView, MembershipView, RaftView, VoteView},
     },
 };
@@ -68,7 +68,7 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
 /// A healthy cluster of three.
 pub(crate) fn view() -> View {
     let condition = |sentence: &str| ClusterHealth {
-        state: State::Healthy,
+        state: ClusterState::Healthy,
         sentence: sentence.into(),
         blocker: None,
         leader_last: Some(40),
@@ -84,7 +84,7 @@ pub(crate) fn view() -> View {
         route: Some(3),
         digest_number: 38,
         failovers: Vec::new(),
-        events: vec![(3, Event::new(8_000, 7, EventDetails::Elected))],
+        events: vec![(3, RaftEvent::new(8_000, 7, EventDetails::Elected))],
         traffic: Traffic::default(),
     }
 }

@@ -3,7 +3,7 @@
 use bazaar_domain::{
     ReplicaId,
     status::{
-        events::{Event, EventDetails},
+        events::{EventDetails, RaftEvent},
         failover::UnixMs,
     },
 };
@@ -62,19 +62,24 @@ pub(crate) struct Orders {
 }
 
 /// The events of all replicas, newest first.
-pub(crate) fn events(replicas: &[ReplicaState]) -> Vec<(ReplicaId, Event)> {
+pub(crate) fn events(replicas: &[ReplicaState]) -> Vec<(ReplicaId, RaftEvent)> {
     let of = |replica: &ReplicaState| {
         let id = replica.id;
         // Reversed, because the sort keeps the order of events within one millisecond.
-        replica.events().iter().rev().map(move |event| (id, Event { what: sentence(event), ..event.clone() })).collect()
+        replica
+            .events()
+            .iter()
+            .rev()
+            .map(move |event| (id, RaftEvent { what: sentence(event), ..event.clone() }))
+            .collect()
     };
-    let mut all: Vec<(ReplicaId, Event)> = replicas.iter().flat_map::<Vec<_>, _>(of).collect();
+    let mut all: Vec<(ReplicaId, RaftEvent)> = replicas.iter().flat_map::<Vec<_>, _>(of).collect();
     all.sort_by_key(|(id, event)| (std::cmp::Reverse(event.unix_ms), *id));
     all
 }
 
 /// The event as a sentence, without reasons that can contain internal addresses.
-fn sentence(event: &Event) -> String {
+fn sentence(event: &RaftEvent) -> String {
     match &event.details {
         EventDetails::FollowerLost { replica, .. } => format!("replica {replica} does not respond"),
         EventDetails::NoLeader { .. } => "has no leader".into(),
@@ -87,7 +92,11 @@ fn sentence(event: &Event) -> String {
 
 /// The last failovers, newest first. `events` must have the newest first, too. The first election of a new cluster, for
 /// example, is not a failover.
-pub(crate) fn failovers(events: &[(ReplicaId, Event)], outages: &[ObservedOutage], orders: Orders) -> Vec<Failover> {
+pub(crate) fn failovers(
+    events: &[(ReplicaId, RaftEvent)],
+    outages: &[ObservedOutage],
+    orders: Orders,
+) -> Vec<Failover> {
     let elections = events.iter().filter(|(_, event)| event.is_election());
     let elections = elections.map(|(leader, election)| failover(*leader, election, events, outages, orders));
     elections.filter(|election| election.cause.is_some() || election.outage.is_some()).take(FAILOVERS_MAX).collect()
@@ -95,20 +104,20 @@ pub(crate) fn failovers(events: &[(ReplicaId, Event)], outages: &[ObservedOutage
 
 fn failover(
     leader: ReplicaId,
-    election: &Event,
-    events: &[(ReplicaId, Event)],
+    election: &RaftEvent,
+    events: &[(ReplicaId, RaftEvent)],
     outages: &[ObservedOutage],
     orders: Orders,
 ) -> Failover {
     let elected = election.unix_ms as UnixMs;
-    let before = |event: &&(ReplicaId, Event)| {
+    let before = |event: &&(ReplicaId, RaftEvent)| {
         let at = event.1.unix_ms as UnixMs;
         event.1.term < election.term && at <= elected && elected - at <= CAUSE_BEFORE_MS
     };
     // Events before the previous election belong to an earlier failover.
     let older = events.iter().filter(before).take_while(|(_, event)| !event.is_election());
     let cause = older.filter(|(_, event)| event.is_cause()).last();
-    let first_of_leader = |is_wanted: fn(&Event) -> bool| {
+    let first_of_leader = |is_wanted: fn(&RaftEvent) -> bool| {
         let found = events.iter().find(|(id, event)| *id == leader && event.term == election.term && is_wanted(event));
         found.map(|(_, event)| event.unix_ms as UnixMs)
     };
@@ -118,9 +127,9 @@ fn failover(
         leader,
         cause: cause.map(|(_, event)| event.what.clone()),
         suspected: cause.map(|(_, event)| event.unix_ms as UnixMs),
-        voted: first_of_leader(Event::is_candidacy),
+        voted: first_of_leader(RaftEvent::is_candidacy),
         elected,
-        first_commit: first_of_leader(Event::is_readiness),
+        first_commit: first_of_leader(RaftEvent::is_readiness),
         outage,
         lost: outage.and_then(|outage| lost(outage.newest_order, orders)),
     }
@@ -154,12 +163,12 @@ mod tests {
 
     use super::*;
 
-    fn event(id: ReplicaId, unix_ms: u64, term: u64, details: EventDetails) -> (ReplicaId, Event) {
-        (id, Event::new(unix_ms, term, details))
+    fn event(id: ReplicaId, unix_ms: u64, term: u64, details: EventDetails) -> (ReplicaId, RaftEvent) {
+        (id, RaftEvent::new(unix_ms, term, details))
     }
 
     /// Two elections, newest event first.
-    fn story() -> Vec<(ReplicaId, Event)> {
+    fn story() -> Vec<(ReplicaId, RaftEvent)> {
         vec![
             event(2, 1_048, 8, EventDetails::Ready),
             event(1, 1_041, 8, EventDetails::LeaderChanged { leader: Some(2) }),
@@ -229,7 +238,7 @@ mod tests {
             EventDetails::SnapshotRefused { by: 3, reason: reason() },
         ];
         let mut replica = crate::dashboard::fixtures::replica(1);
-        replica.raft.as_mut().unwrap().events = hidden.map(|details| Event::new(5, 7, details)).into();
+        replica.raft.as_mut().unwrap().events = hidden.map(|details| RaftEvent::new(5, 7, details)).into();
         let shown = events(&[replica]);
         assert!(shown.len() == 4 && shown.iter().all(|(_, event)| !event.what.contains("127.0.0.1")), "{shown:?}");
         assert!(shown[0].1.what.contains("snapshot"), "the newest is not first: {shown:?}");

@@ -24,7 +24,7 @@ mod traffic;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bazaar_domain::{ReplicaId, status::health::State};
+use bazaar_domain::{ReplicaId, status::health::ClusterState};
 use bazaar_service::{Auth, Caller, server::fair::Pool};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
@@ -120,7 +120,8 @@ impl Ui {
                 let parts = render::parts(&view, &verbs);
                 self.parts.send_modify(|known| known.update(parts));
                 *self.admins() = collector.admins();
-                let pause = if view.condition.state != State::Healthy { UPDATE_EVERY_UNHEALTHY } else { UPDATE_EVERY };
+                let pause =
+                    if view.condition.state != ClusterState::Healthy { UPDATE_EVERY_UNHEALTHY } else { UPDATE_EVERY };
                 tokio::time::sleep_until(started + pause).await;
             }
         }

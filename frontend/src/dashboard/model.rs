@@ -6,7 +6,7 @@ use bazaar_domain::{
     ReplicaId,
     api::{Health, Role},
     status::{
-        events::Event,
+        events::RaftEvent,
         health::{ClusterHealth, ReplicaReport},
         raft_view::RaftView,
     },
@@ -38,7 +38,7 @@ pub(crate) struct View {
     /// Newest first.
     pub(crate) failovers: Vec<Failover>,
     /// Newest first.
-    pub(crate) events: Vec<(ReplicaId, Event)>,
+    pub(crate) events: Vec<(ReplicaId, RaftEvent)>,
     pub(crate) traffic: Traffic,
 }
 
@@ -97,7 +97,7 @@ impl ReplicaState {
     }
 
     /// Oldest first.
-    pub(crate) fn events(&self) -> &[Event] {
+    pub(crate) fn events(&self) -> &[RaftEvent] {
         self.raft.as_ref().map_or(&[], |raft| raft.events.as_slice())
     }
 
@@ -111,7 +111,7 @@ impl ReplicaState {
             }
             _ => None,
         };
-        ReplicaReport { id: self.id, health: self.health.clone(), leads_for }
+        ReplicaReport { id: self.id, health: self.health.clone(), is_denied: false, leads_for }
     }
 }
 

@@ -6,23 +6,13 @@ use axum::{
     extract::{Path, State, rejection::PathRejection},
     http::StatusCode,
     response::Response,
-    routing::get,
 };
 use bazaar_domain::{StockName, api::Data};
-use bazaar_service::{ApiFailure, Routes, Tls, openapi, security::tls::Identity, server::probes::liveness};
+use bazaar_service::ApiFailure;
 use serde::Serialize;
 use utoipa::ToSchema;
-use utoipa_axum::{router::OpenApiRouter, routes};
 
-use super::{App, json, legacy, path_stock, probes};
-
-pub(crate) fn routes(app: Arc<App>, tls: &Tls) -> Routes {
-    let single = OpenApiRouter::default().routes(routes!(drop_one)).route("/rm", get(legacy::remove));
-    let single = tls.only(|who| matches!(who, Identity::Catalog | Identity::Operator), single);
-    let routes = single.routes(routes!(probes::readyz)).with_state(app);
-    let about = "Operators remove stocks from the cache.";
-    openapi::finish(routes.merge(liveness()), "Stock bazaar: frontend, internal", about)
-}
+use super::{App, json, path_stock};
 
 #[derive(Serialize, ToSchema)]
 struct Dropped {
@@ -36,7 +26,7 @@ struct Dropped {
     params(("name" = inline(StockName), Path, description = "The name of the stock.")),
     responses((status = 200, description = "Whether the stock was in the cache.", body = Data<Dropped>)),
 )]
-async fn drop_one(
+pub(super) async fn drop_one(
     State(app): State<Arc<App>>,
     path: Result<Path<String>, PathRejection>,
 ) -> Result<Response, ApiFailure> {

@@ -5,7 +5,7 @@ mod baskets;
 mod docs;
 mod events;
 mod forms;
-pub(crate) mod internal;
+mod internal;
 mod legacy;
 mod orders;
 pub(crate) mod origin_policy;
@@ -35,7 +35,8 @@ use axum::{
 };
 use bazaar_domain::{ErrorKind, StockName, internal::headers};
 use bazaar_service::{
-    ApiFailure, Auth, HttpService, Routes, openapi,
+    ApiFailure, Auth, HttpService, Routes, Tls, openapi,
+    security::tls::Identity,
     server::{
         extract::json_line,
         fair::Share,
@@ -47,9 +48,9 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 
 pub(crate) use self::probes::ReplicaLinks;
 use crate::{
+    gateway::Gateway,
     http::origin_policy::OriginPolicy,
-    leader_client::Gateway,
-    lookup::{Lookups, catalog_client::Catalog},
+    lookup::{Lookups, catalog_client::CatalogClient},
     memory::BodyMemory,
     metrics,
     order_stream::Streams,
@@ -67,7 +68,7 @@ const LEADER_ERRORS: [ErrorKind; 3] = [ErrorKind::NoLeader, ErrorKind::NoQuorum,
 /// What the handlers need.
 pub(crate) struct App {
     pub(crate) lookups: Arc<Lookups>,
-    pub(crate) catalog: Catalog,
+    pub(crate) catalog: CatalogClient,
     pub(crate) gateway: Gateway,
     pub(crate) replicas: ReplicaLinks,
     pub(crate) streams: Arc<Streams>,
@@ -176,6 +177,14 @@ pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router, origins: Ori
                  `Accept` contains `application/problem+json`, errors have the format of RFC 9457: see the schema `Problem`.";
     let routes = openapi::finish(routes.merge(liveness()).merge(pages.into()), "Stock bazaar", about);
     HttpService::public(routes, policy::Policy::new(origins, app.auth.clone()))
+}
+
+pub(crate) fn internal_routes(app: Arc<App>, tls: &Tls) -> Routes {
+    let single = OpenApiRouter::default().routes(routes!(internal::drop_one)).route("/rm", get(legacy::remove));
+    let single = tls.only(|who| matches!(who, Identity::Catalog | Identity::Operator), single);
+    let routes = single.routes(routes!(probes::readyz)).with_state(app);
+    let about = "Operators remove stocks from the cache.";
+    openapi::finish(routes.merge(liveness()), "Stock bazaar: frontend, internal", about)
 }
 
 pub(crate) fn admin_routes(app: Arc<App>) -> Routes {

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, header},
     response::{IntoResponse, Response},
 };
-use bazaar_domain::{AccountId, Position, api::schemas::order_example};
+use bazaar_domain::{AccountId, ClusterNumber, api::schemas::order_example};
 use bazaar_service::{
     ApiFailure, Query, openapi::ClusterHeader, security::auth::Sender, server::extract::named_cluster,
 };
@@ -101,11 +101,11 @@ async fn respond(
     query: StreamQuery,
     headers: &HeaderMap,
 ) -> Result<Response, ApiFailure> {
-    let from_query = query.after.map(|text| position("after", &text)).transpose()?;
-    let from_header = headers.get(LAST_EVENT_ID).map(|id| position("Last-Event-ID", id.to_str().unwrap_or_default()));
+    let from_query = query.after.map(|text| cursor("after", &text)).transpose()?;
+    let from_header = headers.get(LAST_EVENT_ID).map(|id| cursor("Last-Event-ID", id.to_str().unwrap_or_default()));
     let named = named_cluster(headers)?;
     let after = from_header.transpose()?.or(from_query);
-    let after = after.map(|Position { number, cluster }| Position { number, cluster: cluster.or(named) });
+    let after = after.map(|ClusterNumber { number, cluster }| ClusterNumber { number, cluster: cluster.or(named) });
     let account = sender.account_filter(query.account)?;
     let filter = Filter { view, account, scope: sender.scope().cloned(), is_restricted: !sender.sees_all() };
     let may_read = app.auth.still_permits(headers, sender);
@@ -113,7 +113,7 @@ async fn respond(
     Ok(([(header::CONTENT_TYPE, "text/event-stream")], Body::from_stream(chunks)).into_response())
 }
 
-fn position(source: &str, text: &str) -> Result<Position, ApiFailure> {
+fn cursor(source: &str, text: &str) -> Result<ClusterNumber, ApiFailure> {
     text.parse()
         .map_err(|_| ApiFailure::invalid(format!("invalid {source}: expected the id of an event or an order number")))
 }

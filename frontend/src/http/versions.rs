@@ -6,7 +6,7 @@ use bazaar_domain::{
     ApiError, ErrorKind, Trade,
     api::{
         TradeReceipt,
-        position::{NO_VERSION, is_own},
+        cluster_number::{NO_VERSION, is_own},
         trade_result,
     },
     operation::Return,
@@ -15,7 +15,7 @@ use bazaar_domain::{
 };
 use futures::future::try_join_all;
 
-use crate::leader_client::Gateway;
+use crate::gateway::Gateway;
 
 /// Keys of one batch that are looked up at the same time.
 const KEY_READS_MAX: usize = 64;

@@ -10,8 +10,8 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ApiError, Cents, CommitStatus, ErrorKind, IdempotencyKey, Operation, Position, internal::headers, operation::Actor,
-    order::Decision,
+    ApiError, Cents, ClusterNumber, CommitStatus, ErrorKind, IdempotencyKey, Operation, internal::headers,
+    operation::Actor, order::Decision,
 };
 use bazaar_service::{
     ApiFailure, Payload, offload,
@@ -75,7 +75,7 @@ pub(super) struct WriteHead {
     pub(super) sender: Sender,
     is_generated: bool,
     /// From `If-Match`.
-    pub(super) required_version: Option<Position>,
+    pub(super) required_version: Option<ClusterNumber>,
 }
 
 impl WriteHead {

@@ -64,7 +64,7 @@ pub(crate) struct ListResponse {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct Catalog {
+pub(crate) struct CatalogClient {
     caller: Caller,
     address: Address,
     requests: Pool,
@@ -74,7 +74,7 @@ pub(crate) struct Catalog {
     fallback: ReadConsistency,
 }
 
-impl Catalog {
+impl CatalogClient {
     /// Also returns the lookups that the connection must send.
     pub(crate) fn new(
         caller: Caller,

@@ -13,7 +13,7 @@ use bazaar_service::{RequestId, offload, server::extract::json_line};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    leader_client::Gateway,
+    gateway::Gateway,
     lookup::{
         CacheStatus, LookupResult, Lookups,
         cache::StockResponse,

@@ -21,7 +21,7 @@ use crate::{
     lookup::{
         cache::{Cache, Lookup, StockResponse},
         cache_log::CacheLog,
-        catalog_client::{Catalog, Consistency},
+        catalog_client::{CatalogClient, Consistency},
     },
     metrics,
 };
@@ -58,7 +58,7 @@ pub(crate) struct Lookups {
     /// Never locked across an await. Only the task of the [`link`] adds entries and leases.
     cache: Mutex<Cache>,
     clock: Clock,
-    catalog: Catalog,
+    catalog: CatalogClient,
     log: Option<CacheLog>,
     /// Whether the catalog rejected the last lease request, or is not connected.
     is_refused: AtomicBool,
@@ -76,7 +76,7 @@ struct Counters {
 }
 
 impl Lookups {
-    pub(crate) fn new(cache_size: usize, clock: Clock, catalog: Catalog, log: Option<CacheLog>) -> Self {
+    pub(crate) fn new(cache_size: usize, clock: Clock, catalog: CatalogClient, log: Option<CacheLog>) -> Self {
         let counters = Counters {
             hits: metrics::CACHE_HITS.counter(),
             misses: metrics::CACHE_MISSES.counter(),

@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 
 use ::metrics::{Counter, Gauge};
 use bazaar_domain::{
-    ApiError, ErrorKind, Order, Position,
+    ApiError, ClusterNumber, ErrorKind, Order,
     limits::PAGE_ORDERS_MAX,
     query::{FindEvents, FoundEvents, OrdersAfter, Page},
 };
@@ -27,7 +27,7 @@ pub(crate) use self::{
     ring::{Filter, View},
     subscription::{KEEP_ALIVE_EVERY, Subscription},
 };
-use crate::{leader_client::Gateway, metrics};
+use crate::{gateway::Gateway, metrics};
 
 pub(crate) const STREAMS_MAX: usize = 1_024;
 /// Concurrent page reads for subscriptions that are behind the buffer.
@@ -67,22 +67,22 @@ impl Streams {
         }
     }
 
-    /// Streams the orders after a position, or only new orders if there is no position. The stream ends when `may_read`
+    /// Streams the orders after a cursor, or only new orders if there is no cursor. The stream ends when `may_read`
     /// returns false.
     ///
     /// # Errors
     /// `overloaded`, or the error of the request to the leader.
     pub(crate) async fn subscribe(
         self: &Arc<Self>,
-        after: Option<Position>,
+        after: Option<ClusterNumber>,
         filter: Filter,
         may_read: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<Subscription, ApiError> {
         let Some(slot) = self.slots.try_take_one(&Client::current()) else {
             return Err(ApiError::new(ErrorKind::Overloaded, "too many open order streams; try again later"));
         };
-        // Also for a client that has a position. A frontend without a leader must refuse, so that the client tries another.
-        let end = filter.view.position(self.end().await?.end);
+        // Also for a client that has a cursor. A frontend without a leader must refuse, so that the client tries another.
+        let end = filter.view.cursor(self.end().await?.end);
         let first = subscription::first_chunk(after, end, filter.view, self.gateway.cluster());
         Ok(Subscription::new(Arc::clone(self), first, filter, Box::new(may_read), slot))
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bazaar_domain::{
-    KeyScope, Position,
+    ClusterNumber, KeyScope,
     api::{OrderView, events::EventView},
     feed::{Event, Progress},
     query::AccountFilter,
@@ -20,7 +20,7 @@ pub(super) const RING_ORDERS_MAX: usize = 8_192;
 /// A chunk ends when it has this weight. That bounds the memory of a subscription, which holds one chunk at a time.
 pub(super) const CHUNK_ORDERS_MAX: usize = 256;
 
-/// What a stream sends, and what its positions count.
+/// What a stream sends, and what its cursors count.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum View {
     #[default]
@@ -29,7 +29,7 @@ pub(crate) enum View {
 }
 
 impl View {
-    pub(super) fn position(self, progress: Progress) -> u64 {
+    pub(super) fn cursor(self, progress: Progress) -> u64 {
         if self == Self::Orders { progress.orders } else { progress.events }
     }
 
@@ -52,21 +52,30 @@ pub(crate) struct Filter {
 #[derive(Debug)]
 struct Buffered {
     event: Event,
-    /// For each view: as the token that has made it sees it, as other tokens do, and as restricted ones do.
-    shared: [[OnceLock<Bytes>; 3]; 2],
+    /// For each [`View`].
+    shared: [Serialized; 2],
+}
+
+/// An event as each kind of reader sees it. The first reader serializes it for all others.
+#[derive(Debug, Default)]
+struct Serialized {
+    /// For the token that has made it.
+    own: OnceLock<Bytes>,
+    restricted: OnceLock<Bytes>,
+    others: OnceLock<Bytes>,
 }
 
 /// Consecutive events that are sent together.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Chunk {
     pub(super) bytes: Bytes,
-    /// The last position that the chunk covers, even if the filter has left its event out.
+    /// The last cursor that the chunk covers, even if the filter has left its event out.
     pub(super) last: u64,
     /// The number of events.
     pub(super) count: u64,
 }
 
-/// The result of reading the buffer after a position.
+/// The result of reading the buffer after a cursor.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RingRead {
     Chunk(Chunk),
@@ -96,7 +105,7 @@ impl Ring {
     }
 
     pub(super) fn last(&self, view: View) -> u64 {
-        view.position(self.events.back().map_or(self.start, |newest| newest.event.progress()))
+        view.cursor(self.events.back().map_or(self.start, |newest| newest.event.progress()))
     }
 
     /// Appends the next events. The oldest ones make room for them.
@@ -112,24 +121,24 @@ impl Ring {
         }
     }
 
-    /// Reads what follows this position.
-    pub(super) fn after(&self, position: u64, filter: &Filter) -> RingRead {
+    /// Reads what follows this cursor.
+    pub(super) fn after(&self, cursor: u64, filter: &Filter) -> RingRead {
         let view = filter.view;
-        if position >= self.last(view) {
+        if cursor >= self.last(view) {
             // A subscription that has read from the leader itself can be ahead of the poller.
             return RingRead::UpToDate;
         }
-        if position < view.position(self.start) {
+        if cursor < view.cursor(self.start) {
             return RingRead::Behind;
         }
-        let first = self.events.partition_point(|buffered| view.position(buffered.event.progress()) <= position);
+        let first = self.events.partition_point(|buffered| view.cursor(buffered.event.progress()) <= cursor);
         let mut weight = 0;
         let fits = |buffered: &&Buffered| {
             weight += buffered.event.weight();
             weight - buffered.event.weight() < CHUNK_ORDERS_MAX
         };
         let events: Vec<&Buffered> = self.events.range(first..).take_while(fits).collect();
-        let last = view.position(events[events.len() - 1].event.progress());
+        let last = view.cursor(events[events.len() - 1].event.progress());
         RingRead::Chunk(chunk(last, self.cluster.as_ref(), events, filter))
     }
 }
@@ -149,8 +158,15 @@ fn chunk<'a>(
             continue;
         }
         let is_own = filter.scope.as_ref().is_some_and(|own| event.token() == Some(own.as_str()));
-        let reader = if is_own { 0 } else { 1 + usize::from(filter.is_restricted) };
-        bytes.put_slice(shared[view as usize][reader].get_or_init(|| serialize(event, cluster, filter)));
+        let Serialized { own, restricted, others } = &shared[view as usize];
+        let serialized = if is_own {
+            own
+        } else if filter.is_restricted {
+            restricted
+        } else {
+            others
+        };
+        bytes.put_slice(serialized.get_or_init(|| serialize(event, cluster, filter)));
         count += 1;
     }
     Chunk { bytes: bytes.freeze(), last, count }
@@ -171,15 +187,15 @@ pub(super) fn chunk_of(
 ///
 /// The event has data, because some libraries forget the id of an event without. It omits the optional space after
 /// `data:`, so that a simple client can take every line with `data: ` for an order or a reset.
-pub(super) fn start(position: &Position) -> Chunk {
-    let data = json!({ "cluster_id": position.cluster.as_deref() });
-    Chunk { bytes: format!("event: start\nid: {position}\ndata:{data}\n\n").into(), last: position.number, count: 0 }
+pub(super) fn start(cursor: &ClusterNumber) -> Chunk {
+    let data = json!({ "cluster_id": cursor.cluster.as_deref() });
+    Chunk { bytes: format!("event: start\nid: {cursor}\ndata:{data}\n\n").into(), last: cursor.number, count: 0 }
 }
 
 /// Tells the client to discard its orders, because all orders of another cluster follow.
 pub(super) fn reset(cluster: Option<Arc<str>>, message: &str) -> Chunk {
     let data = json!({ "cluster_id": cluster.as_deref(), "message": message });
-    let first = Position { number: 0, cluster };
+    let first = ClusterNumber { number: 0, cluster };
     Chunk { bytes: format!("event: reset\nid: {first}\ndata: {data}\n\n").into(), last: 0, count: 0 }
 }
 
@@ -194,6 +210,6 @@ fn serialize(event: &Event, cluster: Option<&Arc<str>>, filter: &Filter) -> Byte
             (shown.kind.as_str(), serde_json::to_string(&shown))
         }
     };
-    let position = Position { number: filter.view.position(event.progress()), cluster: cluster.cloned() };
-    format!("event: {kind}\nid: {position}\ndata: {}\n\n", data.expect("an event can be serialized")).into()
+    let cursor = ClusterNumber { number: filter.view.cursor(event.progress()), cluster: cluster.cloned() };
+    format!("event: {kind}\nid: {cursor}\ndata: {}\n\n", data.expect("an event can be serialized")).into()
 }

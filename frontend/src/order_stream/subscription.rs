@@ -10,8 +10,8 @@ use std::{
 };
 
 use bazaar_domain::{
-    Position,
-    api::position::is_own,
+    ClusterNumber,
+    api::cluster_number::is_own,
     feed::Event,
     query::{AccountFilter, FindEvents, FindOrders},
 };
@@ -72,7 +72,7 @@ impl Subscription {
         let keep_alive_every = self.streams.keep_alive_every;
         let shutdown = self.streams.shutdown.clone();
         let began = Instant::now();
-        let position = self.after;
+        let cursor = self.after;
         while began.elapsed() < UNCONFIRMED_MAX {
             // The body is sent after the handler has returned, outside the scope of the client's token.
             let client = self.slot.client().clone();
@@ -88,7 +88,7 @@ impl Subscription {
             }
             // A comment says that nothing has happened, so the leader must have said so. Either it had no new events,
             // or the filter has left them all out.
-            if self.after > position || self.was_current_after(began) {
+            if self.after > cursor || self.was_current_after(began) {
                 return Some(KEEP_ALIVE);
             }
         }
@@ -181,11 +181,11 @@ impl Subscription {
     }
 }
 
-/// The event with which a stream begins, if the leader is at `end`. A client whose position is not in this cluster gets
+/// The event with which a stream begins, if the leader is at `end`. A client whose cursor is not in this cluster gets
 /// everything from the start.
-pub(super) fn first_chunk(position: Option<Position>, end: u64, view: View, cluster: Option<Arc<str>>) -> Chunk {
-    let Some(Position { number: after, cluster: named }) = position else {
-        return start(&Position { number: end, cluster });
+pub(super) fn first_chunk(cursor: Option<ClusterNumber>, end: u64, view: View, cluster: Option<Arc<str>>) -> Chunk {
+    let Some(ClusterNumber { number: after, cluster: named }) = cursor else {
+        return start(&ClusterNumber { number: end, cluster });
     };
     let noun = view.noun();
     let reason = if named.is_some() && named != cluster {
@@ -195,9 +195,9 @@ pub(super) fn first_chunk(position: Option<Position>, end: u64, view: View, clus
         format!("{noun} {after} does not exist in this cluster, whose last {noun} is {end}")
     } else if after > 0 && !is_own(named.as_deref(), cluster.as_deref()) {
         // The client can hold orders that the restore has lost, and whose numbers were issued again (ADR 0016).
-        format!("position {after} names no cluster, and this one was restored from a backup")
+        format!("cursor {after} names no cluster, and this one was restored from a backup")
     } else {
-        return start(&Position { number: after, cluster });
+        return start(&ClusterNumber { number: after, cluster });
     };
     reset(cluster, &format!("{reason}; all of its {noun}s follow"))
 }

@@ -27,7 +27,7 @@ use tokio::{
 
 use super::restore::check_content;
 use crate::{
-    raft::{data_dir::REPLACEMENT_FOLDER, log_store::LogPositions},
+    raft::{data_dir::REPLACEMENT_FOLDER, log_store::LogBounds},
     snapshot_dir::SnapshotDir,
     state_machine::{
         snapshot::{Generations, current_generation, stored_checkpoints},
@@ -107,7 +107,7 @@ pub(crate) async fn obtain(
 
 /// Like [`obtain`], from what the replica has itself: a checkpoint that reaches `log`, or else nothing, if that log is
 /// complete. Returns whether that has worked. Blocks.
-pub(crate) fn rebuild(data: &Path, log: LogPositions) -> Result<bool> {
+pub(crate) fn rebuild(data: &Path, log: LogBounds) -> Result<bool> {
     let draft = SnapshotDir { path: data.join(DRAFT_FOLDER) };
     for checkpoint in stored_checkpoints(data).iter().rev() {
         let reaches = StateDb::position_in(checkpoint).is_ok_and(|found| found.last_applied >= log.purged);

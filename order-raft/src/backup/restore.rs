@@ -32,7 +32,7 @@ use crate::{
     state_machine::{
         apply::AppliedState,
         snapshot::bootstrap_from,
-        store::{Faults, Position, StateDb},
+        store::{Faults, LogPosition, StateDb},
     },
 };
 
@@ -64,7 +64,7 @@ pub(super) fn check_content(unpacked: &SnapshotDir, manifest: &Manifest) -> Resu
         manifest.data_format
     );
     let db = StateDb::open_read_only(&unpacked.path)?;
-    let Some(last_applied) = db.position()?.last_applied else { bail!("damaged: it has no log position") };
+    let Some(last_applied) = db.position()?.last_applied else { bail!("damaged: it names no log entry") };
     let term = last_applied.leader_id.term;
     let index = last_applied.index;
     ensure!(
@@ -168,14 +168,14 @@ impl Draft {
     pub(super) fn create_cluster(self, from_cluster_id: String, config: &ClusterConfig) -> Result<Restored> {
         let state = self.state();
         let db = StateDb::open(&state.path, Faults::new(None))?;
-        let last = db.position()?.last_applied.context("the state has no log position")?;
+        let last = db.position()?.last_applied.context("the state names no log entry")?;
         // Loading also checks that this program supports the version of the data.
         let AppliedState { totals, last_basket, .. } = db.load()?;
         // Clients may still have the ids of baskets that were made after the backup, and must not confirm a stranger's basket
         // with them. The time is beyond the ids of every earlier cluster, also of one from this same backup.
         let last_basket = last_basket.max(Timestamp::of(SystemTime::now()).millis() * BASKETS_PER_MS_MAX);
         db.bootstrap_at(
-            &Position { last_applied: Some(last), membership: initial_membership(config, last) },
+            &LogPosition { last_applied: Some(last), membership: initial_membership(config, last) },
             last_basket,
         )?;
         drop(db);

@@ -18,14 +18,14 @@ use crate::{
     membership::{bootstrap::initial_members, identity::Identity},
     raft::{
         data_dir::{DATA_FORMAT, LOG_FOLDER},
-        log_store::{LogOwner, LogPositions, LogStore, test_entries::log_id},
+        log_store::{LogBounds, LogOwner, LogStore, test_entries::log_id},
         types::{RaftId, Vote},
     },
     snapshot_dir::SnapshotDir,
     state_machine::{
-        State,
+        ReplicatedState,
         apply::{AppliedState, Applier},
-        store::{Faults, Position, Row, StateDb},
+        store::{Faults, LogPosition, Row, StateDb},
     },
 };
 
@@ -118,7 +118,7 @@ fn trade(db: &StateDb) {
         let mut applier = Applier::new(&mut state, db);
         applier.apply(index, &if index == 1 { listing.clone() } else { buy(index) }).unwrap();
         let changes = applier.changes;
-        let position = Position { last_applied: Some(log_id(TERM, index)), ..Position::default() };
+        let position = LogPosition { last_applied: Some(log_id(TERM, index)), ..LogPosition::default() };
         db.commit(&changes, &state, &position).unwrap();
     }
 }
@@ -157,11 +157,11 @@ async fn a_restored_replica_has_the_backups_state_and_an_empty_log_after_it() {
         assert_eq!((identity.starts, identity.has_log), (1, true));
 
         let mut log = LogStore::open(&root.join(LOG_FOLDER), |fault| panic!("{fault}")).unwrap();
-        assert_eq!(log.positions(), LogPositions { first: None, last: None, purged: Some(last) });
+        assert_eq!(log.bounds(), LogBounds { first: None, last: None, purged: Some(last) });
         assert_eq!(log.owner().unwrap(), Some(LogOwner { cluster_id: restored.cluster_id.clone(), id }));
         assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(TERM, id)));
 
-        let state = State::open(&root).unwrap();
+        let state = ReplicatedState::open(&root).unwrap();
         assert_eq!(without_position(&state.flush_db().unwrap()), backup.rows);
         let position = state.flush_db().unwrap().position().unwrap();
         assert_eq!((position.last_applied, *position.membership.log_id()), (Some(last), Some(last)));
@@ -267,7 +267,7 @@ fn a_manifest_that_does_not_match_the_files_is_rejected() {
 #[test]
 fn there_is_one_temporary_checkpoint_at_a_time_and_it_is_deleted() {
     let folder = tempfile::tempdir().unwrap();
-    let state = State::open(folder.path()).unwrap();
+    let state = ReplicatedState::open(folder.path()).unwrap();
     let checkpoint = state.temporary_checkpoint().unwrap().unwrap();
     let path = checkpoint.dir.path.clone();
     assert!(path.exists() && state.temporary_checkpoint().unwrap().is_none());
@@ -277,6 +277,6 @@ fn there_is_one_temporary_checkpoint_at_a_time_and_it_is_deleted() {
     std::mem::forget(state.temporary_checkpoint().unwrap().unwrap());
     drop(state);
     assert!(path.exists());
-    State::open(folder.path()).unwrap();
+    ReplicatedState::open(folder.path()).unwrap();
     assert!(!path.exists(), "the next start deletes it");
 }

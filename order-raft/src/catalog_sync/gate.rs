@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use crate::{
     catalog_sync::lease::{Release, read_may_be_answered},
-    state_machine::State,
+    state_machine::ReplicatedState,
 };
 
 /// This replica no longer leads in the term in which the request arrived.
@@ -20,7 +20,7 @@ pub struct LeadershipLost;
 #[derive(Debug)]
 pub struct Gate {
     release: Mutex<Release>,
-    state: Arc<State>,
+    state: Arc<ReplicatedState>,
     clock: Clock,
     /// The term in which this replica leads.
     term: watch::Sender<Option<u64>>,
@@ -29,7 +29,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    pub fn new(config: LeaseConfig, state: Arc<State>, clock: Clock) -> Self {
+    pub fn new(config: LeaseConfig, state: Arc<ReplicatedState>, clock: Clock) -> Self {
         let release = Mutex::new(Release::new(config));
         Self { release, state, clock, term: watch::Sender::default(), changed: watch::Sender::default() }
     }

@@ -11,7 +11,7 @@ use bazaar_domain::{MonotonicTime, digest::StocksChecksum, internal::PublishRepl
 
 /// The input of [`Publisher::step`].
 #[derive(Debug)]
-pub enum Event {
+pub enum PublisherEvent {
     /// This replica started or stopped leading.
     Leading(bool),
     /// Entries up to this index are applied here.
@@ -29,10 +29,10 @@ pub enum Event {
 
 /// The output of [`Publisher::step`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum PublisherEffect {
     /// Send an empty batch to learn the catalog's log position.
     AskPosition,
-    /// Send the changes after the log index `previous`, or report [`Event::Missing`].
+    /// Send the changes after the log index `previous`, or report [`PublisherEvent::Missing`].
     SendAfter { previous: u64 },
     /// Send the whole inventory.
     SendInventory,
@@ -78,19 +78,19 @@ pub struct Publisher {
 }
 
 impl Publisher {
-    /// Handles an event. An effect that starts a call must be followed by at most one of [`Event::Replied`] and
-    /// [`Event::Missing`], and by neither after [`Event::Connected`].
-    pub fn step(&mut self, event: Event, now: MonotonicTime) -> Vec<Effect> {
+    /// Handles an event. An effect that starts a call must be followed by at most one of [`PublisherEvent::Replied`] and
+    /// [`PublisherEvent::Missing`], and by neither after [`PublisherEvent::Connected`].
+    pub fn step(&mut self, event: PublisherEvent, now: MonotonicTime) -> Vec<PublisherEffect> {
         let mut effects = Vec::new();
         match event {
-            Event::Leading(leading) => {
+            PublisherEvent::Leading(leading) => {
                 // Other leaders may have published since this one last did. A new leader asks while it commits its
                 // first entry, so the question does not prolong the failover.
                 self.leading = leading;
                 self.copy = CatalogCopy::Unknown;
                 self.caught_up = false;
             }
-            Event::Connected(connected) => {
+            PublisherEvent::Connected(connected) => {
                 // The catalog may have applied the last call or not, or have restarted with an older copy. In an idle
                 // cluster no batch would reveal that, and it would never reach the floor of a lease (R2).
                 self.connected = connected;
@@ -98,15 +98,15 @@ impl Publisher {
                 self.caught_up = false;
                 self.in_flight = None;
             }
-            Event::Applied(index) => self.applied = self.applied.max(index),
-            Event::Replied { reply, expected } => effects.extend(self.replied(&reply, expected, now)),
-            Event::Confirmed(at) => {
+            PublisherEvent::Applied(index) => self.applied = self.applied.max(index),
+            PublisherEvent::Replied { reply, expected } => effects.extend(self.replied(&reply, expected, now)),
+            PublisherEvent::Confirmed(at) => {
                 // No successor existed when the catalog replied, so no leader of this log has published that index.
                 if matches!(self.copy, CatalogCopy::Ahead { index, since } if since < at && index > self.applied) {
                     self.copy = CatalogCopy::Foreign;
                 }
             }
-            Event::Missing => {
+            PublisherEvent::Missing => {
                 self.copy = CatalogCopy::NeedsInventory;
                 self.caught_up = false;
                 self.in_flight = None;
@@ -121,7 +121,7 @@ impl Publisher {
         reply: &PublishReply,
         expected: Option<StocksChecksum>,
         now: MonotonicTime,
-    ) -> Option<Effect> {
+    ) -> Option<PublisherEffect> {
         let call = self.in_flight.take().expect("each call ends once");
         if expected != Some(reply.checksum) {
             // A copy that is not verified gets no lease, and releases no trade.
@@ -140,7 +140,7 @@ impl Publisher {
         // The position need not be the end of our batch, because a late call of another leader may have moved it on. The
         // next batch starts where the catalog is (R9).
         self.copy = if reply.needs_inventory { CatalogCopy::NeedsInventory } else { CatalogCopy::At(reply.applied) };
-        Some(Effect::Exposed(reply.exposed))
+        Some(PublisherEffect::Exposed(reply.exposed))
     }
 
     /// When the call in flight was sent, if there is one.
@@ -154,17 +154,17 @@ impl Publisher {
         if self.caught_up { Some(self.sent_at().unwrap_or(now)) } else { None }
     }
 
-    fn next_call(&mut self, now: MonotonicTime) -> Option<Effect> {
+    fn next_call(&mut self, now: MonotonicTime) -> Option<PublisherEffect> {
         if !self.leading || !self.connected || self.in_flight.is_some() {
             return None;
         }
         let effect = match self.copy {
-            CatalogCopy::Unknown => Effect::AskPosition,
-            CatalogCopy::NeedsInventory => Effect::SendInventory,
-            CatalogCopy::At(index) if index < self.applied => Effect::SendAfter { previous: index },
+            CatalogCopy::Unknown => PublisherEffect::AskPosition,
+            CatalogCopy::NeedsInventory => PublisherEffect::SendInventory,
+            CatalogCopy::At(index) if index < self.applied => PublisherEffect::SendAfter { previous: index },
             // The reply to this batch can be verified.
-            CatalogCopy::Ahead { index, .. } if index <= self.applied => Effect::SendAfter { previous: index },
-            CatalogCopy::Foreign => Effect::DiscardCopy,
+            CatalogCopy::Ahead { index, .. } if index <= self.applied => PublisherEffect::SendAfter { previous: index },
+            CatalogCopy::Foreign => PublisherEffect::DiscardCopy,
             CatalogCopy::At(_) | CatalogCopy::Ahead { .. } => return None,
         };
         self.in_flight = Some(Call { sent_at: now, applied: self.applied });
@@ -176,8 +176,8 @@ impl Publisher {
 mod tests {
     use super::*;
 
-    fn reply(applied: u64) -> Event {
-        Event::Replied { reply: at_index(applied), expected: Some(StocksChecksum::default()) }
+    fn reply(applied: u64) -> PublisherEvent {
+        PublisherEvent::Replied { reply: at_index(applied), expected: Some(StocksChecksum::default()) }
     }
 
     fn at_index(applied: u64) -> PublishReply {
@@ -186,9 +186,9 @@ mod tests {
 
     fn leading(applied: u64) -> Publisher {
         let mut publisher = Publisher::default();
-        publisher.step(Event::Connected(true), MonotonicTime::ZERO);
-        publisher.step(Event::Applied(applied), MonotonicTime::ZERO);
-        assert_eq!(publisher.step(Event::Leading(true), MonotonicTime::ZERO), [Effect::AskPosition]);
+        publisher.step(PublisherEvent::Connected(true), MonotonicTime::ZERO);
+        publisher.step(PublisherEvent::Applied(applied), MonotonicTime::ZERO);
+        assert_eq!(publisher.step(PublisherEvent::Leading(true), MonotonicTime::ZERO), [PublisherEffect::AskPosition]);
         publisher
     }
 
@@ -196,63 +196,73 @@ mod tests {
     fn the_catalogs_position_decides_what_is_sent() {
         let mut publisher = leading(9);
         let effects = publisher.step(reply(4), MonotonicTime::ZERO);
-        assert_eq!(effects, [Effect::Exposed(4), Effect::SendAfter { previous: 4 }]);
-        assert_eq!(publisher.step(reply(9), MonotonicTime::ZERO), [Effect::Exposed(9)]);
+        assert_eq!(effects, [PublisherEffect::Exposed(4), PublisherEffect::SendAfter { previous: 4 }]);
+        assert_eq!(publisher.step(reply(9), MonotonicTime::ZERO), [PublisherEffect::Exposed(9)]);
     }
 
     #[test]
     fn one_call_is_in_flight_and_the_next_sends_what_was_applied_meanwhile() {
         let mut publisher = leading(1);
-        assert_eq!(publisher.step(Event::Applied(2), MonotonicTime::ZERO), []);
-        assert_eq!(publisher.step(Event::Applied(3), MonotonicTime::ZERO), []);
+        assert_eq!(publisher.step(PublisherEvent::Applied(2), MonotonicTime::ZERO), []);
+        assert_eq!(publisher.step(PublisherEvent::Applied(3), MonotonicTime::ZERO), []);
         let effects = publisher.step(reply(1), MonotonicTime::ZERO);
-        assert_eq!(effects, [Effect::Exposed(1), Effect::SendAfter { previous: 1 }]);
+        assert_eq!(effects, [PublisherEffect::Exposed(1), PublisherEffect::SendAfter { previous: 1 }]);
     }
 
     #[test]
     fn the_inventory_is_sent_if_the_entries_are_no_longer_in_memory() {
         let mut publisher = leading(9);
         publisher.step(reply(1), MonotonicTime::ZERO);
-        assert_eq!(publisher.step(Event::Missing, MonotonicTime::ZERO), [Effect::SendInventory]);
-        assert_eq!(publisher.step(reply(9), MonotonicTime::ZERO), [Effect::Exposed(9)]);
+        assert_eq!(publisher.step(PublisherEvent::Missing, MonotonicTime::ZERO), [PublisherEffect::SendInventory]);
+        assert_eq!(publisher.step(reply(9), MonotonicTime::ZERO), [PublisherEffect::Exposed(9)]);
     }
 
     #[test]
     fn the_inventory_is_sent_if_the_catalog_asks_for_it() {
         let mut publisher = leading(3);
         let reply = PublishReply { needs_inventory: true, ..at_index(2) };
-        let effects = publisher.step(Event::Replied { expected: Some(reply.checksum), reply }, MonotonicTime::ZERO);
-        assert_eq!(effects, [Effect::Exposed(2), Effect::SendInventory]);
+        let effects =
+            publisher.step(PublisherEvent::Replied { expected: Some(reply.checksum), reply }, MonotonicTime::ZERO);
+        assert_eq!(effects, [PublisherEffect::Exposed(2), PublisherEffect::SendInventory]);
     }
 
     #[test]
     fn a_copy_that_is_ahead_counts_for_nothing_and_is_discarded_once_a_quorum_has_confirmed_the_leader() {
         let at = MonotonicTime::from_millis;
         let mut publisher = leading(3);
-        assert_eq!(publisher.step(Event::Replied { reply: at_index(9), expected: None }, at(10)), []);
+        assert_eq!(publisher.step(PublisherEvent::Replied { reply: at_index(9), expected: None }, at(10)), []);
         assert_eq!(publisher.acknowledged_until(at(11)), None);
-        assert_eq!(publisher.step(Event::Confirmed(at(9)), at(11)), [], "a successor may have published it");
-        assert_eq!(publisher.step(Event::Confirmed(at(11)), at(12)), [Effect::DiscardCopy]);
+        assert_eq!(publisher.step(PublisherEvent::Confirmed(at(9)), at(11)), [], "a successor may have published it");
+        assert_eq!(publisher.step(PublisherEvent::Confirmed(at(11)), at(12)), [PublisherEffect::DiscardCopy]);
     }
 
     #[test]
     fn a_copy_that_the_log_has_reached_must_have_the_same_stocks() {
         let now = MonotonicTime::ZERO;
         let mut publisher = leading(3);
-        publisher.step(Event::Replied { reply: at_index(9), expected: None }, now);
-        assert_eq!(publisher.step(Event::Applied(9), now), [Effect::SendAfter { previous: 9 }]);
+        publisher.step(PublisherEvent::Replied { reply: at_index(9), expected: None }, now);
+        assert_eq!(publisher.step(PublisherEvent::Applied(9), now), [PublisherEffect::SendAfter { previous: 9 }]);
         let expected = Some(serde_json::from_str("7").unwrap());
-        assert_eq!(publisher.step(Event::Replied { reply: at_index(9), expected }, now), [Effect::DiscardCopy]);
+        assert_eq!(
+            publisher.step(PublisherEvent::Replied { reply: at_index(9), expected }, now),
+            [PublisherEffect::DiscardCopy]
+        );
     }
 
     #[test]
     fn each_new_connection_starts_with_the_catalogs_position() {
         let mut publisher = leading(3);
-        assert_eq!(publisher.step(Event::Connected(true), MonotonicTime::ZERO), [Effect::AskPosition]);
+        assert_eq!(
+            publisher.step(PublisherEvent::Connected(true), MonotonicTime::ZERO),
+            [PublisherEffect::AskPosition]
+        );
         publisher.step(reply(3), MonotonicTime::ZERO);
-        assert_eq!(publisher.step(Event::Connected(false), MonotonicTime::ZERO), []);
-        assert_eq!(publisher.step(Event::Applied(4), MonotonicTime::ZERO), []);
-        assert_eq!(publisher.step(Event::Connected(true), MonotonicTime::ZERO), [Effect::AskPosition]);
+        assert_eq!(publisher.step(PublisherEvent::Connected(false), MonotonicTime::ZERO), []);
+        assert_eq!(publisher.step(PublisherEvent::Applied(4), MonotonicTime::ZERO), []);
+        assert_eq!(
+            publisher.step(PublisherEvent::Connected(true), MonotonicTime::ZERO),
+            [PublisherEffect::AskPosition]
+        );
     }
 
     #[test]
@@ -263,17 +273,17 @@ mod tests {
         assert_eq!(publisher.acknowledged_until(at(2)), None, "it is still behind");
         publisher.step(reply(3), at(3));
         assert_eq!(publisher.acknowledged_until(at(4)), Some(at(4)));
-        publisher.step(Event::Applied(4), at(5));
+        publisher.step(PublisherEvent::Applied(4), at(5));
         assert_eq!(publisher.acknowledged_until(at(900)), Some(at(5)));
-        publisher.step(Event::Connected(true), at(901));
+        publisher.step(PublisherEvent::Connected(true), at(901));
         assert_eq!(publisher.acknowledged_until(at(902)), None);
     }
 
     #[test]
     fn a_replica_that_does_not_lead_publishes_nothing() {
         let mut publisher = leading(3);
-        publisher.step(Event::Leading(false), MonotonicTime::ZERO);
+        publisher.step(PublisherEvent::Leading(false), MonotonicTime::ZERO);
         publisher.step(reply(1), MonotonicTime::ZERO);
-        assert_eq!(publisher.step(Event::Applied(10), MonotonicTime::ZERO), []);
+        assert_eq!(publisher.step(PublisherEvent::Applied(10), MonotonicTime::ZERO), []);
     }
 }

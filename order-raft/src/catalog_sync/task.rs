@@ -23,17 +23,17 @@ use crate::{
     catalog_sync::{
         gate::Gate,
         holder::{CatalogHolder, CatalogLink},
-        publisher::{Effect, Event, Publisher},
+        publisher::{Publisher, PublisherEffect, PublisherEvent},
     },
     metrics,
-    state_machine::{State, index_of, recent::RecentRange},
+    state_machine::{ReplicatedState, index_of, recent::RecentRange},
 };
 
 /// Most changes that are merged into one call, approximately.
 const PUBLISH_CHANGES_MAX: usize = 16_384;
 
 pub struct PublishTask {
-    pub state: Arc<State>,
+    pub state: Arc<ReplicatedState>,
     pub gate: Arc<Gate>,
     pub holder: Arc<CatalogHolder>,
     /// Grants a lease that ends at most one TTL after the given time, if this replica may (R1).
@@ -52,7 +52,7 @@ struct SentBatch {
     span: Option<Span>,
 }
 
-struct Driver {
+struct Publishing {
     task: PublishTask,
     publisher: Publisher,
     link: Option<CatalogLink>,
@@ -71,40 +71,43 @@ impl PublishTask {
         let mut applied = self.state.watch_applied();
         let mut ticks = ticks(self.holder.leases.renew_every());
         let publisher = Publisher::default();
-        let mut driver = Driver { task: self, publisher, link: None, sent: None, leads: None, waiting_since: None };
+        let mut publishing =
+            Publishing { task: self, publisher, link: None, sent: None, leads: None, waiting_since: None };
         let mut stopping = pin!(shutdown.cancelled());
         loop {
             tokio::select! {
                 () = &mut stopping => return,
                 _ = term.changed() => {
                     let leads = *term.borrow_and_update();
-                    driver.follow_term(leads);
+                    publishing.follow_term(leads);
                 }
-                _ = applied.changed(), if driver.leads.is_some() => {
+                _ = applied.changed(), if publishing.leads.is_some() => {
                     let index = index_of(*applied.borrow_and_update());
-                    driver.step(Event::Applied(index));
+                    publishing.step(PublisherEvent::Applied(index));
                 }
-                Some(link) = links.recv() => driver.set_link(Some(link)),
-                Some(received) = OptionFuture::from(driver.link.as_mut().map(CatalogLink::receive)) => match received {
-                    Some((CatalogToReplica::Renew { asked_at }, _)) => driver.renew(asked_at),
+                Some(link) = links.recv() => publishing.set_link(Some(link)),
+                Some(received) = OptionFuture::from(publishing.link.as_mut().map(CatalogLink::receive)) => match received {
+                    Some((CatalogToReplica::Renew { asked_at }, _)) => publishing.renew(asked_at),
                     Some((CatalogToReplica::Published { reply, waited_for_frontends }, _)) => {
-                        driver.replied(reply, waited_for_frontends);
+                        publishing.replied(reply, waited_for_frontends);
                     }
                     // The lease stays valid: the catalog may still be running and serving lookups.
-                    None => driver.set_link(None),
+                    None => publishing.set_link(None),
                 },
-                _ = ticks.tick() => driver.tick(),
+                _ = ticks.tick() => publishing.tick(),
             }
         }
     }
 }
 
-impl Driver {
+impl Publishing {
     fn tick(&mut self) {
         self.task.holder.tick();
-        if let Some(at) = self.leads.and_then(|_| (self.task.confirmed_at)()) {
-            self.step(Event::Applied(self.task.state.applied_index()));
-            self.step(Event::Confirmed(self.task.clock.at(at)));
+        if self.leads.is_some()
+            && let Some(at) = (self.task.confirmed_at)()
+        {
+            self.step(PublisherEvent::Applied(self.task.state.applied_index()));
+            self.step(PublisherEvent::Confirmed(self.task.clock.at(at)));
         }
         if self.link.is_none() && self.waiting_since.is_some() {
             metrics::PUBLISH_FAILURES.counter().increment(1);
@@ -116,21 +119,23 @@ impl Driver {
             self.leads = leads;
             self.waiting_since = None;
             // The applied index comes first: the publisher needs it for the catalog's first reply.
-            self.step(Event::Applied(self.task.state.applied_index()));
-            self.step(Event::Leading(leads.is_some()));
+            self.step(PublisherEvent::Applied(self.task.state.applied_index()));
+            self.step(PublisherEvent::Leading(leads.is_some()));
         }
     }
 
     fn set_link(&mut self, link: Option<CatalogLink>) {
         self.end_batch(Some("the connection closed"));
         self.link = link;
-        self.step(Event::Connected(self.link.is_some()));
+        self.step(PublisherEvent::Connected(self.link.is_some()));
     }
 
     fn renew(&self, asked_at: Duration) {
         let PublishTask { holder, grant, clock, .. } = &self.task;
         if !holder.admits() {
-            metrics::REFUSED_LEASES.counter().increment(u64::from(self.leads.is_some()));
+            if self.leads.is_some() {
+                metrics::REFUSED_LEASES.counter().increment(1);
+            }
         } else if let Some(link) = self.link.as_ref().filter(|link| link.is_open())
             && let Some(acknowledged_until) = self.publisher.acknowledged_until(clock.now())
             && let Some(grant) = grant(acknowledged_until)
@@ -150,26 +155,30 @@ impl Driver {
             self.task.holder.acknowledged(since.plus(waited_for_frontends));
         }
         // The catalog logs which stock differs.
-        metrics::DIVERGENCES.counter().increment(u64::from(reply.needs_inventory));
+        if reply.needs_inventory {
+            metrics::DIVERGENCES.counter().increment(1);
+        }
         let expected = self.task.state.checksum_at(reply.applied);
-        self.step(Event::Replied { reply, expected });
+        self.step(PublisherEvent::Replied { reply, expected });
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: PublisherEvent) {
         let now = self.task.clock.now();
         for effect in self.publisher.step(event, now) {
             match effect {
-                Effect::Exposed(_) if self.task.holder.has_rival() => {}
-                Effect::Exposed(index) => self.task.gate.exposed(index),
-                Effect::AskPosition => self.send_batch(PublishBatch::empty(), &[]),
-                Effect::SendAfter { previous } => match self.task.state.recent_after(previous, PUBLISH_CHANGES_MAX) {
-                    Some(RecentRange { through, changes, contexts }) => {
-                        self.send_batch(PublishBatch { previous, through, changes }, &contexts);
+                PublisherEffect::Exposed(_) if self.task.holder.has_rival() => {}
+                PublisherEffect::Exposed(index) => self.task.gate.exposed(index),
+                PublisherEffect::AskPosition => self.send_batch(PublishBatch::empty(), &[]),
+                PublisherEffect::SendAfter { previous } => {
+                    match self.task.state.recent_after(previous, PUBLISH_CHANGES_MAX) {
+                        Some(RecentRange { through, changes, contexts }) => {
+                            self.send_batch(PublishBatch { previous, through, changes }, &contexts);
+                        }
+                        None => self.step(PublisherEvent::Missing),
                     }
-                    None => self.step(Event::Missing),
-                },
-                Effect::SendInventory => self.send_inventory(),
-                Effect::DiscardCopy => {
+                }
+                PublisherEffect::SendInventory => self.send_inventory(),
+                PublisherEffect::DiscardCopy => {
                     tracing::error!("the catalog's copy does not come from this log; replacing it");
                     metrics::DIVERGENCES.counter().increment(1);
                     self.link().send(&ReplicaToCatalog::DiscardCopy, None);

@@ -53,7 +53,7 @@ const LOG_ENTRIES_MAX: usize = 1_000;
 /// What the routes and the metrics of this listener show.
 pub struct Admin {
     pub node: Arc<Node>,
-    pub state: Arc<state_machine::State>,
+    pub state: Arc<state_machine::ReplicatedState>,
     pub log: LogStore,
     pub gate: Arc<Gate>,
     pub events: Arc<Events>,
@@ -150,7 +150,7 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
         },
         leader: admin.node.present_leader(&status),
         log: LogView {
-            first: admin.log.positions().first,
+            first: admin.log.bounds().first,
             last,
             committed: metrics.local_committed.map(position),
             applied: metrics.last_applied.map(position),

@@ -35,7 +35,7 @@ use crate::{
     state_machine::{
         self,
         snapshot::TemporaryCheckpoint,
-        store::{Position, StateDb},
+        store::{LogPosition, StateDb},
     },
 };
 
@@ -53,7 +53,7 @@ type Chunk = io::Result<Bytes>;
 /// A state, and whose it is.
 #[derive(Clone)]
 pub(crate) struct Source {
-    pub(crate) state: Arc<state_machine::State>,
+    pub(crate) state: Arc<state_machine::ReplicatedState>,
     pub(crate) cluster_id: String,
     pub(crate) replica: ReplicaId,
 }
@@ -151,10 +151,10 @@ fn prepare(source: &Source) -> Result<Outgoing, ApiFailure> {
 /// Reads position and totals from the checkpoint, because the replica may have applied more entries since.
 fn manifest_of(source: &Source, checkpoint: &SnapshotDir) -> Result<Manifest> {
     let db = StateDb::open_read_only(&checkpoint.path)?;
-    let Position { last_applied, .. } = db.position()?;
+    let LogPosition { last_applied, .. } = db.position()?;
     let totals = db.totals()?;
     drop(db);
-    let last_applied = last_applied.context("the checkpoint has no log position")?;
+    let last_applied = last_applied.context("the checkpoint names no log entry")?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Ok(Manifest {
         cluster_id: source.cluster_id.clone(),

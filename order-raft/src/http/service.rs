@@ -12,7 +12,7 @@ use bazaar_domain::{
     ApiError, CommitStatus, ErrorKind, Operation,
     api::{
         BatchResult, Data, Health, OrderPage, OrderView, Role, TradeBatchBody, TradeBody, TradeReceipt,
-        position::is_own, schemas::order_example, trade_result,
+        cluster_number::is_own, schemas::order_example, trade_result,
     },
     internal::{Submitted, headers},
     limits::{BATCH_TRADES_MAX, INTERNAL_BODY_BYTES_MAX, PAGE_ORDERS_DEFAULT, PAGE_ORDERS_MAX},

@@ -71,7 +71,7 @@ fn next_action(own: Rank, others: &[Rank], voters: usize) -> Action {
 
 /// The leader that this replica follows.
 #[derive(Debug, Clone)]
-struct Leader {
+struct FollowedLeader {
     id: RaftId,
     vote: Vote,
     /// The voters without the leader and this replica.
@@ -80,7 +80,7 @@ struct Leader {
     voters: usize,
 }
 
-impl Leader {
+impl FollowedLeader {
     /// Returns the leader if this replica is a voter that follows one.
     fn followed(report: &RaftMetrics) -> Option<Self> {
         let membership = report.membership_config.membership();
@@ -160,7 +160,7 @@ impl Detector {
 
     /// When the last message of the leader arrived; `None` unless this replica follows a leader that it still hears.
     fn leader_heard_at(&self) -> Option<Instant> {
-        let leader = Leader::followed(&self.raft.metrics().borrow_watched())?;
+        let leader = FollowedLeader::followed(&self.raft.metrics().borrow_watched())?;
         match self.peers.liveness(leader.id) {
             Liveness::Heard => self.peers.get(leader.id).state().last_sign_of_life(),
             Liveness::Unknown | Liveness::Silent | Liveness::Exited => None,
@@ -170,7 +170,7 @@ impl Detector {
     /// Starts an election if it is this replica's turn. Returns what its status must say.
     async fn check_leader(&mut self) -> Option<LostLeader> {
         let waiting_since = self.waiting_since.take().unwrap_or_else(Instant::now);
-        let leader = Leader::followed(&self.raft.metrics().borrow_watched())?;
+        let leader = FollowedLeader::followed(&self.raft.metrics().borrow_watched())?;
         let liveness = self.peers.liveness(leader.id);
         if matches!(liveness, Liveness::Heard | Liveness::Unknown) {
             self.replaced = None;

@@ -28,11 +28,11 @@ const AVOIDED_MAX: Duration = Duration::from_secs(24 * 3_600);
 pub struct Frontends {
     pub roster: Roster,
     silence_min: Duration,
-    state: Mutex<State>,
+    state: Mutex<Reachability>,
 }
 
 #[derive(Debug)]
-struct State {
+struct Reachability {
     /// When a frontend last contacted this replica, or when this replica last did not lead.
     heard: Instant,
     /// A leader hands over after this time without a contact. Kept while another replica leads: otherwise, replicas
@@ -55,7 +55,7 @@ impl Frontends {
     /// `check_interval` is the interval at which frontends check the leader.
     pub fn new(check_interval: Duration) -> Self {
         let silence_min = SILENCE_MIN.max(check_interval * MISSED_CHECKS);
-        let state = State {
+        let state = Reachability {
             heard: Instant::now(),
             silence: silence_min,
             last_handover: None,

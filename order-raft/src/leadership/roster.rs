@@ -48,7 +48,10 @@ impl Roster {
         }
         let first_heard = known.map_or(now, |entry| entry.first_heard);
         // A link is noticed to be dead some time after the frontend was last heard.
-        let last_heard = known.filter(|_| state == LinkState::Silent).map_or(now, |entry| entry.last_heard);
+        let last_heard = match known {
+            Some(entry) if state == LinkState::Silent => entry.last_heard,
+            _ => now,
+        };
         frontends.insert(address, Entry { first_heard, last_heard, state, round_trip });
     }
 

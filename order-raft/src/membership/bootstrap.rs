@@ -19,7 +19,7 @@ use crate::{
         witnesses::{Witness, Witnesses},
     },
     raft::{
-        log_store::{LogPositions, LogStore},
+        log_store::{LogBounds, LogStore},
         types::{Entry, LogId, Member, RaftId, Vote},
     },
 };
@@ -91,7 +91,7 @@ pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &
     let Some(members) = first_members(identity, config) else { return Ok(false) };
     // Only a log that never had an entry gets this one. It has term 0, in which no leader is elected, so it cannot
     // conflict with an entry of a leader.
-    if log.positions() == LogPositions::default() {
+    if log.bounds() == LogBounds::default() {
         let membership =
             Membership::new(vec![members.keys().copied().collect()], members).expect("every voter is a member");
         let log_id = LogId::new(Vote::new(0, identity.raft_id()).leader_id.to_committed(), 0);
@@ -99,7 +99,7 @@ pub(crate) async fn begin_log(log: &mut LogStore, identity: &Identity, config: &
         log.flushed().await?;
     }
     // A restored log does not begin at index 0, so there only the first start shows that the cluster is new.
-    Ok(identity.starts == 1 || log.positions().last.is_some_and(|last| last.index == 0))
+    Ok(identity.starts == 1 || log.bounds().last.is_some_and(|last| last.index == 0))
 }
 
 /// The members with which this replica may start a log. `None` if it joined an existing cluster, because the leader

@@ -33,8 +33,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     OnSnapshot,
     append::{self, AppendItem, Follower},
-    messages::{Caller, Lane, PeerHello, ToPeer},
-    peers::{Failure, Peer, Peers},
+    messages::{LinkKind, PeerHello, PeerReply, ToPeer},
+    peers::{DialFailure, Peer, Peers},
     snapshot_send,
 };
 use crate::{
@@ -75,7 +75,7 @@ impl From<PeerError> for RPCError<TypeConfig> {
 }
 
 /// Sends a call at once. The result waits for the reply.
-pub(super) fn call<T: DeserializeOwned, F: FnOnce(Caller<T>) -> ToPeer>(
+pub(super) fn call<T: DeserializeOwned, F: FnOnce(PeerReply<T>) -> ToPeer>(
     link: &LinkSender<ToPeer>,
     make: F,
 ) -> impl Future<Output = Result<T, PeerError>> + use<T, F> {
@@ -95,11 +95,11 @@ pub struct PeerNetwork {
     check: SnapshotCheck,
     on_snapshot: OnSnapshot,
     pub(super) rejected_snapshot_pause: Duration,
-    connections: Arc<Mutex<BTreeMap<RaftId, Weak<Connection>>>>,
+    connections: Arc<Mutex<BTreeMap<RaftId, Weak<PeerLinks>>>>,
 }
 
 /// Keeps both links to a peer open until it is dropped.
-pub struct Connection {
+pub struct PeerLinks {
     address: String,
     _dialers: [AbortOnDropHandle<()>; 2],
 }
@@ -117,7 +117,7 @@ impl PeerNetwork {
     }
 
     /// Starts to dial a member, unless another caller has.
-    pub fn connect(&self, to: RaftId, member: &Member) -> Arc<Connection> {
+    pub fn connect(&self, to: RaftId, member: &Member) -> Arc<PeerLinks> {
         let member = self.peers.ports.apply(to, member);
         let mut connections = self.connections.lock();
         let existing = connections.get(&to).and_then(Weak::upgrade);
@@ -125,17 +125,17 @@ impl PeerNetwork {
             return connection;
         }
         let from = self.peers.own;
-        let dialers = [Lane::Control, Lane::Bulk].map(|lane| {
-            let hello = PeerHello { from, to, lane };
+        let dialers = [LinkKind::Control, LinkKind::Bulk].map(|kind| {
+            let hello = PeerHello { from, to, kind };
             let dialing = stay_connected(Arc::clone(&self.peers), self.connector.clone(), hello, member.peers.clone());
             AbortOnDropHandle::new(tokio::spawn(dialing))
         });
-        let connection = Arc::new(Connection { address: member.peers.clone(), _dialers: dialers });
+        let connection = Arc::new(PeerLinks { address: member.peers.clone(), _dialers: dialers });
         connections.insert(to, Arc::downgrade(&connection));
         connection
     }
 
-    fn client(&self, target: RaftId, member: &Member, appends: Lane) -> PeerClient {
+    fn client(&self, target: RaftId, member: &Member, appends: LinkKind) -> PeerClient {
         PeerClient {
             network: self.clone(),
             target,
@@ -153,7 +153,7 @@ async fn stay_connected(peers: Arc<Peers>, connector: Connector, hello: PeerHell
     loop {
         match dialer.dial(hello, Some(&peers.cluster)).await {
             Ok(mut link) => {
-                peer.dialed(hello.lane).send_replace(Some(Ok(link.sender())));
+                peer.dialed(hello.kind).send_replace(Some(Ok(link.sender())));
                 while let Some((status, _)) = link.receive().await {
                     peer.state().status = Some((status, Instant::now()));
                     peers.changed.notify_waiters();
@@ -161,7 +161,7 @@ async fn stay_connected(peers: Arc<Peers>, connector: Connector, hello: PeerHell
             }
             Err(error) => {
                 let text = format!("replica {} at {address} cannot be reached: {error}", hello.to.replica);
-                peer.dialed(hello.lane).send_replace(Some(Err(Failure { error, text })));
+                peer.dialed(hello.kind).send_replace(Some(Err(DialFailure { error, text })));
                 peers.changed.notify_waiters();
             }
         }
@@ -172,11 +172,11 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: RaftId, member: &Member) -> PeerClient {
-        self.client(target, member, Lane::Bulk)
+        self.client(target, member, LinkKind::Bulk)
     }
 
     async fn new_heartbeat_client(&mut self, target: RaftId, member: &Member) -> PeerClient {
-        self.client(target, member, Lane::Control)
+        self.client(target, member, LinkKind::Control)
     }
 }
 
@@ -186,15 +186,15 @@ pub struct PeerClient {
     target: RaftId,
     peer: Arc<Peer>,
     /// The control link if this client sends heartbeats.
-    appends: Lane,
-    _connection: Arc<Connection>,
+    appends: LinkKind,
+    _connection: Arc<PeerLinks>,
 }
 
 impl PeerClient {
     /// The open link, or else the result of the next dial.
-    async fn link(&self, lane: Lane) -> Result<LinkSender<ToPeer>, PeerError> {
-        let mut dialed = self.peer.dialed(lane).subscribe();
-        if let Some(link) = self.peer.link(lane) {
+    async fn link(&self, kind: LinkKind) -> Result<LinkSender<ToPeer>, PeerError> {
+        let mut dialed = self.peer.dialed(kind).subscribe();
+        if let Some(link) = self.peer.link(kind) {
             return Ok(link);
         }
         dialed.changed().await.expect("the peer holds the sender");
@@ -248,8 +248,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let Some(first) = input.next().await else { return Ok(stream::empty().boxed()) };
             let follower = self.follower().await?;
             let results: BoxStream<'s, AppendItem> = match self.appends {
-                Lane::Control => stream::iter([Ok(append::heartbeat(follower, first).await?)]).boxed(),
-                Lane::Bulk => append::replicate(follower, first, input).await?,
+                LinkKind::Control => stream::iter([Ok(append::heartbeat(follower, first).await?)]).boxed(),
+                LinkKind::Bulk => append::replicate(follower, first, input).await?,
             };
             Ok(results)
         })
@@ -262,7 +262,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let vote = request.vote;
         let own = request.last_log_id;
-        let link = self.link(Lane::Control).await?;
+        let link = self.link(LinkKind::Control).await?;
         let response = call(&link, |caller| ToPeer::Vote(request, caller)).await?;
         // Two logs that end in the same term are prefixes of the log of that term's leader (Raft paper, section 5.3).
         // The voter has synced its log along with its vote, and only a later leader can make it remove entries.
@@ -281,7 +281,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let link = self.link(Lane::Control).await?;
+        let link = self.link(LinkKind::Control).await?;
         Ok(call(&link, |caller| ToPeer::PreVote(request, caller)).await?)
     }
 
@@ -300,7 +300,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let link = tokio::select! {
             biased;
             closed = &mut cancel => return Err(closed.into()),
-            link = self.link(Lane::Bulk) => link.map_err(RPCError::from)?,
+            link = self.link(LinkKind::Bulk) => link.map_err(RPCError::from)?,
         };
         let sending = SendingSnapshot::to(&self.peer);
         let check = Arc::clone(check);
@@ -344,7 +344,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let link = self.link(Lane::Control).await?;
+        let link = self.link(LinkKind::Control).await?;
         Ok(call(&link, |caller| ToPeer::TransferLeader(request, caller)).await?)
     }
 

@@ -24,7 +24,7 @@ use crate::{
 
 /// Which of the two links to a peer. They are separate, so that no vote or heartbeat waits behind a long transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Lane {
+pub enum LinkKind {
     Control,
     Bulk,
 }
@@ -34,7 +34,7 @@ pub enum Lane {
 pub struct PeerHello {
     pub from: RaftId,
     pub to: RaftId,
-    pub lane: Lane,
+    pub kind: LinkKind,
 }
 
 impl Protocol for PeerHello {
@@ -45,7 +45,7 @@ impl Protocol for PeerHello {
 }
 
 /// The error says why the peer could not execute the call.
-pub type Caller<T> = ReplyTo<Result<T, String>>;
+pub type PeerReply<T> = ReplyTo<Result<T, String>>;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum ToPeer {
@@ -53,21 +53,21 @@ pub enum ToPeer {
     Append {
         request: AppendEntriesRequest<TypeConfig>,
         lease: Duration,
-        caller: Caller<Appended>,
+        caller: PeerReply<Appended>,
     },
-    Vote(VoteRequest<TypeConfig>, Caller<VoteResponse<TypeConfig>>),
-    PreVote(VoteRequest<TypeConfig>, Caller<VoteResponse<TypeConfig>>),
-    TransferLeader(TransferLeaderRequest<TypeConfig>, Caller<TransferLeaderResponse<TypeConfig>>),
-    SnapshotBegin(Box<SnapshotOffer>, Caller<()>),
+    Vote(VoteRequest<TypeConfig>, PeerReply<VoteResponse<TypeConfig>>),
+    PreVote(VoteRequest<TypeConfig>, PeerReply<VoteResponse<TypeConfig>>),
+    TransferLeader(TransferLeaderRequest<TypeConfig>, PeerReply<TransferLeaderResponse<TypeConfig>>),
+    SnapshotBegin(Box<SnapshotOffer>, PeerReply<()>),
     /// The next bytes of the files, in the order of the offer. A chunk belongs to one file.
-    SnapshotChunk(Bytes, Caller<()>),
-    SnapshotEnd(Caller<SnapshotResponse<TypeConfig>>),
+    SnapshotChunk(Bytes, PeerReply<()>),
+    SnapshotEnd(PeerReply<SnapshotResponse<TypeConfig>>),
     /// Tells the leader that a frontend reaches the sender but not the leader.
     OfferToLead,
     /// Tells a follower that it lacks this entry, although it has acknowledged it to the sender.
     Forgotten(LogId),
     /// The sender wants to leave for a repair, and asks whether it can count on the peer.
-    Stays(Caller<bool>),
+    Stays(PeerReply<bool>),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -40,7 +40,7 @@ mod tests;
 pub type OnSnapshot = Arc<dyn Fn(u64, EventDetails) + Send + Sync>;
 
 pub use self::{
-    client::{Connection, PeerClient, PeerNetwork},
+    client::{PeerClient, PeerLinks, PeerNetwork},
     peers::{Liveness, Peers},
     promises::Promises,
     server::{PeerServerConfig, RaftPeer, serve_peers},

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 
 use super::{
     Promises,
-    messages::{Lane, LostLeader, PeerStatus, ToPeer},
+    messages::{LinkKind, LostLeader, PeerStatus, ToPeer},
 };
 use crate::raft::{
     ports::ConfiguredPorts,
@@ -93,7 +93,7 @@ impl Peers {
 
     /// Why the last attempt to connect to this peer failed, with its address.
     pub fn failure(&self, id: RaftId) -> Option<String> {
-        match &*self.get(id).dialed(Lane::Control).borrow() {
+        match &*self.get(id).dialed(LinkKind::Control).borrow() {
             Some(Err(failure)) => Some(failure.text.clone()),
             Some(Ok(_)) | None => None,
         }
@@ -114,8 +114,10 @@ impl Peers {
 
     pub fn liveness(&self, leader: RaftId) -> Liveness {
         let peer = self.get(leader);
-        let is_refused =
-            matches!(&*peer.dialed(Lane::Control).borrow(), Some(Err(Failure { error: CallError::Refused, .. })));
+        let is_refused = matches!(
+            &*peer.dialed(LinkKind::Control).borrow(),
+            Some(Err(DialFailure { error: CallError::Refused, .. }))
+        );
         let state = peer.state();
         let Some(heard_at) = state.last_sign_of_life() else { return Liveness::Unknown };
         if is_refused && !state.accepted.iter().flatten().any(LinkSender::is_open) {
@@ -139,18 +141,18 @@ impl Peers {
 
 /// Why a dial has failed.
 #[derive(Debug, Clone)]
-pub(super) struct Failure {
+pub(super) struct DialFailure {
     pub(super) error: CallError,
     /// For operators.
     pub(super) text: String,
 }
 
 /// The result of the last dial; `None` before the first one.
-pub(super) type Dialed = Option<Result<LinkSender<ToPeer>, Failure>>;
+pub(super) type Dialed = Option<Result<LinkSender<ToPeer>, DialFailure>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
-    /// By lane.
+    /// By their kind.
     dialed: [watch::Sender<Dialed>; 2],
     state: Mutex<PeerState>,
 }
@@ -172,7 +174,7 @@ pub(crate) struct Acknowledged {
 pub(crate) struct PeerState {
     /// Its last status and when that arrived, also after the link has closed.
     pub(crate) status: Option<(PeerStatus, Instant)>,
-    /// The newest links that it has dialed, by lane.
+    /// The newest links that it has dialed, by their kind.
     pub(super) accepted: [Option<LinkSender<PeerStatus>>; 2],
     /// When its last append arrived; before that, its first link.
     pub(super) heard_at: Option<Instant>,
@@ -193,7 +195,7 @@ impl PeerState {
     /// When this replica last heard from it as a leader.
     pub(crate) fn last_sign_of_life(&self) -> Option<Instant> {
         // On a narrow link, one append can take minutes, and it crowds out the heartbeats.
-        let receiving_at = self.accepted[Lane::Bulk as usize].as_ref().and_then(LinkSender::partly_received_at);
+        let receiving_at = self.accepted[LinkKind::Bulk as usize].as_ref().and_then(LinkSender::partly_received_at);
         self.heard_at.max(receiving_at)
     }
 
@@ -219,23 +221,23 @@ impl Peer {
         self.state.lock()
     }
 
-    pub(super) fn dialed(&self, lane: Lane) -> &watch::Sender<Dialed> {
-        &self.dialed[lane as usize]
+    pub(super) fn dialed(&self, kind: LinkKind) -> &watch::Sender<Dialed> {
+        &self.dialed[kind as usize]
     }
 
     /// The link that this replica has dialed, if it is open.
-    pub(crate) fn link(&self, lane: Lane) -> Option<LinkSender<ToPeer>> {
-        self.dialed(lane).borrow().as_ref()?.as_ref().ok().filter(|link| link.is_open()).cloned()
+    pub(crate) fn link(&self, kind: LinkKind) -> Option<LinkSender<ToPeer>> {
+        self.dialed(kind).borrow().as_ref()?.as_ref().ok().filter(|link| link.is_open()).cloned()
     }
 
     /// Its status, unless that may be out of date.
     pub(crate) fn status(&self) -> Option<PeerStatus> {
-        self.link(Lane::Control).filter(|link| !link.is_silent())?;
+        self.link(LinkKind::Control).filter(|link| !link.is_silent())?;
         self.state().status.as_ref().map(|(status, _)| status.clone())
     }
 
     pub(crate) fn round_trip(&self) -> Option<Duration> {
-        self.link(Lane::Control)?.round_trip()
+        self.link(LinkKind::Control)?.round_trip()
     }
 
     /// Extends `work`, the time that the peer itself may need, by the time for the network.

@@ -38,7 +38,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
     OnSnapshot, Peers,
-    messages::{Appended, Caller, Lane, PeerHello, PeerStatus, ToPeer},
+    messages::{Appended, LinkKind, PeerHello, PeerReply, PeerStatus, ToPeer},
     snapshot_receive::{IncomingRoot, IncomingSnapshot},
 };
 use crate::raft::fault::Fault;
@@ -187,7 +187,7 @@ async fn clear(incoming: IncomingRoot) {
 async fn accept<P: RaftPeer>(State(server): State<Arc<Server<P>>>, request: Request) -> Result<Response, ApiFailure> {
     let Peers { own, cluster, .. } = &*server.peers;
     let hello = Hello::<PeerHello>::of(&request, Identity::Replica(own.replica), cluster)?;
-    let PeerHello { from, to, lane } = hello.details;
+    let PeerHello { from, to, kind } = hello.details;
     if hello.from != Identity::Replica(from.replica) {
         return Err(ApiFailure::new(ErrorKind::Forbidden, format!("{} is not replica {from}", hello.from)));
     }
@@ -203,20 +203,20 @@ async fn accept<P: RaftPeer>(State(server): State<Arc<Server<P>>>, request: Requ
         let peer = server.peers.get(from);
         let mut state = peer.state();
         state.heard_at.get_or_insert_with(Instant::now);
-        state.accepted[lane as usize] = Some(link.sender());
+        state.accepted[kind as usize] = Some(link.sender());
     }
-    let serving = Arc::clone(&server).serve(link, from, lane);
+    let serving = Arc::clone(&server).serve(link, from, kind);
     server.links.spawn(server.shutdown.clone().run_until_cancelled_owned(serving));
     Ok(response)
 }
 
-fn reply<T: Serialize>(link: &LinkSender<PeerStatus>, caller: Caller<T>, result: Result<T>) {
+fn reply<T: Serialize>(link: &LinkSender<PeerStatus>, caller: PeerReply<T>, result: Result<T>) {
     link.reply(caller, &result.map_err(|error| error.to_string()));
 }
 
 impl<P: RaftPeer> Server<P> {
     /// Calls start in the order in which they arrive, and run concurrently. The steps of a snapshot run one at a time.
-    async fn serve(self: Arc<Self>, mut link: Link<PeerStatus, ToPeer>, from: RaftId, lane: Lane) {
+    async fn serve(self: Arc<Self>, mut link: Link<PeerStatus, ToPeer>, from: RaftId, kind: LinkKind) {
         let sender = link.sender();
         let mut calls = FuturesOrdered::new();
         // Dropping it deletes its files.
@@ -230,8 +230,8 @@ impl<P: RaftPeer> Server<P> {
                 // What a peer has sent before it gave up is of no use any more.
                 () = &mut closed => break,
                 Some(()) = calls.next() => {}
-                _ = ticks.tick(), if lane == Lane::Control => sender.offer(&self.status()),
-                _ = lost_leader.changed(), if lane == Lane::Control => sender.offer(&self.status()),
+                _ = ticks.tick(), if kind == LinkKind::Control => sender.offer(&self.status()),
+                _ = lost_leader.changed(), if kind == LinkKind::Control => sender.offer(&self.status()),
                 Some((message, _)) = link.receive(), if calls.len() < CALLS_IN_FLIGHT_MAX => match message {
                     ToPeer::SnapshotBegin(..) | ToPeer::SnapshotChunk(..) | ToPeer::SnapshotEnd(_) => {
                         snapshot = self.receive_snapshot(message, snapshot, &sender, from).await;

@@ -18,7 +18,7 @@ use super::Node;
 use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     metrics,
-    network::messages::Lane,
+    network::messages::LinkKind,
     raft::ports::ConfiguredPorts,
     raft::types::{RaftId, StoredMembership},
     state_machine::{Summary, audit, audit::STALL_MAX, store::FAMILIES},
@@ -139,7 +139,7 @@ async fn scrub(node: &Node) {
 
 async fn scrub_log(node: &Node) -> Result<(), Fault> {
     // Stop at the current end, or the scrub would follow a growing log forever.
-    let end = node.log.positions().last.map(|id| id.index);
+    let end = node.log.bounds().last.map(|id| id.index);
     let mut next = Some(0);
     while let Some(start) = next
         && next <= end
@@ -198,7 +198,7 @@ impl Node {
                 add(replica, format!("replicas {own} and {replica} have different orders"));
             } else if heard_at.is_some_and(|at| at.elapsed() > STALL_MAX) {
                 add(replica, format!("replica {own} cannot reach replica {replica}"));
-            } else if peer.link(Lane::Control).is_some_and(|link| link.is_unstable()) {
+            } else if peer.link(LinkKind::Control).is_some_and(|link| link.is_unstable()) {
                 add(replica, format!("replica {own} keeps losing contact with replica {replica}"));
             }
         }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::Node;
 use crate::{
-    network::messages::{Lane, ToPeer},
+    network::messages::{LinkKind, ToPeer},
     raft::types::{RaftId, RaftMetrics},
 };
 
@@ -88,10 +88,13 @@ impl Node {
     pub fn offer_to_lead(&self) {
         let report = self.raft_metrics();
         let is_voter = report.membership_config.voter_ids().any(|voter| voter == self.raft_id);
-        let Some(leader) = report.current_leader.filter(|_| is_voter && self.hears_leader()) else { return };
+        let Some(leader) = report.current_leader else { return };
+        if !is_voter || !self.hears_leader() {
+            return;
+        }
         // If this replica takes over, a preference for the highest id must not give the leadership straight back.
         self.frontends.note_unreachable(leader, Instant::now());
-        if let Some(link) = self.peers.get(leader).link(Lane::Control) {
+        if let Some(link) = self.peers.get(leader).link(LinkKind::Control) {
             link.offer(&ToPeer::OfferToLead);
         }
     }

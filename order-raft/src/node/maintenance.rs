@@ -17,7 +17,7 @@ use crate::{
         followers::{Contact, Followers},
         preference::{GAIN_MIN, Placement, Preference},
     },
-    network::messages::Lane,
+    network::messages::LinkKind,
     raft::types::{RaftId, RaftMetrics},
 };
 
@@ -186,9 +186,9 @@ async fn limit_log_size(node: &Node, report: &RaftMetrics) {
         Ok(bytes) => bytes,
         Err(error) => return tracing::warn!(%error, "cannot read the size of the log"),
     };
-    let positions = node.log.positions();
-    let Some(first) = positions.first else { return };
-    let Some(last) = positions.last else { return };
+    let bounds = node.log.bounds();
+    let Some(first) = bounds.first else { return };
+    let Some(last) = bounds.last else { return };
     let snapshot = report.snapshot.map(|last| last.index);
     // A trigger fails only when Raft has stopped, and then the process exits anyway.
     let _ = match log_action(bytes, node.config.raft.log_bytes_max, (first, last.index), snapshot) {
@@ -203,7 +203,7 @@ async fn limit_log_size(node: &Node, report: &RaftMetrics) {
                 if matched.is_none_or(|last| last.index < index)
                     && let peer = node.peers.get(*id)
                     && !peer.state().is_restoring()
-                    && let Some(link) = peer.link(Lane::Bulk)
+                    && let Some(link) = peer.link(LinkKind::Bulk)
                 {
                     link.close();
                 }

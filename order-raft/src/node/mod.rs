@@ -61,7 +61,7 @@ use crate::{
         types::{RaftId, RaftMetrics, StoredMembership},
     },
     state_machine::{
-        State,
+        ReplicatedState,
         adapter::OrderRaft,
         audit::{Audit, STALL_MAX},
     },
@@ -81,7 +81,7 @@ pub struct Node {
     config: Arc<ClusterConfig>,
     raft: OrderRaft,
     /// The applied state.
-    state: Arc<State>,
+    state: Arc<ReplicatedState>,
     /// The data directory.
     data: PathBuf,
     log: LogStore,

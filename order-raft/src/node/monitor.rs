@@ -98,10 +98,12 @@ fn shorten_wait(node: &Node, members: &StoredMembership, term: u64) {
 fn shorten_leases(node: &Node, term: u64, round_trip: Option<Duration>) {
     let leases = node.config.leases;
     let nearby = (leases.ttl() * NEARBY_TTL_PERCENT / 100).max(leases.renew_every() * 3);
-    // Until then, appends ask for a whole TTL, which also covers the leases of earlier leaders. So members that this
-    // leader adds know of them, and can tell its successor.
-    let round_trip = round_trip.filter(|_| node.gate.has_outlasted_predecessors(term));
-    *node.peers.short_lease.lock() = round_trip.map(|time| (term, leases.ttl().min(nearby + time * 2)));
+    *node.peers.short_lease.lock() = match round_trip {
+        Some(time) if node.gate.has_outlasted_predecessors(term) => Some((term, leases.ttl().min(nearby + time * 2))),
+        // While leases of earlier leaders may last, appends ask for a whole TTL, which covers those too. So members that
+        // this leader adds know of them, and can tell its successor.
+        _ => None,
+    };
 }
 
 impl Node {

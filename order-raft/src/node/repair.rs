@@ -18,7 +18,7 @@ use super::Node;
 use crate::{
     backup::replacement::{self, StateRequest},
     membership::is_quorum,
-    network::messages::{Lane, ToPeer},
+    network::messages::{LinkKind, ToPeer},
     raft::{
         data_dir::{Part, free_copy_folder},
         types::RaftId,
@@ -73,13 +73,13 @@ async fn prepare(node: &Node, part: Part, applied: u64) -> Result<()> {
     if part == Part::State {
         let request = StateRequest {
             cluster_id: node.cluster_id.clone(),
-            through: index_of(node.log.positions().purged),
+            through: index_of(node.log.bounds().purged),
             // The log grows meanwhile, and a full disk would stop a replica that works.
             bytes_max: free_bytes(&node.data) / 2,
         };
         replacement::obtain(&node.data, node.id(), &node.config, &node.caller, &request).await?;
         // The limit on the size of the log applies also during a long transfer.
-        ensure!(index_of(node.log.positions().purged) == request.through, "the repair needs a newer state");
+        ensure!(index_of(node.log.bounds().purged) == request.through, "the repair needs a newer state");
         // No trade commits, so a restart costs none. A follower may be waiting for a snapshot from this state.
         if node.is_stalled(node.status().role) {
             return Ok(());
@@ -102,6 +102,6 @@ async fn stays(node: &Node, id: RaftId, applied: u64) -> Option<RaftId> {
     if status.is_full() || index_of(status.summary.position.last_applied) < applied {
         return None;
     }
-    let reply = timeout(peer.timeout(ROUND_EVERY), peer.link(Lane::Control)?.call(ToPeer::Stays, None)).await;
+    let reply = timeout(peer.timeout(ROUND_EVERY), peer.link(LinkKind::Control)?.call(ToPeer::Stays, None)).await;
     matches!(reply, Ok(Ok(Ok(true)))).then_some(id)
 }

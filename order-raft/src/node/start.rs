@@ -24,7 +24,7 @@ use crate::{
     proposer,
     raft::{events::Events, log_store::LogStore},
     state_machine::{
-        State,
+        ReplicatedState,
         adapter::{OrderRaft, StateMachine},
         audit::Audit,
     },
@@ -39,7 +39,7 @@ const FIRST_ELECTION_WAIT: Duration = Duration::from_secs(5);
 pub(crate) struct Stores {
     pub(crate) identity: Identity,
     pub(crate) log: LogStore,
-    pub(crate) state: Arc<State>,
+    pub(crate) state: Arc<ReplicatedState>,
 }
 
 /// A running node, and the parts of it that the admin routes and the shutdown need.
@@ -180,7 +180,7 @@ fn note_snapshots(events: Arc<Events>) -> OnSnapshot {
 /// Checks that at least one member, if any is known yet, is in the configuration. Otherwise the directory belongs to
 /// another cluster.
 fn check_members_configured(
-    state: &State,
+    state: &ReplicatedState,
     config: &ClusterConfig,
     peers: &Peers,
     identity: &Identity,

@@ -28,7 +28,7 @@ pub type ProposalKey = u64;
 
 /// The input of [`Proposer::step`].
 #[derive(Debug)]
-pub enum Event {
+pub enum ProposerEvent {
     /// A request arrived. `items` is the sum of the weights of its operations.
     Submit { request: RequestKey, operations: usize, items: usize },
     /// A proposal's entry was committed and applied, with one decision per operation.
@@ -44,7 +44,7 @@ pub enum Event {
 
 /// The output of [`Proposer::step`].
 #[derive(Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum ProposerEffect {
     /// Propose one entry with the items of these requests, in order.
     Propose { proposal: ProposalKey, requests: Vec<RequestKey> },
     /// Answer a request with one decision per operation.
@@ -84,19 +84,19 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    pub fn step(&mut self, event: Event) -> Vec<Effect> {
+    pub fn step(&mut self, event: ProposerEvent) -> Vec<ProposerEffect> {
         let mut effects = Vec::new();
         match event {
-            Event::Submit { request, operations, items } => {
+            ProposerEvent::Submit { request, operations, items } => {
                 // A request must leave room for another of its size. So the batches of some frontends are rejected
                 // before the single trades of others.
                 if items > (PENDING_ITEMS_MAX - self.items) / 2 {
-                    return vec![Effect::Overloaded { request }];
+                    return vec![ProposerEffect::Overloaded { request }];
                 }
                 self.items += items;
                 self.queue.push_back(Waiting { request, operations, items });
             }
-            Event::Applied { proposal, index, decisions } => {
+            ProposerEvent::Applied { proposal, index, decisions } => {
                 let requests = self.proposed.remove(&proposal).unwrap_or_default();
                 if self.leading {
                     // The outcome is final, but a cache may still show the old quantity (R5).
@@ -106,12 +106,12 @@ impl Proposer {
                     self.give_up(requests, &mut effects);
                 }
             }
-            Event::ProposalFailed { proposal } => {
+            ProposerEvent::ProposalFailed { proposal } => {
                 let requests = self.proposed.remove(&proposal).unwrap_or_default();
                 self.give_up(requests, &mut effects);
             }
-            Event::Released(index) => self.released = index,
-            Event::Leading(leading) => {
+            ProposerEvent::Released(index) => self.released = index,
+            ProposerEvent::Leading(leading) => {
                 // Only a leader learns of releases, so the waiting entries could wait forever. Their senders retry with
                 // the same keys, and get the stored outcomes from whoever leads.
                 self.leading = leading;
@@ -131,14 +131,14 @@ impl Proposer {
         self.applied.first_key_value().map(|(index, _)| *index)
     }
 
-    fn give_up(&mut self, requests: Vec<Waiting>, effects: &mut Vec<Effect>) {
+    fn give_up(&mut self, requests: Vec<Waiting>, effects: &mut Vec<ProposerEffect>) {
         for waiting in requests {
             self.items -= waiting.items;
-            effects.push(Effect::Unknown { request: waiting.request });
+            effects.push(ProposerEffect::Unknown { request: waiting.request });
         }
     }
 
-    fn answer_released(&mut self, effects: &mut Vec<Effect>) {
+    fn answer_released(&mut self, effects: &mut Vec<ProposerEffect>) {
         while let Some(first) = self.applied.first_entry()
             && *first.key() <= self.released
         {
@@ -148,12 +148,12 @@ impl Proposer {
                 self.items -= waiting.items;
                 let decisions: Vec<Decision> = decisions.by_ref().take(waiting.operations).collect();
                 assert_eq!(decisions.len(), waiting.operations, "apply makes one decision per operation");
-                effects.push(Effect::Answer { request: waiting.request, index, decisions });
+                effects.push(ProposerEffect::Answer { request: waiting.request, index, decisions });
             }
         }
     }
 
-    fn propose(&mut self, effects: &mut Vec<Effect>) {
+    fn propose(&mut self, effects: &mut Vec<ProposerEffect>) {
         while self.proposed.len() < PROPOSALS_IN_FLIGHT_MAX && !self.queue.is_empty() {
             let proposed: usize = self.proposed.values().flatten().map(|waiting| waiting.items).sum();
             let has_room = proposed < PROPOSED_ITEMS_MAX;
@@ -174,7 +174,7 @@ impl Proposer {
             self.next_proposal += 1;
             let keys = requests.iter().map(|waiting| waiting.request).collect();
             self.proposed.insert(proposal, requests);
-            effects.push(Effect::Propose { proposal, requests: keys });
+            effects.push(ProposerEffect::Propose { proposal, requests: keys });
         }
     }
 }
@@ -183,37 +183,37 @@ impl Proposer {
 mod tests {
     use bazaar_domain::order::Decision;
 
-    use super::{Effect, Event, PENDING_ITEMS_MAX, PROPOSALS_IN_FLIGHT_MAX, Proposer};
+    use super::{PENDING_ITEMS_MAX, PROPOSALS_IN_FLIGHT_MAX, Proposer, ProposerEffect, ProposerEvent};
 
     fn leading() -> Proposer {
         let mut proposer = Proposer::default();
-        proposer.step(Event::Leading(true));
+        proposer.step(ProposerEvent::Leading(true));
         proposer
     }
 
-    fn submit(request: u64, items: usize) -> Event {
-        Event::Submit { request, operations: items, items }
+    fn submit(request: u64, items: usize) -> ProposerEvent {
+        ProposerEvent::Submit { request, operations: items, items }
     }
 
-    fn applied(proposal: u64, index: u64, items: usize) -> Event {
-        Event::Applied { proposal, index, decisions: vec![Decision::KeyReused; items] }
+    fn applied(proposal: u64, index: u64, items: usize) -> ProposerEvent {
+        ProposerEvent::Applied { proposal, index, decisions: vec![Decision::KeyReused; items] }
     }
 
-    fn proposed(effects: &[Effect]) -> Vec<&[u64]> {
+    fn proposed(effects: &[ProposerEffect]) -> Vec<&[u64]> {
         effects
             .iter()
             .filter_map(|effect| match effect {
-                Effect::Propose { requests, .. } => Some(&requests[..]),
+                ProposerEffect::Propose { requests, .. } => Some(&requests[..]),
                 _ => None,
             })
             .collect()
     }
 
-    fn answered(effects: &[Effect]) -> Vec<(u64, usize)> {
+    fn answered(effects: &[ProposerEffect]) -> Vec<(u64, usize)> {
         effects
             .iter()
             .filter_map(|effect| match effect {
-                Effect::Answer { request, decisions, .. } => Some((*request, decisions.len())),
+                ProposerEffect::Answer { request, decisions, .. } => Some((*request, decisions.len())),
                 _ => None,
             })
             .collect()
@@ -242,8 +242,8 @@ mod tests {
         proposer.step(submit(1, 2));
         assert_eq!(answered(&proposer.step(applied(0, 10, 2))), []);
         assert_eq!(proposer.waits_for(), Some(10));
-        assert_eq!(answered(&proposer.step(Event::Released(9))), []);
-        assert_eq!(answered(&proposer.step(Event::Released(10))), [(1, 2)]);
+        assert_eq!(answered(&proposer.step(ProposerEvent::Released(9))), []);
+        assert_eq!(answered(&proposer.step(ProposerEvent::Released(10))), [(1, 2)]);
     }
 
     #[test]
@@ -256,7 +256,7 @@ mod tests {
         proposer.step(submit(101, 3));
         proposer.step(applied(0, 10, 1));
         proposer.step(applied(PROPOSALS_IN_FLIGHT_MAX as u64, 20, 5));
-        let effects = proposer.step(Event::Released(20));
+        let effects = proposer.step(ProposerEvent::Released(20));
         assert_eq!(answered(&effects), [(0, 1), (100, 2), (101, 3)]);
     }
 
@@ -265,24 +265,27 @@ mod tests {
         let mut proposer = leading();
         proposer.step(submit(1, 1));
         proposer.step(applied(0, 10, 1));
-        assert_eq!(proposer.step(Event::Leading(false)), [Effect::Unknown { request: 1 }]);
-        assert_eq!(proposer.step(Event::Released(u64::MAX)), []);
+        assert_eq!(proposer.step(ProposerEvent::Leading(false)), [ProposerEffect::Unknown { request: 1 }]);
+        assert_eq!(proposer.step(ProposerEvent::Released(u64::MAX)), []);
     }
 
     #[test]
     fn an_entry_applied_after_the_leadership_is_lost_is_unknown() {
         let mut proposer = leading();
         proposer.step(submit(1, 1));
-        proposer.step(Event::Leading(false));
-        assert_eq!(proposer.step(applied(0, 10, 1)), [Effect::Unknown { request: 1 }]);
+        proposer.step(ProposerEvent::Leading(false));
+        assert_eq!(proposer.step(applied(0, 10, 1)), [ProposerEffect::Unknown { request: 1 }]);
     }
 
     #[test]
     fn a_failed_proposal_is_unknown_and_frees_its_place_in_the_queue() {
         let mut proposer = leading();
         proposer.step(submit(1, PENDING_ITEMS_MAX / 2));
-        assert_eq!(proposer.step(submit(2, PENDING_ITEMS_MAX / 2)), [Effect::Overloaded { request: 2 }]);
-        assert_eq!(proposer.step(Event::ProposalFailed { proposal: 0 }), [Effect::Unknown { request: 1 }]);
+        assert_eq!(proposer.step(submit(2, PENDING_ITEMS_MAX / 2)), [ProposerEffect::Overloaded { request: 2 }]);
+        assert_eq!(
+            proposer.step(ProposerEvent::ProposalFailed { proposal: 0 }),
+            [ProposerEffect::Unknown { request: 1 }]
+        );
         assert_eq!(proposed(&proposer.step(submit(3, PENDING_ITEMS_MAX / 2))), [&[3][..]]);
     }
 
@@ -301,7 +304,8 @@ mod tests {
         let mut proposer = leading();
         let mut requests = 0..;
         for items in [8_192, 1_024, 16, 1] {
-            let is_taken = |&request: &u64| proposer.step(submit(request, items)) != [Effect::Overloaded { request }];
+            let is_taken =
+                |&request: &u64| proposer.step(submit(request, items)) != [ProposerEffect::Overloaded { request }];
             assert!(requests.by_ref().take_while(is_taken).count() > 0, "{items}");
         }
     }

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Instant};
 use bazaar_domain::{ApiError, Command, CommitStatus, ErrorKind, Operation, internal::Submitted};
 use bazaar_service::{RequestContext, telemetry::traces::Span};
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
@@ -14,9 +15,9 @@ use crate::{
         holder::CatalogHolder,
     },
     metrics,
-    proposer::{Effect, Event, ProposalKey, Proposer, RequestKey, clock::ClusterClock},
-    raft::types::{AppliedCommand, LogCommand},
-    state_machine::{State, adapter::OrderRaft},
+    proposer::{ProposalKey, Proposer, ProposerEffect, ProposerEvent, RequestKey, clock::ClusterClock},
+    raft::types::{AppliedCommand, LogCommand, TypeConfig},
+    state_machine::{ReplicatedState, adapter::OrderRaft},
 };
 
 /// A request for the proposer.
@@ -28,11 +29,13 @@ pub struct Submission {
     pub reply: oneshot::Sender<Result<Submitted, ApiError>>,
 }
 
-type Proposal = BoxFuture<'static, (ProposalKey, Result<(u64, AppliedCommand), String>)>;
+/// The log index of an entry, and what apply has decided.
+type ProposalResult = Result<(u64, AppliedCommand), RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+type Proposal = BoxFuture<'static, (ProposalKey, ProposalResult)>;
 
-struct Driver {
+struct ProposerTask {
     raft: OrderRaft,
-    state: Arc<State>,
+    state: Arc<ReplicatedState>,
     catalog: Arc<CatalogHolder>,
     clock: Arc<ClusterClock>,
     proposer: Proposer,
@@ -48,14 +51,14 @@ struct Driver {
 /// Runs the proposer until `shutdown`.
 pub async fn run(
     raft: OrderRaft,
-    state: Arc<State>,
+    state: Arc<ReplicatedState>,
     gate: Arc<Gate>,
     catalog: Arc<CatalogHolder>,
     clock: Arc<ClusterClock>,
     mut submissions: mpsc::Receiver<Submission>,
     shutdown: CancellationToken,
 ) {
-    let mut driver = Driver {
+    let mut task = ProposerTask {
         raft,
         state,
         catalog,
@@ -70,35 +73,35 @@ pub async fn run(
     let waiting = metrics::WAITING_REQUESTS.gauge();
     let mut changed = gate.watch();
     let mut term = gate.term();
-    driver.step(Event::Leading(term.is_some()));
+    task.step(ProposerEvent::Leading(term.is_some()));
     let mut stopping = pin!(shutdown.cancelled());
     loop {
-        let wake = match driver.proposer.waits_for() {
+        let wake = match task.proposer.waits_for() {
             Some(_) => gate.next_change().map(|time| gate.instant(time)),
             None => None,
         };
         tokio::select! {
             () = &mut stopping => return,
-            Some(submission) = submissions.recv() => driver.submit(submission),
-            Some((proposal, result)) = driver.proposals.next() => driver.proposed(proposal, result),
+            Some(submission) = submissions.recv() => task.submit(submission),
+            Some((proposal, result)) = task.proposals.next() => task.proposed(proposal, result),
             _ = changed.changed() => {
                 let now = gate.term();
                 if now != term {
                     term = now;
-                    driver.step(Event::Leading(term.is_some()));
+                    task.step(ProposerEvent::Leading(term.is_some()));
                 }
             }
             () = sleep_until(wake) => {}
         }
-        waiting.set(driver.replies.len() as f64);
-        match driver.proposer.waits_for() {
-            Some(_) => driver.step(Event::Released(gate.released())),
-            None => driver.applied_at.clear(),
+        waiting.set(task.replies.len() as f64);
+        match task.proposer.waits_for() {
+            Some(_) => task.step(ProposerEvent::Released(gate.released())),
+            None => task.applied_at.clear(),
         }
     }
 }
 
-impl Driver {
+impl ProposerTask {
     fn submit(&mut self, submission: Submission) {
         let request = self.next_request;
         self.next_request += 1;
@@ -106,39 +109,39 @@ impl Driver {
         let items = submission.operations.iter().map(Operation::weight).sum();
         self.queued.insert(request, (submission.operations, submission.context));
         self.replies.insert(request, submission.reply);
-        self.step(Event::Submit { request, operations, items });
+        self.step(ProposerEvent::Submit { request, operations, items });
     }
 
-    fn proposed(&mut self, proposal: ProposalKey, result: Result<(u64, AppliedCommand), String>) {
+    fn proposed(&mut self, proposal: ProposalKey, result: ProposalResult) {
         let event = match result {
             Ok((index, applied)) => {
                 self.applied_at.insert(index, Instant::now());
-                Event::Applied { proposal, index, decisions: applied.decisions }
+                ProposerEvent::Applied { proposal, index, decisions: applied.decisions }
             }
             Err(error) => {
-                tracing::debug!(proposal, error, "proposal failed");
-                Event::ProposalFailed { proposal }
+                tracing::debug!(proposal, %error, "proposal failed");
+                ProposerEvent::ProposalFailed { proposal }
             }
         };
         self.step(event);
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: ProposerEvent) {
         for effect in self.proposer.step(event) {
             match effect {
-                Effect::Propose { proposal, requests } => self.propose(proposal, &requests),
-                Effect::Answer { request, index, decisions } => {
+                ProposerEffect::Propose { proposal, requests } => self.propose(proposal, &requests),
+                ProposerEffect::Answer { request, index, decisions } => {
                     if let Some(applied) = self.applied_at.remove(&index) {
                         metrics::RELEASE_SECONDS.histogram().record(applied.elapsed());
                     }
                     self.reply(request, Ok(Submitted { log_index: index, decisions }));
                 }
-                Effect::Unknown { request } => {
+                ProposerEffect::Unknown { request } => {
                     let text = "outcome unknown: the leader changed; retry with the same idempotency key";
                     let error = ApiError::new(ErrorKind::OutcomeUnknown, text).with_outcome(CommitStatus::Unknown);
                     self.reply(request, Err(error));
                 }
-                Effect::Overloaded { request } => {
+                ProposerEffect::Overloaded { request } => {
                     self.queued.remove(&request);
                     self.reply(request, Err(overloaded()));
                 }
@@ -178,7 +181,7 @@ impl Driver {
             let result = raft.client_write(command).await;
             metrics::PROPOSE_SECONDS.histogram().record(started.elapsed());
             catalog.commit_took(started.elapsed());
-            let result = result.map(|written| (written.log_id.index, written.data)).map_err(|error| error.to_string());
+            let result = result.map(|written| (written.log_id.index, written.data));
             end_propose(span, &result);
             (proposal, result)
         }));
@@ -190,11 +193,11 @@ impl Driver {
     }
 }
 
-fn end_propose(span: Option<Span>, result: &Result<(u64, AppliedCommand), String>) {
+fn end_propose(span: Option<Span>, result: &ProposalResult) {
     let Some(mut span) = span else { return };
     match result {
         Ok((index, _)) => span.set("bazaar.log_index", i64::try_from(*index).unwrap_or(i64::MAX)),
-        Err(error) => span.fail(error.clone()),
+        Err(error) => span.fail(error.to_string()),
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 
 use bazaar_domain::{
     api::Role,
-    status::events::{Event, EventDetails},
+    status::events::{EventDetails, RaftEvent},
 };
 use bazaar_service::storage::data_dir::write_durably;
 use parking_lot::Mutex;
@@ -32,9 +32,9 @@ const LAST_TIMEOUT: Duration = Duration::from_secs(1);
 /// The newest events. If the file cannot be read or written, only the events of earlier starts are lost.
 #[derive(Debug)]
 pub struct Events {
-    ring: Mutex<VecDeque<Event>>,
+    ring: Mutex<VecDeque<RaftEvent>>,
     /// `None` only during drop.
-    writer: Option<SyncSender<Event>>,
+    writer: Option<SyncSender<RaftEvent>>,
     /// Disconnects once everything is written.
     written: Mutex<Receiver<()>>,
 }
@@ -62,7 +62,7 @@ impl Events {
     /// Records an event, and logs it.
     pub fn note(&self, term: u64, details: EventDetails) {
         let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let event = Event::new(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX), term, details);
+        let event = RaftEvent::new(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX), term, details);
         tracing::info!(term, "{}", event.what);
         push(&mut self.ring.lock(), event.clone());
         let is_lost = self.writer.as_ref().is_none_or(|writer| writer.try_send(event).is_err());
@@ -72,7 +72,7 @@ impl Events {
     }
 
     /// The events, oldest first.
-    pub fn all(&self) -> Vec<Event> {
+    pub fn all(&self) -> Vec<RaftEvent> {
         self.ring.lock().iter().cloned().collect()
     }
 }
@@ -85,14 +85,14 @@ impl Drop for Events {
     }
 }
 
-fn push(ring: &mut VecDeque<Event>, event: Event) {
+fn push(ring: &mut VecDeque<RaftEvent>, event: RaftEvent) {
     if ring.len() == EVENTS_MAX {
         ring.pop_front();
     }
     ring.push_back(event);
 }
 
-fn read(path: &Path) -> io::Result<VecDeque<Event>> {
+fn read(path: &Path) -> io::Result<VecDeque<RaftEvent>> {
     let mut ring = VecDeque::new();
     let file = match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(ring),
@@ -106,7 +106,7 @@ fn read(path: &Path) -> io::Result<VecDeque<Event>> {
     Ok(ring)
 }
 
-fn line(event: &Event) -> Vec<u8> {
+fn line(event: &RaftEvent) -> Vec<u8> {
     let mut line = serde_json::to_vec(event).expect("an event is plain JSON");
     line.push(b'\n');
     line
@@ -115,14 +115,14 @@ fn line(event: &Event) -> Vec<u8> {
 /// The file, and a copy of the events that it should hold.
 struct EventFile {
     path: PathBuf,
-    newest: VecDeque<Event>,
+    newest: VecDeque<RaftEvent>,
     /// The file and its number of lines; `None` if the next write must rewrite it: at first, and after a failed write.
     open: Option<(File, usize)>,
 }
 
 impl EventFile {
     /// Writes events until the channel closes. Dropping `_writing` signals the end.
-    fn run(mut self, unwritten: &Receiver<Event>, _writing: Sender<()>) {
+    fn run(mut self, unwritten: &Receiver<RaftEvent>, _writing: Sender<()>) {
         while let Ok(event) = unwritten.recv() {
             if let Err(error) = self.write(event) {
                 tracing::warn!(%error, path = %self.path.display(), "cannot write an event");
@@ -130,7 +130,7 @@ impl EventFile {
         }
     }
 
-    fn write(&mut self, event: Event) -> io::Result<()> {
+    fn write(&mut self, event: RaftEvent) -> io::Result<()> {
         let line = line(&event);
         push(&mut self.newest, event);
         self.open = Some(match self.open.take() {

@@ -55,10 +55,10 @@ use crate::{
         data_dir::{DATA_FORMAT, DATA_KIND, LOG_FOLDER, Part, REASON_FILE, copies, free_copy_folder, record_fault},
         events::Events,
         fault::{Fault, FaultKind},
-        log_store::{LogPositions, LogStore},
+        log_store::{LogBounds, LogStore},
     },
     startup::{joining, run::Listeners},
-    state_machine::{State, index_of},
+    state_machine::{ReplicatedState, index_of},
 };
 
 /// Exit code after a disk failure.
@@ -68,7 +68,7 @@ const DISK_FAILED: i32 = 70;
 pub(crate) struct Stopper {
     data: PathBuf,
     shutdown: CancellationToken,
-    state: OnceLock<Weak<State>>,
+    state: OnceLock<Weak<ReplicatedState>>,
     /// Held from the first fault until the process ends. Several threads can run into the same damage.
     stopping: Mutex<()>,
 }
@@ -80,7 +80,7 @@ impl Stopper {
     }
 
     /// Names the state to save before a stop.
-    pub(crate) fn protect(&self, state: &Arc<State>) {
+    pub(crate) fn protect(&self, state: &Arc<ReplicatedState>) {
         self.state.get_or_init(|| Arc::downgrade(state));
     }
 
@@ -105,7 +105,7 @@ impl Stopper {
     }
 
     /// Stops if the state is damaged, and does not return while another thread stops: an exit would interrupt it.
-    pub(crate) fn stop_if_damaged(&self, state: &State) {
+    pub(crate) fn stop_if_damaged(&self, state: &ReplicatedState) {
         match state.fault().filter(Fault::is_untrusted) {
             Some(fault) => self.stop(Part::State, &fault),
             None => drop(self.stopping.lock()),
@@ -126,7 +126,7 @@ pub(crate) struct Damaged<'a> {
 impl Damaged<'_> {
     /// Leaves a new identity and no log. `state` is the replica's, if it can be opened. It becomes `None` unless it
     /// belongs to the cluster that the replica joins.
-    pub(crate) async fn replace_log(&self, fault: &Fault, state: &mut Option<Arc<State>>) -> Result<()> {
+    pub(crate) async fn replace_log(&self, fault: &Fault, state: &mut Option<Arc<ReplicatedState>>) -> Result<()> {
         let Self { id, data, .. } = *self;
         // An interrupted repair has moved the files that say it.
         let own_cluster =
@@ -149,7 +149,7 @@ impl Damaged<'_> {
     }
 
     /// Leaves a state that reaches `log`.
-    pub(crate) async fn replace_state(&self, fault: &Fault, cluster_id: &str, log: LogPositions) -> Result<()> {
+    pub(crate) async fn replace_state(&self, fault: &Fault, cluster_id: &str, log: LogBounds) -> Result<()> {
         let Self { id, data, .. } = *self;
         let caller = self.tls.caller();
         let through = index_of(log.purged);

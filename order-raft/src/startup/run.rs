@@ -33,7 +33,7 @@ use crate::{
         joining,
         repair::{Damaged, Stopper},
     },
-    state_machine::{State, index_of, store::Position},
+    state_machine::{ReplicatedState, index_of, store::LogPosition},
 };
 
 /// A replica's bound listeners.
@@ -161,7 +161,7 @@ async fn open_stores(
             Err(fault) => fault,
         };
         if state.is_none() {
-            state = unless_damaged(data, Part::State, async { State::open(data) }).await?.ok();
+            state = unless_damaged(data, Part::State, async { ReplicatedState::open(data) }).await?.ok();
         }
         damaged.replace_log(&fault, &mut state).await?;
         if shutdown.is_cancelled() {
@@ -175,7 +175,7 @@ async fn open_stores(
             Ok(state) => return Ok(Some(Stores { identity, log, state })),
             Err(fault) => fault,
         };
-        damaged.replace_state(&fault, &cluster_id, log.positions()).await?;
+        damaged.replace_state(&fault, &cluster_id, log.bounds()).await?;
         if shutdown.is_cancelled() {
             return Ok(None);
         }
@@ -217,11 +217,11 @@ async fn open_log(
 /// Opens the state unless it is `opened`, and makes it and the log meet. After a repair, one of them is new.
 async fn open_state(
     &Damaged { data, config, .. }: &Damaged<'_>,
-    opened: Option<Arc<State>>,
+    opened: Option<Arc<ReplicatedState>>,
     log: &mut LogStore,
     identity: &Identity,
-) -> Result<Arc<State>> {
-    let state = opened.map_or_else(|| State::open(data), Ok)?;
+) -> Result<Arc<ReplicatedState>> {
+    let state = opened.map_or_else(|| ReplicatedState::open(data), Ok)?;
     check_state_reaches_log(&state, log, data)?;
     let position = state.summary().position;
     if is_successor_in(&position, identity.raft_id(), config, log) {
@@ -232,7 +232,7 @@ async fn open_state(
         log.continue_after(last, identity.raft_id()).await?;
     }
     // A follower could not continue from such a checkpoint.
-    let purged = log.positions().purged;
+    let purged = log.bounds().purged;
     state.generations.forget_checkpoint_before(purged);
     // Raft does not start with a purged log and no snapshot. If it asked for one, damage would keep it waiting for ever.
     if purged.is_some() && state.generations.newest_checkpoint().is_none() {
@@ -242,8 +242,8 @@ async fn open_state(
 }
 
 /// Whether a state from beyond the end of the log has another incarnation in the place of `id`.
-fn is_successor_in(state: &Position, id: RaftId, config: &ClusterConfig, log: &LogStore) -> bool {
-    let end = log.positions().last.or(log.positions().purged);
+fn is_successor_in(state: &LogPosition, id: RaftId, config: &ClusterConfig, log: &LogStore) -> bool {
+    let end = log.bounds().last.or(log.bounds().purged);
     let address = config.replica(id.replica).ok().map(|replica| replica.peers.to_string());
     end.is_some_and(|end| end.index < index_of(state.last_applied))
         && state.membership.membership().get_node(&id).is_none()
@@ -285,10 +285,10 @@ async fn claim_log(log: &LogStore, identity: &mut Identity, data: &Path) -> Resu
 }
 
 /// Checks that the state, or a checkpoint of it, reaches the start of the log. Entries in a gap would be lost.
-fn check_state_reaches_log(state: &State, log: &LogStore, data: &Path) -> Result<()> {
+fn check_state_reaches_log(state: &ReplicatedState, log: &LogStore, data: &Path) -> Result<()> {
     // The state has no write-ahead log, so it may be behind after a crash, and Raft applies the rest again (ADR 0005).
     // A log that was never purged can rebuild all of it.
-    let Some(purged) = log.positions().purged.map(|id| id.index) else { return Ok(()) };
+    let Some(purged) = log.bounds().purged.map(|id| id.index) else { return Ok(()) };
     match state.last_included_index() {
         Some(reached) if reached >= purged => Ok(()),
         reached => bail!(Fault::damaged(format!(

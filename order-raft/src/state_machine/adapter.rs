@@ -15,7 +15,7 @@ use openraft::{
     storage::{EntryResponder, RaftStateMachine, Snapshot},
 };
 
-use super::State;
+use super::ReplicatedState;
 use crate::raft::fault::{Fault, FaultKind};
 use crate::{
     metrics::APPLY_SECONDS,
@@ -39,18 +39,18 @@ pub type OrderRaft = openraft::Raft<TypeConfig, StateMachine>;
 
 #[derive(Debug, Clone)]
 pub struct StateMachine {
-    state: Arc<State>,
+    state: Arc<ReplicatedState>,
     /// The time spent on entries since this task last yielded.
     busy: Duration,
 }
 
 impl StateMachine {
-    pub fn new(state: Arc<State>) -> Self {
+    pub fn new(state: Arc<ReplicatedState>) -> Self {
         Self { state, busy: Duration::ZERO }
     }
 }
 
-fn snapshot(position: super::store::Position, path: PathBuf) -> StateSnapshot {
+fn snapshot(position: super::store::LogPosition, path: PathBuf) -> StateSnapshot {
     let meta = SnapshotMeta { last_log_id: position.last_applied, last_membership: position.membership };
     Snapshot { meta, snapshot: SnapshotDir { path } }
 }

@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::raft::fault::Fault;
 use crate::{
     raft::{data_dir::Part, problems::Problems, types::RaftId},
-    state_machine::{State, Summary, index_of, store::StateDb},
+    state_machine::{ReplicatedState, Summary, index_of, store::StateDb},
 };
 
 /// A replica that needs longer than this to store or apply an entry, or to answer, does not count as working. A busy
@@ -34,7 +34,7 @@ pub(crate) struct PeerRecord {
 /// Shared by the peer server, the auditor and the health check.
 #[derive(Debug)]
 pub struct Audit {
-    pub(crate) state: Arc<State>,
+    pub(crate) state: Arc<ReplicatedState>,
     /// This replica is finding out whether it can leave for a repair. Meanwhile, others must not count on it.
     pub(crate) is_leaving: AtomicBool,
     /// Damage in log entries that Raft has not needed so far.
@@ -44,11 +44,11 @@ pub struct Audit {
     /// On the disk of the data directory.
     pub(crate) room: Mutex<Room>,
     peers: Mutex<BTreeMap<RaftId, PeerRecord>>,
-    progress: Mutex<Progress>,
+    progress: Mutex<Lag>,
 }
 
 impl Audit {
-    pub fn new(state: Arc<State>) -> Self {
+    pub fn new(state: Arc<ReplicatedState>) -> Self {
         Self {
             state,
             is_leaving: false.into(),
@@ -74,7 +74,7 @@ impl Audit {
         self.peers.lock()
     }
 
-    fn progress(&self) -> MutexGuard<'_, Progress> {
+    fn progress(&self) -> MutexGuard<'_, Lag> {
         let mut progress = self.progress.lock();
         progress.applied(self.state.applied_index());
         progress
@@ -94,14 +94,14 @@ impl Audit {
 
 /// Measures how far a follower is behind, in time.
 #[derive(Debug, Default)]
-struct Progress {
+struct Lag {
     /// A commit index that is not applied yet, and when the leader reported it.
     awaited: Option<(u64, Instant)>,
     /// Everything that was committed at this time is applied.
     complete_at: Option<Instant>,
 }
 
-impl Progress {
+impl Lag {
     fn heard(&mut self, committed: u64, now: Instant) {
         // Keep the older index. Under load, a follower has never applied the newest one.
         self.awaited.get_or_insert((committed, now));
@@ -147,7 +147,7 @@ mod tests {
     fn a_follower_keeps_up_while_it_applies_and_not_while_it_only_hears_heartbeats() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut progress = Progress::default();
+        let mut progress = Lag::default();
         let mut step = |second, committed, applied| {
             progress.applied(applied);
             progress.heard(committed, at(second));

@@ -401,7 +401,7 @@ impl<S: Store> Applier<'_, S> {
     }
 }
 
-/// See [`super::State::decide_without_log`]. A request that would leave the hold open gets no entry, or its retries
+/// See [`super::ReplicatedState::decide_without_log`]. A request that would leave the hold open gets no entry, or its retries
 /// could use up the reserve.
 pub(super) fn decide_without_log(
     state: &AppliedState,

@@ -70,11 +70,13 @@ pub(super) fn find(db: &StateDb, index: &Index, query: &FindEvents, end: Progres
 
 /// Merges by number. A fault comes first.
 fn merge<'a>(one: Events<'a>, other: Events<'a>) -> impl Iterator<Item = Result<Event, Fault>> + 'a {
-    let mut both = [one.peekable(), other.peekable()];
-    iter::from_fn(move || {
-        let next =
-            both.each_mut().map(|events| events.peek().map_or(u64::MAX, |it| it.as_ref().map_or(0, Event::number)));
-        both[usize::from(next[1] < next[0])].next()
+    let mut one = one.peekable();
+    let mut other = other.peekable();
+    iter::from_fn(move || match (one.peek(), other.peek()) {
+        (Some(Ok(first)), Some(Ok(second))) if first.number() <= second.number() => one.next(),
+        (Some(Ok(_)), Some(Ok(_))) => other.next(),
+        (Some(Err(_)), _) | (_, None) => one.next(),
+        (_, Some(Err(_))) | (None, _) => other.next(),
     })
 }
 

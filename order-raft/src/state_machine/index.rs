@@ -114,7 +114,9 @@ impl Index {
         for _ in 0..=LAG_ORDERS_MAX / STEP_ORDERS_MAX as u64 {
             match end.events.saturating_sub(progress(db)?.events) {
                 0 => return Ok(true),
-                1..=LAG_ORDERS_MAX => _ = self.step(db)?,
+                1..=LAG_ORDERS_MAX => {
+                    self.step(db)?;
+                }
                 _ => break,
             }
         }

@@ -33,9 +33,9 @@ use tokio::sync::watch;
 
 use self::{
     index::Index,
-    recent::{RecentEntries, RecentEntry, RecentRange},
+    recent::{RecentChanges, RecentEntry, RecentRange},
     snapshot::{Generations, TemporaryCheckpoint},
-    store::{Faults, Position, StateDb},
+    store::{Faults, LogPosition, StateDb},
 };
 use crate::raft::fault::{Fault, FaultKind};
 use crate::{
@@ -56,19 +56,19 @@ const UNWRITTEN_ROWS_MAX: usize = 8_192;
 /// A replica's state at one log entry, in the form in which replicas compare it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    pub position: Position,
+    pub position: LogPosition,
     pub totals: Totals,
 }
 
 #[derive(Debug)]
-pub struct State {
+pub struct ReplicatedState {
     pub generations: Generations,
     /// The current generation. Installing a snapshot replaces it.
     db: RwLock<Arc<StateDb>>,
     inner: RwLock<Inner>,
     /// A copy of the totals in `inner`, so that readers do not wait for an apply.
     totals: RwLock<Totals>,
-    recent: Mutex<RecentEntries>,
+    recent: Mutex<RecentChanges>,
     applied: watch::Sender<Option<LogId>>,
     index: Index,
     faults: Faults,
@@ -78,7 +78,7 @@ pub struct State {
 #[derive(Debug)]
 struct Inner {
     state: AppliedState,
-    position: Position,
+    position: LogPosition,
     /// The changes by entries that were applied since the last write to the database.
     unwritten: Option<Changes>,
 }
@@ -102,7 +102,7 @@ pub fn index_of(log_id: Option<LogId>) -> u64 {
     log_id.map_or(0, |id| id.index)
 }
 
-impl State {
+impl ReplicatedState {
     /// Opens the state in a replica's data directory, or creates it.
     pub fn open(root: &Path) -> Result<Arc<Self>> {
         let generations = Generations::open(root)?;
@@ -112,7 +112,7 @@ impl State {
         let inner = Inner::load(&db)?;
         let applied = inner.position.last_applied;
         let totals = inner.state.totals;
-        let recent = RecentEntries::starting_at(index_of(applied), inner.state.checksum);
+        let recent = RecentChanges::starting_at(index_of(applied), inner.state.checksum);
         Ok(Arc::new(Self {
             generations,
             db: RwLock::new(Arc::new(db)),
@@ -323,7 +323,7 @@ impl State {
         self.recent.lock().after(previous, changes_max)
     }
 
-    /// See [`RecentEntries::checksum_at`].
+    /// See [`RecentChanges::checksum_at`].
     pub fn checksum_at(&self, index: u64) -> Option<StocksChecksum> {
         self.recent.lock().checksum_at(index)
     }
@@ -392,7 +392,7 @@ impl State {
         let applied = inner.position.last_applied;
         let totals = inner.state.totals;
         let mut db = Arc::new(db);
-        let mut recent = RecentEntries::starting_at(index_of(applied), inner.state.checksum);
+        let mut recent = RecentChanges::starting_at(index_of(applied), inner.state.checksum);
         {
             // Swap, because freeing the old state takes long and must happen after the locks are released.
             let mut current = self.inner.write();
@@ -410,12 +410,12 @@ impl State {
         Ok(())
     }
 
-    fn position(&self) -> Position {
+    fn position(&self) -> LogPosition {
         self.inner().position.clone()
     }
 }
 
-impl Drop for State {
+impl Drop for ReplicatedState {
     /// Otherwise the next start would apply the unwritten entries again.
     fn drop(&mut self) {
         let _ = self.flush_db();
@@ -425,7 +425,7 @@ impl Drop for State {
 /// Applies one entry. Returns the decisions for its proposer, and the entry for the catalog.
 pub fn apply_entry(
     applier: &mut Applier<'_, impl Store>,
-    position: &mut Position,
+    position: &mut LogPosition,
     entry: &Entry,
 ) -> Result<(Vec<Decision>, Option<RecentEntry>), Fault> {
     position.last_applied = Some(entry.log_id);

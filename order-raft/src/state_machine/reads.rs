@@ -12,13 +12,13 @@ use bazaar_domain::{
 };
 use rocksdb::{Direction, IteratorMode};
 
-use super::{State, apply::Store, feed, index_of, recent::RecentRange, rows, store::ROWS};
+use super::{ReplicatedState, apply::Store, feed, index_of, recent::RecentRange, rows, store::ROWS};
 use crate::raft::fault::Fault;
 
 /// A query for changed stocks ends with the entry that reaches this number of changes.
 const QUERY_CHANGES_MAX: usize = 16_384;
 
-impl State {
+impl ReplicatedState {
     /// Executes a query on the applied state. Also returns the highest log index whose effects the result shows, which
     /// must be released before a client sees it.
     pub fn read(&self, query: &Query) -> Result<(QueryResult, u64), Fault> {

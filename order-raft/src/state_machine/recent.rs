@@ -22,7 +22,7 @@ pub struct RecentEntry {
 
 /// The newest applied entries that changed a stock.
 #[derive(Debug)]
-pub struct RecentEntries {
+pub struct RecentChanges {
     entries: VecDeque<RecentEntry>,
     /// The number of changes in `entries`.
     changes: usize,
@@ -43,7 +43,7 @@ pub struct RecentRange {
     pub contexts: Vec<Arc<RequestContext>>,
 }
 
-impl RecentEntries {
+impl RecentChanges {
     /// Starts empty at an applied index.
     pub fn starting_at(applied: u64, checksum: StocksChecksum) -> Self {
         Self { entries: VecDeque::new(), changes: 0, covers_after: applied, first_checksum: checksum, applied }
@@ -132,20 +132,20 @@ mod tests {
         RecentEntry { index, changed: changed.to_vec(), checksum: StocksChecksum::default(), context: None }
     }
 
-    fn after(recent: &RecentEntries, previous: u64, changes_max: usize) -> Option<(Vec<StockChange>, u64)> {
+    fn after(recent: &RecentChanges, previous: u64, changes_max: usize) -> Option<(Vec<StockChange>, u64)> {
         recent.after(previous, changes_max).map(|range| (range.changes, range.through))
     }
 
     #[test]
     fn a_thousand_trades_on_ten_stocks_become_ten_changes() {
-        let mut recent = RecentEntries::starting_at(0, StocksChecksum::default());
+        let mut recent = RecentChanges::starting_at(0, StocksChecksum::default());
         recent.extend((0..1_000).map(|n| entry(n + 1, &[change(9 - n % 10, n / 10 + 1, n / 10 + 2)])), 1_000);
         assert_eq!(after(&recent, 0, 1_000), Some(((0..10).map(|stock| change(stock, 1, 101)).collect(), 1_000)));
     }
 
     #[test]
     fn a_range_also_covers_entries_without_changes() {
-        let mut recent = RecentEntries::starting_at(4, StocksChecksum::default());
+        let mut recent = RecentChanges::starting_at(4, StocksChecksum::default());
         recent.extend([entry(5, &[change(0, 1, 2)]), entry(6, &[]), entry(7, &[change(0, 2, 4)])], 9);
         assert_eq!(after(&recent, 4, 100), Some((vec![change(0, 1, 4)], 9)));
         assert_eq!(after(&recent, 5, 100), Some((vec![change(0, 2, 4)], 9)));
@@ -154,14 +154,14 @@ mod tests {
 
     #[test]
     fn a_range_limited_by_size_ends_between_two_entries() {
-        let mut recent = RecentEntries::starting_at(0, StocksChecksum::default());
+        let mut recent = RecentChanges::starting_at(0, StocksChecksum::default());
         recent.extend((1..=3).map(|n| entry(n, &[change(0, n, n + 1), change(1, n, n + 1)])), 3);
         assert_eq!(after(&recent, 0, 3), Some((vec![change(0, 1, 3), change(1, 1, 3)], 2)));
     }
 
     #[test]
     fn removed_entries_are_never_skipped() {
-        let mut recent = RecentEntries::starting_at(10, StocksChecksum::default());
+        let mut recent = RecentChanges::starting_at(10, StocksChecksum::default());
         assert_eq!(after(&recent, 9, 100), None);
         recent.extend([entry(11, &vec![change(0, 1, 2); RECENT_CHANGES_MAX]), entry(12, &[change(0, 2, 3)])], 12);
         assert_eq!(after(&recent, 10, 100), None);

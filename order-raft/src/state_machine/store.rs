@@ -67,7 +67,7 @@ pub type Row = (Vec<u8>, Vec<u8>);
 
 /// The last applied entry, and the membership at that entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Position {
+pub struct LogPosition {
     pub last_applied: Option<LogId>,
     pub membership: StoredMembership,
 }
@@ -89,7 +89,7 @@ pub struct StateDb {
     pub(super) path: PathBuf,
     retired: std::sync::atomic::AtomicBool,
     faults: Faults,
-    /// See [`super::State::old_damage`].
+    /// See [`super::ReplicatedState::old_damage`].
     pub(super) old_damage: OnceLock<Fault>,
 }
 
@@ -114,8 +114,8 @@ impl StateDb {
     }
 
     /// Reads the position of a checkpoint without changing it.
-    pub fn position_in(path: &Path) -> Result<Position> {
-        let position = || -> Result<Position> {
+    pub fn position_in(path: &Path) -> Result<LogPosition> {
+        let position = || -> Result<LogPosition> {
             let db = open_to_read(path)?;
             let meta = db.cf_handle(META).context("it is not a state database")?;
             let bytes = db.get_pinned_cf(meta, POSITION_KEY).map_err(Fault::from)?;
@@ -201,12 +201,12 @@ impl StateDb {
         fault
     }
 
-    pub fn position(&self) -> Result<Position, Fault> {
+    pub fn position(&self) -> Result<LogPosition, Fault> {
         Ok(self.read(META, POSITION_KEY)?.unwrap_or_default())
     }
 
     /// Durably sets the position and the last basket id, for a state with which a new cluster starts.
-    pub fn bootstrap_at(&self, position: &Position, last_basket: u64) -> Result<(), Fault> {
+    pub fn bootstrap_at(&self, position: &LogPosition, last_basket: u64) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
         batch.put_cf(self.family(META), LAST_BASKET_KEY, codec::encode(&last_basket));
         batch.put_cf(self.family(META), POSITION_KEY, codec::encode(position));
@@ -279,7 +279,7 @@ impl StateDb {
 
     pub fn inventory(&self) -> Result<Inventory, Fault> {
         let snapshot = self.db().snapshot();
-        let position: Position = self.read_in(&snapshot, META, POSITION_KEY)?.unwrap_or_default();
+        let position: LogPosition = self.read_in(&snapshot, META, POSITION_KEY)?.unwrap_or_default();
         let totals: Totals = self.read_in(&snapshot, META, TOTALS_KEY)?.unwrap_or_default();
         let events = totals.orders + self.read_in::<u64>(&snapshot, META, OTHER_EVENTS_KEY)?.unwrap_or(0);
         let stocks = snapshot.iterator_cf(self.family(STOCKS), IteratorMode::Start).map(|row| {
@@ -294,7 +294,7 @@ impl StateDb {
     }
 
     /// Atomically writes the changes and the position after them.
-    pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &Position) -> Result<(), Fault> {
+    pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &LogPosition) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
         // The rows of a family come together, and finding it takes as long as adding a row.
         let (mut current, mut family) = (ROWS, self.family(ROWS));
@@ -515,7 +515,7 @@ impl Drop for StateDb {
 pub fn put_rows(
     changes: &Changes,
     state: &AppliedState,
-    position: &Position,
+    position: &LogPosition,
     mut write: impl FnMut(&'static str, &[u8], Option<&[u8]>),
 ) {
     for (key, record) in sorted(&changes.rows) {

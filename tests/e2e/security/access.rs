@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bazaar_domain::ErrorKind;
 use bazaar_harness::{Cluster, Name, cluster::REPLICAS, process::binary, project, tokens::tokens_file, wait::WAIT_MAX};
 use bazaar_order_raft::{
-    network::messages::{Lane, PeerHello},
+    network::messages::{LinkKind, PeerHello},
     raft::types::RaftId,
 };
 use bazaar_service::{
@@ -384,7 +384,7 @@ impl Table {
     /// Each caller claims to be replica 2. A peer listener reads no call before it has accepted the hello.
     async fn try_peer_listener(&mut self, cluster: &Cluster, id: u64) -> Result<()> {
         let address = cluster.reached_at(Name::Replica(id), true)?.to_string();
-        let hello = PeerHello { from: RaftId::initial(2), to: RaftId::initial(id), lane: Lane::Bulk };
+        let hello = PeerHello { from: RaftId::initial(2), to: RaftId::initial(id), kind: LinkKind::Bulk };
         self.routes += 1;
         for (certificate, connector) in self.connectors.clone() {
             let mut dialer = Dialer::new(connector, Identity::Replica(2), Identity::Replica(id), address.clone());

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bazaar_catalog::{
     ledger::{Advance, BatchVerdict, Change, InventoryCopy, Ledger, StockUpdate},
-    store::Position,
+    store::CopyOrigin,
 };
 use bazaar_domain::{
     MonotonicTime, Stock, StockChange, codec,
@@ -23,7 +23,7 @@ const NOW: MonotonicTime = MonotonicTime::from_millis(3_600_000);
 pub(crate) fn catalog_messages(bytes: &[u8]) -> bool {
     let Some((kind, rest)) = selected(bytes, KINDS) else { return false };
     match kind {
-        0 => round_trip::<Position>(rest).is_some(),
+        0 => round_trip::<CopyOrigin>(rest).is_some(),
         1 => round_trip::<Stock>(rest).is_some(),
         _ => messages(rest),
     }
@@ -89,7 +89,7 @@ pub(crate) fn catalog_message_seeds() -> Vec<Vec<u8>> {
         let length = u16::try_from(record.len()).expect("small");
         [&[kind][..], &length.to_be_bytes(), record].concat()
     };
-    let position = Position { cluster_id: cluster_id(), applied: 7 };
+    let position = CopyOrigin { cluster_id: cluster_id(), applied: 7 };
     let mut sent = Vec::new();
     // No version follows the highest one, which must not crash the catalog.
     for (index, version) in [(7, 2), (10, u64::MAX)] {

@@ -29,7 +29,7 @@ use crate::{
     local_cluster::{LocalArgs, Verb, fault_guard::FaultGuard},
     output::{
         Report,
-        chart::{Chart, Line, Period, svg_file},
+        chart::{Chart, Period, Series, svg_file},
         counted,
         exit::{CliError, Exit},
         make_folder, or_dash, table, table_text,
@@ -158,7 +158,7 @@ impl FailoverReport {
             }
             let title = format!("Slowest {name} in each {} ms", TIMELINE_STEP.as_millis());
             let x_label = "seconds; in the shaded periods, the named replica was out of service";
-            let mut chart = Chart::new(title, x_label, "latency (ms)", vec![Line { name, points }]);
+            let mut chart = Chart::new(title, x_label, "latency (ms)", vec![Series { name, points }]);
             chart.periods = periods;
             chart
         };

@@ -362,7 +362,9 @@ async fn holds(context: &Context, args: HoldsArgs) -> Result<()> {
     let frontend = &context.frontend;
     let limit = args.limit as usize;
     let mut report = HoldsReport { holds: Vec::new(), next_after: Some(args.after) };
-    while let Some(after) = report.next_after.filter(|_| report.holds.len() < limit) {
+    while let Some(after) = report.next_after
+        && report.holds.len() < limit
+    {
         let page = frontend.holds(
             args.account.as_ref(),
             args.made_by.as_ref(),

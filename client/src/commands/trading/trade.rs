@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use bazaar_domain::{
-    AccountId, Cents, IdempotencyKey, Position, Quantity, Reference, Side, StockName,
+    AccountId, Cents, ClusterNumber, IdempotencyKey, Quantity, Reference, Side, StockName,
     api::{OrderView, TradeBody, baskets::ReturnBody},
 };
 use clap::Args;
@@ -74,7 +74,7 @@ Examples:
 pub struct ReturnArgs {
     /// Number of the order. With NUMBER@CLUSTER, the command fails in any other cluster.
     #[arg(allow_negative_numbers = true)]
-    number: Position,
+    number: ClusterNumber,
     /// Quantity to return [default: all that has not been returned yet].
     #[arg(value_parser = parse_quantity, allow_negative_numbers = true)]
     quantity: Option<Quantity>,

@@ -69,7 +69,7 @@ impl EventView {
             Event::Other(other) => Self {
                 kind: other.kind,
                 // That of a manager is not for the public.
-                reference: other.reference.clone().filter(|_| sees_all || other.stock.is_none()),
+                reference: if sees_all || other.stock.is_none() { other.reference.clone() } else { None },
                 basket: other.basket,
                 expires: other.expires,
                 stock: other.stock.as_ref().map(InventoryStock::from),

@@ -3,10 +3,10 @@
 pub mod admin;
 pub mod baskets;
 mod cluster;
+pub mod cluster_number;
 pub mod events;
 pub mod frontends;
 pub mod leases;
-pub mod position;
 pub mod schemas;
 pub mod stock_list;
 

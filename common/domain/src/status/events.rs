@@ -7,7 +7,8 @@ use utoipa::ToSchema;
 
 /// An event in a replica's `GET /admin/raft`, and a line in its event file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Event {
+#[schema(as = Event)]
+pub struct RaftEvent {
     /// Milliseconds since 1970.
     pub unix_ms: u64,
     /// The replica's term at that time.
@@ -86,7 +87,7 @@ pub enum EventDetails {
     Other,
 }
 
-impl Event {
+impl RaftEvent {
     /// The sentence and the category follow from the details.
     pub fn new(unix_ms: u64, term: u64, details: EventDetails) -> Self {
         Self { unix_ms, term, kind: details.kind().into(), what: details.to_string(), details }
@@ -197,19 +198,19 @@ mod tests {
 
     #[test]
     fn an_event_has_a_sentence_for_people_and_details_for_programs() {
-        let event = Event::new(5, 7, EventDetails::LeaderLost { leader: 3, exited: false });
+        let event = RaftEvent::new(5, 7, EventDetails::LeaderLost { leader: 3, exited: false });
         let expected = json!({
             "unix_ms": 5, "term": 7, "kind": "election",
             "what": "the leader, replica 3, does not respond; standing for election",
             "details": {"event": "leader_lost", "leader": 3, "exited": false},
         });
         assert_eq!(serde_json::to_value(&event).unwrap(), expected);
-        assert_eq!(serde_json::from_value::<Event>(expected).unwrap(), event);
+        assert_eq!(serde_json::from_value::<RaftEvent>(expected).unwrap(), event);
     }
 
     #[test]
     fn behaviour_does_not_depend_on_the_sentence() {
-        let reworded = Event { what: "became the leader".into(), ..Event::new(5, 7, EventDetails::Elected) };
+        let reworded = RaftEvent { what: "became the leader".into(), ..RaftEvent::new(5, 7, EventDetails::Elected) };
         assert!(reworded.is_election());
     }
 
@@ -218,7 +219,7 @@ mod tests {
         let earlier = r#"{"unix_ms":5,"term":7,"kind":"election","what":"elected leader"}"#;
         let later = r#"{"unix_ms":5,"term":7,"kind":"disk","what":"x","details":{"event":"disk_full","free":0}}"#;
         for (line, sentence) in [(earlier, "elected leader"), (later, "x")] {
-            let event: Event = serde_json::from_str(line).unwrap();
+            let event: RaftEvent = serde_json::from_str(line).unwrap();
             assert_eq!((event.what.as_str(), &event.details), (sentence, &EventDetails::Other));
             assert!(!event.is_election());
         }

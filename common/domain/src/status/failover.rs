@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::status::events::Event;
+use crate::status::events::RaftEvent;
 
 /// Milliseconds since 1970, with fractions.
 pub type UnixMs = f64;
@@ -34,16 +34,16 @@ pub struct Gap {
 
 impl Milestones {
     /// The first milestones at or after `since`, from the events of the new leader.
-    pub fn since(since: UnixMs, events: &[Event]) -> Self {
+    pub fn since(since: UnixMs, events: &[RaftEvent]) -> Self {
         // Event times are rounded down to milliseconds, so an event can appear to precede its cause.
-        let first = |is_wanted: fn(&Event) -> bool| {
+        let first = |is_wanted: fn(&RaftEvent) -> bool| {
             let mut found = events.iter().filter(|event| is_wanted(event)).map(|event| event.unix_ms as UnixMs);
             found.find(|at| *at >= since - 1.0)
         };
         Self {
-            stood: first(Event::is_candidacy),
-            elected: first(Event::is_election),
-            ready: first(Event::is_readiness),
+            stood: first(RaftEvent::is_candidacy),
+            elected: first(RaftEvent::is_election),
+            ready: first(RaftEvent::is_readiness),
         }
     }
 }
@@ -71,10 +71,10 @@ mod tests {
     #[test]
     fn the_milestones_of_an_earlier_failover_do_not_count() {
         let events = [
-            Event::new(40, 2, EventDetails::Elected),
-            Event::new(100, 2, EventDetails::LeaderLost { leader: 1, exited: true }),
-            Event::new(104, 3, EventDetails::Elected),
-            Event::new(106, 3, EventDetails::Ready),
+            RaftEvent::new(40, 2, EventDetails::Elected),
+            RaftEvent::new(100, 2, EventDetails::LeaderLost { leader: 1, exited: true }),
+            RaftEvent::new(104, 3, EventDetails::Elected),
+            RaftEvent::new(106, 3, EventDetails::Ready),
         ];
         let found = Milestones::since(100.4, &events);
         assert_eq!(found, Milestones { stood: Some(100.0), elected: Some(104.0), ready: Some(106.0) });

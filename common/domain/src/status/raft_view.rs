@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 
 use crate::{
     api::{DigestView, MemberView, Role},
-    status::events::Event,
+    status::events::RaftEvent,
     values::{ReplicaId, Timestamp},
 };
 
@@ -15,7 +15,7 @@ use crate::{
 pub struct RaftView {
     /// The newest events, oldest first.
     // First, so that they do not push the rest out of a terminal.
-    pub events: Vec<Event>,
+    pub events: Vec<RaftEvent>,
     #[schema(value_type = u64, minimum = 1)]
     pub id: ReplicaId,
     pub cluster_id: String,

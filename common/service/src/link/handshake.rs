@@ -10,7 +10,7 @@ use axum::{
 };
 use bazaar_domain::{
     ApiError, ErrorKind,
-    api::position::is_cluster_id,
+    api::cluster_number::is_cluster_id,
     internal::{Protocol, headers::CLUSTER_ID},
 };
 use bytes::Bytes;

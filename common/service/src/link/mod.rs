@@ -290,7 +290,7 @@ impl<Out> LinkSender<Out> {
 
     /// The shortest round trip of about the last second; `None` before the first one, and once the link has closed.
     pub fn round_trip(&self) -> Option<Duration> {
-        self.shared.pulse.lock().round_trip().filter(|_| self.is_open())
+        if self.is_open() { self.shared.pulse.lock().round_trip() } else { None }
     }
 
     /// Whether nothing has arrived for about half a second. A pause of this process does not count.

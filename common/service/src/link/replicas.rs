@@ -169,7 +169,7 @@ impl Replicas {
                 link.offer(&self.health_check());
             }
             // A follower needs a moment to notice that its leader is gone, so one check proves nothing.
-            let unreachable = self.directory().unreachable_leader().filter(|_| self.own == Identity::Frontend);
+            let unreachable = if self.own == Identity::Frontend { self.directory().unreachable_leader() } else { None };
             checks_in_a_row = if unreachable == was_unreachable { checks_in_a_row + 1 } else { 1_u64 };
             was_unreachable = unreachable;
             if let Some((follower, leader)) = unreachable

@@ -17,7 +17,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{
-    ErrorKind, IdempotencyKey, Position, api::position::is_cluster_id, error::explain_serde,
+    ClusterNumber, ErrorKind, IdempotencyKey, api::cluster_number::is_cluster_id, error::explain_serde,
     internal::headers as names, limits::BODY_BYTES_PER_SECOND_MIN,
 };
 use bytes::Bytes;
@@ -168,7 +168,7 @@ pub fn add_cluster_header(mut response: Response, cluster: Option<&str>) -> Resp
 }
 
 /// The version in the header `If-Match`, which holds the `ETag` of a stock. If the tag names no cluster, `X-Cluster-Id` can.
-pub fn required_version(headers: &HeaderMap) -> Result<Option<Position>, ApiFailure> {
+pub fn required_version(headers: &HeaderMap) -> Result<Option<ClusterNumber>, ApiFailure> {
     let named = named_cluster(headers)?;
     let mut tags = headers.get_all(header::IF_MATCH).iter();
     let Some(tag) = tags.next() else { return Ok(None) };
@@ -177,7 +177,9 @@ pub fn required_version(headers: &HeaderMap) -> Result<Option<Position>, ApiFail
     let quoted = text.strip_prefix("W/").unwrap_or(text);
     let version = quoted.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).and_then(|text| text.parse().ok());
     match (version, tags.next()) {
-        (Some(Position { number, cluster }), None) => Ok(Some(Position { number, cluster: cluster.or(named) })),
+        (Some(ClusterNumber { number, cluster }), None) => {
+            Ok(Some(ClusterNumber { number, cluster: cluster.or(named) }))
+        }
         _ => Err(ApiFailure::invalid(format!("If-Match: expected the ETag of a stock with its quotes, got {text}"))),
     }
 }

@@ -74,7 +74,7 @@ pub struct Pool(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     size: usize,
-    state: Mutex<State>,
+    state: Mutex<PoolUsage>,
     released: Notify,
 }
 
@@ -82,7 +82,7 @@ struct Shared {
 type QueueKey = (Client, u32);
 
 #[derive(Debug)]
-struct State {
+struct PoolUsage {
     free: usize,
     /// Only clients that hold something.
     held: HashMap<Client, usize>,
@@ -99,7 +99,7 @@ struct Queue {
 
 impl Pool {
     pub fn new(size: usize) -> Self {
-        let state = State { free: size, held: HashMap::new(), queues: HashMap::new() };
+        let state = PoolUsage { free: size, held: HashMap::new(), queues: HashMap::new() };
         Self(Arc::new(Shared { size, state: Mutex::new(state), released: Notify::new() }))
     }
 
@@ -180,7 +180,7 @@ impl Pool {
         Some(Share { pool: self.clone(), client: client.clone(), units })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, PoolUsage> {
         self.0.state.lock()
     }
 }

@@ -11,8 +11,8 @@ use bazaar_domain::{
     api::{
         Data,
         admin::ListingReceipt,
+        cluster_number::{NO_VERSION, is_own},
         not_null,
-        position::{NO_VERSION, is_own},
     },
     internal::headers as names,
     limits::{STOCK_QUANTITY_MAX, TRADE_BODY_BYTES_MAX},

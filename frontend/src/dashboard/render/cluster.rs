@@ -1,6 +1,6 @@
 //! The banner with the cluster's state, and the diagram of its processes.
 
-use bazaar_domain::status::health::State;
+use bazaar_domain::status::health::ClusterState;
 use maud::{Markup, html};
 
 use super::{Verbs, text::clock};
@@ -16,10 +16,10 @@ const CATALOG_X: i32 = 80;
 /// The banner. Screen readers get the sentence without the time, which would change at every update.
 pub(super) fn state(view: &View) -> Markup {
     let class = match view.condition.state {
-        State::Healthy => "healthy",
-        State::Degraded => "degraded",
-        State::Unavailable => "unavailable",
-        State::Unknown => "unknown",
+        ClusterState::Healthy => "healthy",
+        ClusterState::Degraded => "degraded",
+        ClusterState::Unavailable => "unavailable",
+        ClusterState::Unknown => "unknown",
     };
     html! {
         div #banner class={ "banner " (class) } {

@@ -15,7 +15,7 @@ use std::{
 
 use axum::http::HeaderValue;
 use bazaar_domain::{
-    MonotonicTime, Position, Stock, StockName,
+    ClusterNumber, MonotonicTime, Stock, StockName,
     api::{Data, StockView},
     internal::{InvalidatedStocks, PREFETCHES_MAX},
     limits::STOCKS_MAX,
@@ -48,7 +48,7 @@ impl StockResponse {
     /// If the id of the cluster is not valid in a header.
     pub fn new(stock: &Stock, cluster: Option<Arc<str>>) -> Self {
         let header = |text: &str| HeaderValue::from_str(text).expect("the id of the cluster was checked");
-        let version = Position { number: stock.version, cluster };
+        let version = ClusterNumber { number: stock.version, cluster };
         let etag = header(&version.etag());
         let cluster = version.cluster.as_deref().map(header);
         let data = Data { data: StockView::from(stock) };
@@ -127,8 +127,10 @@ impl Cache {
 
     /// Checks the lease, then reads the entry. `now` must have been read after the request arrived.
     pub fn lookup(&mut self, name: &StockName, now: MonotonicTime) -> Lookup {
-        let is_leased = self.leased_until(now).is_some();
-        let Some(entries) = self.entries.as_mut().filter(|_| is_leased) else { return Lookup::Bypass };
+        if self.leased_until(now).is_none() {
+            return Lookup::Bypass;
+        }
+        let Some(entries) = &mut self.entries else { return Lookup::Bypass };
         let Some(entry) = entries.get_mut(name) else { return Lookup::Miss };
         entry.unread_changes = 0;
         entry.response.clone().map_or(Lookup::Miss, Lookup::Hit)

@@ -33,10 +33,10 @@ use crate::{
         types::{Entry, LogId, RaftId, StoredMembership},
     },
     state_machine::{
-        State,
+        ReplicatedState,
         salvage::assemble,
         snapshot::{Generations, stored_states},
-        store::{Faults, Position, StateDb},
+        store::{Faults, LogPosition, StateDb},
     },
 };
 
@@ -132,7 +132,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
         |bytes| draft.require_room(bytes, config),
         &mut skipped,
     )?;
-    let state = State::open(&work)?;
+    let state = ReplicatedState::open(&work)?;
     let logs: Vec<&SalvagedLog> = sources.iter().filter_map(|source| source.log.as_ref()).collect();
     // This is only a lower bound, because replicas store the commit index late. It does not limit the replay; it tells
     // the operator which orders are certain.
@@ -140,7 +140,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let committed_orders = replay(&state, &logs, committed, &mut skipped)?;
 
     let db = state.flush_db()?;
-    let Position { last_applied, membership } = db.position()?;
+    let LogPosition { last_applied, membership } = db.position()?;
     if last_applied.is_none() {
         let damage = sources.iter().filter_map(|source| source.damage.clone());
         let reasons: String = damage.chain(skipped).map(|reason| reason + "; ").collect();
@@ -250,7 +250,12 @@ fn copy_newest(
 }
 
 /// Applies all entries that follow the state. Returns the number of orders up to the entry `committed`.
-fn replay(state: &State, logs: &[&SalvagedLog], committed: Option<LogId>, skipped: &mut Vec<String>) -> Result<u64> {
+fn replay(
+    state: &ReplicatedState,
+    logs: &[&SalvagedLog],
+    committed: Option<LogId>,
+    skipped: &mut Vec<String>,
+) -> Result<u64> {
     let mut last = state.flush_db()?.position()?.last_applied;
     let mut committed_orders = state.totals().orders;
     while let Some(entry) = entry_after(last, logs, skipped) {

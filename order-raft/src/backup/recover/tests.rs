@@ -87,7 +87,7 @@ impl Disks {
         for entry in &log.0 {
             block_on(store.append([entry.clone()], IOFlushed::noop())).unwrap();
         }
-        let state = State::open(&root).unwrap();
+        let state = ReplicatedState::open(&root).unwrap();
         if let Some(purged) = purged {
             state.apply(&log.0[..=purged].iter().collect::<Vec<_>>()).unwrap();
             state.flush_db().unwrap().checkpoint(&root.join("snapshots/checkpoint-1")).unwrap();
@@ -107,9 +107,9 @@ impl Disks {
     fn recovers(&self, directories: &[&PathBuf], expected: &Log) -> Recovered {
         let recovered = self.recover(directories).unwrap();
         let folder = TempDir::new().unwrap();
-        let model = State::open(folder.path()).unwrap();
+        let model = ReplicatedState::open(folder.path()).unwrap();
         model.apply(&expected.0.iter().collect::<Vec<_>>()).unwrap();
-        let new = State::open(&self.path("new/replica-1")).unwrap();
+        let new = ReplicatedState::open(&self.path("new/replica-1")).unwrap();
         assert!(
             without_position(&new.flush_db().unwrap()) == without_position(&model.flush_db().unwrap()),
             "{recovered:?}"
@@ -281,7 +281,8 @@ fn no_damage_to_one_file_spoils_a_recovery_that_has_an_intact_directory() {
     fs::remove_dir_all(damaged.join("snapshots")).unwrap();
     // Creating databases takes most of the time. So the expected rows are computed once, and the new cluster has one replica.
     disks.recovers(&[&intact], &log);
-    let new_rows = || without_position(&State::open(&disks.path("new/replica-1")).unwrap().flush_db().unwrap());
+    let new_rows =
+        || without_position(&ReplicatedState::open(&disks.path("new/replica-1")).unwrap().flush_db().unwrap());
     let expected = new_rows();
     let mut config = config();
     config.replicas.retain(|replica| replica.id == 1);

@@ -30,7 +30,7 @@ use self::peer::{CLUSTER, SERVER_ID, TestPeer, TestServer, WAIT_MAX, append, eve
 use super::{
     Liveness, PeerNetwork,
     client::{PeerError, call},
-    messages::{Lane, LostLeader, PeerHello, PeerStatus, SnapshotOffer, ToPeer},
+    messages::{LinkKind, LostLeader, PeerHello, PeerStatus, SnapshotOffer, ToPeer},
 };
 use crate::{
     raft::{
@@ -38,7 +38,7 @@ use crate::{
         types::{LogCommand, Member, RaftId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
     },
     snapshot_dir::{SnapshotDir, SnapshotFile},
-    state_machine::{State, adapter::StateMachine},
+    state_machine::{ReplicatedState, adapter::StateMachine},
 };
 
 const FIRST: RaftId = RaftId { replica: 1, incarnation: 0 };
@@ -171,7 +171,7 @@ async fn raft_continues_without_answers_to_dropped_appends() {
     let server = TestServer::start(peer.clone()).await;
     let folder = tempfile::TempDir::new().unwrap();
     let log = LogStore::open(&folder.path().join("raft"), |fault| panic!("{fault}")).unwrap();
-    let state = StateMachine::new(State::open(folder.path()).unwrap());
+    let state = StateMachine::new(ReplicatedState::open(folder.path()).unwrap());
     // Without heartbeats, which have no entries either, the leader's lease must outlast the test.
     let config = openraft::Config {
         enable_heartbeat: false,
@@ -402,7 +402,7 @@ async fn offer_more(server: &TestServer) -> Link<ToPeer, PeerStatus> {
 async fn snapshot_connection(server: &TestServer) -> Link<ToPeer, PeerStatus> {
     let address = server.address.to_string();
     let mut dialer = Dialer::new(Connector::default(), Identity::Replica(1), Identity::Replica(2), address);
-    dialer.dial(PeerHello { from: FIRST, to: SERVER_ID, lane: Lane::Bulk }, Some(CLUSTER)).await.unwrap()
+    dialer.dial(PeerHello { from: FIRST, to: SERVER_ID, kind: LinkKind::Bulk }, Some(CLUSTER)).await.unwrap()
 }
 
 async fn assert_rejected<T: std::fmt::Debug>(

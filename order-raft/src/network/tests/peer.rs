@@ -28,7 +28,7 @@ use crate::{
         types::{LogId, Member, RaftId, SnapshotMeta, TypeConfig, Vote},
     },
     snapshot_dir::SnapshotDir,
-    state_machine::{State, audit::Audit},
+    state_machine::{ReplicatedState, audit::Audit},
 };
 
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -124,7 +124,7 @@ pub(super) struct TestServer {
     pub(super) address: SocketAddr,
     pub(super) incoming: TempDir,
     pub(super) peers: Arc<Peers>,
-    pub(super) state: Arc<State>,
+    pub(super) state: Arc<ReplicatedState>,
     _data: TempDir,
     shutdown: CancellationToken,
     task: JoinHandle<()>,
@@ -142,7 +142,7 @@ impl TestServer {
         let shutdown = CancellationToken::new();
         let peers = peers(SERVER_ID, CLUSTER);
         let data = TempDir::new().unwrap();
-        let state = State::open(data.path()).unwrap();
+        let state = ReplicatedState::open(data.path()).unwrap();
         let failing = Arc::clone(&state);
         let config = PeerServerConfig {
             audit: Arc::new(Audit::new(Arc::clone(&state))),

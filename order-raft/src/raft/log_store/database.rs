@@ -51,7 +51,7 @@ pub(super) struct Database {
 
 /// Changes that are written atomically.
 #[derive(Default)]
-pub(super) struct Changes(WriteBatch);
+pub(super) struct LogBatch(WriteBatch);
 
 impl Database {
     /// Opens the database, or creates it.
@@ -100,7 +100,7 @@ impl Database {
     }
 
     /// Returns the encoded size in bytes.
-    pub(super) fn put_entry(&self, changes: &mut Changes, entry: &Entry) -> usize {
+    pub(super) fn put_entry(&self, changes: &mut LogBatch, entry: &Entry) -> usize {
         let value = codec::encode(entry);
         changes.0.put_cf(self.log(), log_key(entry.log_id.index), &value);
         value.len()
@@ -119,23 +119,23 @@ impl Database {
     }
 
     /// Deletes the entries in `[start, end)` with one range tombstone.
-    pub(super) fn delete_entries(&self, changes: &mut Changes, start: u64, end: u64) {
+    pub(super) fn delete_entries(&self, changes: &mut LogBatch, start: u64, end: u64) {
         changes.0.delete_range_cf(self.log(), log_key(start), log_key(end));
     }
 
-    pub(super) fn put_meta<T: Serialize>(&self, changes: &mut Changes, key: &[u8], value: &T) {
+    pub(super) fn put_meta<T: Serialize>(&self, changes: &mut LogBatch, key: &[u8], value: &T) {
         changes.0.put_cf(self.meta(), key, codec::encode(value));
     }
 
     /// The changes are readable now, and durable after the next [`Self::sync`].
-    pub(super) fn write(&self, changes: Changes) -> Result<(), Fault> {
+    pub(super) fn write(&self, changes: LogBatch) -> Result<(), Fault> {
         self.db.write(changes.0).map_err(|error| Fault::from(&error))
     }
 
     /// Size of the files that hold entries, without those that are still in memory.
-    pub(super) fn log_file_bytes(&self) -> Result<u64, String> {
+    pub(super) fn log_file_bytes(&self) -> Result<u64, Fault> {
         let bytes =
-            self.db.property_int_value_cf(self.log(), LIVE_SST_FILES_SIZE).map_err(|error| error.to_string())?;
+            self.db.property_int_value_cf(self.log(), LIVE_SST_FILES_SIZE).map_err(|error| Fault::from(&error))?;
         Ok(bytes.unwrap_or(0))
     }
 
@@ -148,7 +148,7 @@ impl Database {
     pub(super) fn save_memory(&self) -> Result<(), Fault> {
         // RocksDB begins a new file only when it flushes something. That must come first, or an entry could still go
         // to the old file after its family was flushed.
-        let mut changes = Changes::default();
+        let mut changes = LogBatch::default();
         self.put_meta(&mut changes, HAS_SYNC_MARK, &());
         self.write(changes)?;
         let families = [self.meta(), self.log()];
@@ -157,9 +157,9 @@ impl Database {
 
     /// Deletes files that hold only entries up to and including `last`. This takes effect at once and survives a power
     /// failure, so the purge of these entries must already be durable.
-    pub(super) fn delete_files_through(&self, last: u64) -> Result<(), String> {
+    pub(super) fn delete_files_through(&self, last: u64) -> Result<(), Fault> {
         // Unlike the ranges of iterators and of `delete_range`, this one includes its end.
-        self.db.delete_file_in_range_cf(self.log(), log_key(0), log_key(last)).map_err(|error| error.to_string())
+        self.db.delete_file_in_range_cf(self.log(), log_key(0), log_key(last)).map_err(|error| Fault::from(&error))
     }
 
     pub(super) fn meta_record<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
@@ -371,7 +371,7 @@ mod tests {
         use std::os::unix::fs::MetadataExt;
         let folder = tempfile::tempdir().unwrap();
         let database = Database::open(folder.path()).unwrap();
-        let mut changes = Changes::default();
+        let mut changes = LogBatch::default();
         database.put_entry(&mut changes, &blank(1, 1));
         database.write(changes).unwrap();
         database.sync().unwrap();

@@ -76,7 +76,7 @@ fn write_ahead_files(folder: &Path) -> Option<BTreeSet<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::log_store::{database::Changes, test_entries::blank};
+    use crate::raft::log_store::{database::LogBatch, test_entries::blank};
 
     #[test]
     fn entries_survive_the_deletion_of_the_write_ahead_files() {
@@ -85,7 +85,7 @@ mod tests {
         let db = Arc::new(Database::open(&path).unwrap());
         let mut watch = FileWatch::new(&db);
         for index in 0..4 {
-            let mut changes = Changes::default();
+            let mut changes = LogBatch::default();
             db.put_entry(&mut changes, &blank(1, index));
             db.write(changes).unwrap();
             db.sync().unwrap();

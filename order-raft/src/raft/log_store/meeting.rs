@@ -17,7 +17,7 @@ impl LogStore {
     /// # Errors
     /// [`FaultKind::Diverged`] if the log has committed another entry in that place. Either may be the wrong one.
     pub(crate) async fn continue_after(&mut self, last: LogId, own: RaftId) -> io::Result<()> {
-        if self.positions().purged.is_some_and(|purged| purged.index >= last.index) {
+        if self.bounds().purged.is_some_and(|purged| purged.index >= last.index) {
             return Ok(());
         }
         let found = self.log_id_at(last.index)?;
@@ -38,7 +38,7 @@ impl LogStore {
         if found.is_some() {
             // `last` is committed, so that entry and those after it never will be.
             let before = last.index.checked_sub(1).map_or(Ok(None), |index| self.log_id_at(index))?;
-            self.truncate_after(before.or(self.positions().purged)).await?;
+            self.truncate_after(before.or(self.bounds().purged)).await?;
         }
         self.purge(last).await?;
         self.flushed().await
@@ -73,7 +73,7 @@ mod tests {
         })?;
         drop(log);
         let mut log = open();
-        Ok((log.positions().purged, log.positions().last, block_on(log.read_vote())?.unwrap().leader_id.term))
+        Ok((log.bounds().purged, log.bounds().last, block_on(log.read_vote())?.unwrap().leader_id.term))
     }
 
     #[test]

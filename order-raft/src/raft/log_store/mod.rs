@@ -38,7 +38,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::sync_mark::SYNC_MARK_FILE;
 use self::{
-    database::{COMMITTED, Changes, Database, HAS_SYNC_MARK, OWNER, PURGED, VOTE, damaged},
+    database::{COMMITTED, Database, HAS_SYNC_MARK, LogBatch, OWNER, PURGED, VOTE, damaged},
     file_watch::FileWatch,
     flusher::{Fatal, Flusher},
     recent::RecentEntries,
@@ -60,7 +60,7 @@ pub struct LogOwner {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct LogPositions {
+pub struct LogBounds {
     /// The first entry; `None` if the log is empty.
     pub first: Option<u64>,
     /// The last entry; `None` if the log is empty.
@@ -69,7 +69,7 @@ pub struct LogPositions {
     pub purged: Option<LogId>,
 }
 
-impl LogPositions {
+impl LogBounds {
     /// The part of `range` that is in the log, as `[start, end)`; `None` if it is empty.
     fn clamp(&self, range: &impl RangeBounds<u64>) -> Option<(u64, u64)> {
         let start = match range.start_bound() {
@@ -103,8 +103,8 @@ impl LogPositions {
 }
 
 /// Behind one mutex, so that readers see consistent positions and entries.
-struct State {
-    positions: LogPositions,
+struct LogMemory {
+    bounds: LogBounds,
     recent: RecentEntries,
     /// The last committed log id, if it is not written yet. The next append writes it, or the last sync.
     committed: Option<LogId>,
@@ -112,9 +112,9 @@ struct State {
     mark: SyncMark,
 }
 
-impl State {
+impl LogMemory {
     /// Adds the committed log id to a write.
-    fn take_committed(&mut self, db: &Database, changes: &mut Changes) {
+    fn take_committed(&mut self, db: &Database, changes: &mut LogBatch) {
         if let committed @ Some(_) = self.committed.take() {
             db.put_meta(changes, COMMITTED, &committed);
         }
@@ -124,7 +124,7 @@ impl State {
 /// A replica's Raft log. Clones share it; dropping the last one makes it durable and closes it.
 #[derive(Clone)]
 pub struct LogStore {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<LogMemory>>,
     fatal: Arc<Fatal>,
     flusher: Arc<Flusher>,
     mark_file: Arc<SyncMarkFile>,
@@ -153,11 +153,11 @@ impl LogStore {
         }
         let db = Arc::new(Database::open(path)?);
         let mark = check_complete(&db)?;
-        let positions = find_positions(&db)?;
+        let bounds = find_bounds(&db)?;
         let fatal = Arc::new(Fatal::new(on_fatal));
         // Opening the database has made all that it found durable.
         let mark_file = Arc::new(SyncMarkFile::create(mark, Arc::clone(&fatal), FileWatch::new(&db))?);
-        let state = State { positions, recent: RecentEntries::default(), committed: None, mark };
+        let state = LogMemory { bounds, recent: RecentEntries::default(), committed: None, mark };
         let state = Arc::new(Mutex::new(state));
         let synced = Arc::clone(&db);
         let unwritten = Arc::clone(&state);
@@ -169,7 +169,7 @@ impl LogStore {
                 |fault: Fault| fault.during(format_args!("cannot sync the Raft log in {}", synced.path().display()));
             // No append follows that could carry the committed log id.
             if is_last {
-                let mut changes = Changes::default();
+                let mut changes = LogBatch::default();
                 unwritten.lock().take_committed(&synced, &mut changes);
                 synced.write(changes).map_err(failed)?;
             }
@@ -227,8 +227,8 @@ impl LogStore {
         self.fatal.report(fault);
     }
 
-    pub fn positions(&self) -> LogPositions {
-        self.state.lock().positions
+    pub fn bounds(&self) -> LogBounds {
+        self.state.lock().bounds
     }
 
     /// Size of the entries on disk, without the newest ones, which are still in memory.
@@ -240,7 +240,7 @@ impl LogStore {
     /// disk, so do not call it on the runtime's threads.
     pub fn entries(&self, after: Option<u64>, limit: usize) -> io::Result<Vec<Entry>> {
         let Some(start) = after.map_or(Some(0), |after| after.checked_add(1)) else { return Ok(Vec::new()) };
-        let start = start.max(self.positions().first.unwrap_or(start));
+        let start = start.max(self.bounds().first.unwrap_or(start));
         let end = start.saturating_add(u64::try_from(limit).unwrap_or(u64::MAX));
         self.read_disk(&(start..end), MESSAGE_ENTRIES_BYTES_MAX)
     }
@@ -269,12 +269,12 @@ impl LogStore {
 
     /// The record is durable after the next flush.
     fn put_meta<T: Serialize>(&self, key: &[u8], value: &T) -> io::Result<()> {
-        let mut changes = Changes::default();
+        let mut changes = LogBatch::default();
         self.db.put_meta(&mut changes, key, value);
         self.write(changes)
     }
 
-    fn write(&self, changes: Changes) -> io::Result<()> {
+    fn write(&self, changes: LogBatch) -> io::Result<()> {
         self.fatal.check()?;
         self.db.write(changes).map_err(|fault| {
             self.fatal.report(fault.during(format_args!("cannot write the Raft log in {}", self.db.path().display())))
@@ -297,7 +297,7 @@ impl LogStore {
     /// Returns `None` if the disk must be read.
     fn read_memory(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> Option<Vec<Entry>> {
         let state = self.state.lock();
-        match state.positions.clamp(range) {
+        match state.bounds.clamp(range) {
             Some((start, end)) => state.recent.range(start, end, bytes_max),
             None => Some(Vec::new()),
         }
@@ -310,7 +310,7 @@ impl LogStore {
 
     fn read_unchecked(&self, range: &impl RangeBounds<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let state = self.state.lock();
-        let Some((start, end)) = state.positions.clamp(range) else { return Ok(Vec::new()) };
+        let Some((start, end)) = state.bounds.clamp(range) else { return Ok(Vec::new()) };
         // The iterator is a snapshot taken under the lock, so it still contains entries that are removed later.
         let mut stored = self.db.entries(start, end);
         drop(state);
@@ -349,7 +349,7 @@ impl LogStore {
     }
 }
 
-fn find_positions(db: &Database) -> io::Result<LogPositions> {
+fn find_bounds(db: &Database) -> io::Result<LogBounds> {
     let purged: Option<LogId> = db.meta_record(PURGED)?;
     let start = purged.map_or(0, |id| id.index + 1);
     let first = db.first_entry(start)?.map(|entry| entry.log_id.index);
@@ -360,15 +360,14 @@ fn find_positions(db: &Database) -> io::Result<LogPositions> {
         return Err(damaged(db.path(), &format!("it begins with entry {first} instead of {start}")));
     }
     let last = db.last_entry(start)?.map(|entry| entry.log_id);
-    Ok(LogPositions { first, last, purged })
+    Ok(LogBounds { first, last, purged })
 }
 
 /// Checks that the log has everything up to its sync mark. Returns where it ends.
 fn check_complete(db: &Database) -> io::Result<SyncMark> {
-    let positions = find_positions(db)?;
+    let bounds = find_bounds(db)?;
     let vote: Option<Vote> = db.meta_record(VOTE)?;
-    let found =
-        SyncMark { term: vote.map_or(0, |vote| vote.leader_id.term), last: positions.last.or(positions.purged) };
+    let found = SyncMark { term: vote.map_or(0, |vote| vote.leader_id.term), last: bounds.last.or(bounds.purged) };
     let missing = match SyncMark::read(db.path())? {
         Some(mark) => mark.missing_from(&found),
         // A log that never had a mark is accepted as it is. If the mark was deleted, nothing shows that the log is
@@ -383,7 +382,7 @@ fn check_complete(db: &Database) -> io::Result<SyncMark> {
 
 impl Debug for LogStore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LogStore").field("positions", &self.positions()).finish_non_exhaustive()
+        f.debug_struct("LogStore").field("bounds", &self.bounds()).finish_non_exhaustive()
     }
 }
 
@@ -426,8 +425,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
-        let positions = self.positions();
-        Ok(LogState { last_purged_log_id: positions.purged, last_log_id: positions.last.or(positions.purged) })
+        let bounds = self.bounds();
+        Ok(LogState { last_purged_log_id: bounds.purged, last_log_id: bounds.last.or(bounds.purged) })
     }
 
     async fn get_log_reader(&mut self) -> Self {
@@ -463,11 +462,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: Send,
     {
         let started = Instant::now();
-        let mut changes = Changes::default();
+        let mut changes = LogBatch::default();
         let mut expected = {
             let mut state = self.state.lock();
             state.take_committed(&self.db, &mut changes);
-            state.positions.next()
+            state.bounds.next()
         };
         let mut sized = Vec::new();
         for entry in entries {
@@ -485,12 +484,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.write(changes)?;
         let mut state = self.state.lock();
         for (bytes, entry) in sized {
-            state.positions.first.get_or_insert(entry.log_id.index);
-            state.positions.last = Some(entry.log_id);
+            state.bounds.first.get_or_insert(entry.log_id.index);
+            state.bounds.last = Some(entry.log_id);
             state.mark.last = Some(entry.log_id);
             state.recent.push(entry, bytes);
         }
-        state.positions.assert_consistent();
+        state.bounds.assert_consistent();
         drop(state);
         crate::metrics::LOG_APPEND_SECONDS.histogram().record(started.elapsed());
         // Raft counts the entries as stored only at the callback. They are readable already, so a leader sends them to
@@ -503,24 +502,24 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// never committed (Raft paper, section 5.3).
     async fn truncate_after(&mut self, last_kept: Option<LogId>) -> Result<(), io::Error> {
         let start = last_kept.map_or(0, |id| id.index + 1);
-        let LogPositions { first: Some(first), last: Some(last), purged } = self.positions() else { return Ok(()) };
+        let LogBounds { first: Some(first), last: Some(last), purged } = self.bounds() else { return Ok(()) };
         if start > last.index {
             return Ok(());
         }
         self.lower_mark(last_kept.max(purged)).await?;
         {
             let mut state = self.state.lock();
-            let mut changes = Changes::default();
+            let mut changes = LogBatch::default();
             self.db.delete_entries(&mut changes, start.max(first), last.index + 1);
             self.write(changes)?;
             state.recent.truncate_from(start);
             if start <= first {
-                state.positions.first = None;
-                state.positions.last = None;
+                state.bounds.first = None;
+                state.bounds.last = None;
             } else {
-                state.positions.last = last_kept;
+                state.bounds.last = last_kept;
             }
-            state.positions.assert_consistent();
+            state.bounds.assert_consistent();
         }
         // A snapshot may be installed next. After a crash, the old entries would contradict it, and Raft would not start.
         self.flushed().await
@@ -529,35 +528,35 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// Removes the entries up to and including `purged`, which may be after the end of the log if a snapshot was
     /// installed.
     async fn purge(&mut self, purged: LogId) -> Result<(), io::Error> {
-        let positions = self.positions();
-        if positions.purged.is_some_and(|before| before.index >= purged.index) {
+        let bounds = self.bounds();
+        if bounds.purged.is_some_and(|before| before.index >= purged.index) {
             return Ok(());
         }
-        if positions.last.is_some_and(|last| last.index <= purged.index && last > purged) {
+        if bounds.last.is_some_and(|last| last.index <= purged.index && last > purged) {
             // A snapshot replaces uncommitted entries of a later term. The mark must fit the log before and after that.
-            self.lower_mark(positions.purged).await?;
+            self.lower_mark(bounds.purged).await?;
         }
         let mut state = self.state.lock();
-        let mut changes = Changes::default();
+        let mut changes = LogBatch::default();
         self.db.put_meta(&mut changes, PURGED, &purged);
-        if let Some(first) = positions.first
+        if let Some(first) = bounds.first
             && first <= purged.index
         {
             self.db.delete_entries(&mut changes, first, purged.index + 1);
         }
         self.write(changes)?;
         state.recent.purge_through(purged.index);
-        state.positions.purged = Some(purged);
-        if positions.last.is_some_and(|last| last.index > purged.index) {
+        state.bounds.purged = Some(purged);
+        if bounds.last.is_some_and(|last| last.index > purged.index) {
             // The usual compaction: the log continues after the snapshot (Raft paper, section 7).
-            state.positions.first = positions.first.max(Some(purged.index + 1));
+            state.bounds.first = bounds.first.max(Some(purged.index + 1));
         } else {
             // The snapshot covers the whole log. Its last entry now stands for the end of the log in elections.
-            state.positions.first = None;
-            state.positions.last = None;
+            state.bounds.first = None;
+            state.bounds.last = None;
             state.mark.last = Some(purged);
         }
-        state.positions.assert_consistent();
+        state.bounds.assert_consistent();
         drop(state);
         self.delete_purged_files(purged.index);
         Ok(())

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
     use crate::raft::{
         log_store::{
-            database::Changes,
+            database::LogBatch,
             test_entries::{blank, log_id},
         },
         types::{LogCommand, RaftId},
@@ -102,7 +102,7 @@ mod tests {
         let folder = TempDir::new().unwrap();
         drop(DataDir::open(folder.path(), DATA_KIND, DATA_FORMAT).unwrap());
         let db = Database::open(&folder.path().join(LOG_FOLDER)).unwrap();
-        let mut changes = Changes::default();
+        let mut changes = LogBatch::default();
         for entry in (0..9).map(trade).chain([blank(3, 9)]) {
             db.put_entry(&mut changes, &entry);
         }
@@ -167,7 +167,7 @@ mod tests {
     fn damaged_and_missing_entries_do_not_hide_later_ones() {
         let folder = replica();
         let db = Database::open(&folder.path().join(LOG_FOLDER)).unwrap();
-        let mut changes = Changes::default();
+        let mut changes = LogBatch::default();
         db.delete_entries(&mut changes, 5, 6);
         db.write(changes).unwrap();
         db.put_raw(7, b"\x01nonsense");

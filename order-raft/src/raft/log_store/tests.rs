@@ -38,12 +38,12 @@ async fn the_log_survives_a_restart() {
     log.save_vote(&vote).await.unwrap();
     log.save_committed(Some(log_id(1, 7))).await.unwrap();
     let written = all(&mut log).await;
-    let positions = log.positions();
+    let bounds = log.bounds();
     log.close().await.unwrap();
 
     let mut log = open(&folder);
     assert_eq!(all(&mut log).await, written);
-    assert_eq!(log.positions(), positions);
+    assert_eq!(log.bounds(), bounds);
     assert_eq!(log.read_vote().await.unwrap(), Some(vote));
     assert_eq!(log.read_committed().await.unwrap(), Some(log_id(1, 7)));
 }
@@ -87,10 +87,10 @@ async fn truncated_entries_stay_removed_and_can_be_replaced() {
 
     let mut log = open(&folder);
     assert_eq!(indexes(&all(&mut log).await), [0, 1, 2, 3, 4, 5, 6]);
-    assert_eq!(log.positions().last, Some(log_id(2, 6)));
+    assert_eq!(log.bounds().last, Some(log_id(2, 6)));
     log.truncate_after(None).await.unwrap();
     assert_eq!(all(&mut log).await, []);
-    assert_eq!(log.positions(), LogPositions::default());
+    assert_eq!(log.bounds(), LogBounds::default());
 }
 
 #[tokio::test]
@@ -104,8 +104,8 @@ async fn purged_entries_stay_removed() {
 
     let mut log = open(&folder);
     assert_eq!(indexes(&all(&mut log).await), [6, 7, 8, 9]);
-    let expected = LogPositions { first: Some(6), last: Some(log_id(1, 9)), purged: Some(log_id(1, 5)) };
-    assert_eq!(log.positions(), expected);
+    let expected = LogBounds { first: Some(6), last: Some(log_id(1, 9)), purged: Some(log_id(1, 5)) };
+    assert_eq!(log.bounds(), expected);
 }
 
 #[tokio::test]
@@ -120,7 +120,7 @@ async fn after_a_purge_past_the_end_the_log_continues_there() {
 
     let mut log = open(&folder);
     assert_eq!(indexes(&all(&mut log).await), [21]);
-    assert_eq!(log.positions().purged, Some(log_id(2, 20)));
+    assert_eq!(log.bounds().purged, Some(log_id(2, 20)));
 }
 
 #[tokio::test]
@@ -129,9 +129,9 @@ async fn a_repeated_older_purge_changes_nothing() {
     let mut log = open(&folder);
     append(&mut log, (0..10).map(|index| blank(1, index))).await;
     log.purge(log_id(1, 5)).await.unwrap();
-    let positions = log.positions();
+    let bounds = log.bounds();
     log.purge(log_id(1, 3)).await.unwrap();
-    assert_eq!(log.positions(), positions);
+    assert_eq!(log.bounds(), bounds);
 }
 
 #[tokio::test]
@@ -268,7 +268,7 @@ async fn a_log_without_its_first_entry_does_not_open() {
 
 fn remove_entry(folder: &TempDir, index: u64) {
     let db = database::Database::open(&path(folder)).unwrap();
-    let mut changes = database::Changes::default();
+    let mut changes = database::LogBatch::default();
     db.delete_entries(&mut changes, index, index + 1);
     db.write(changes).unwrap();
     db.sync().unwrap();

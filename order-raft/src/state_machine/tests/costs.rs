@@ -56,7 +56,7 @@ fn settle(text: &str, id: u64, action: BasketAction, lines: usize) -> Operation 
 }
 
 /// Basket 1 is confirmed, and the baskets 2 to 4 are held.
-fn prepared() -> (tempfile::TempDir, Arc<State>) {
+fn prepared() -> (tempfile::TempDir, Arc<ReplicatedState>) {
     let (folder, state) = open();
     apply(&state, 1, &Command::new((0..BASKET_LINES_MAX).map(|line| listing(&stock(line), 100)).collect()));
     let holds = ["a", "b", "c"].map(|text| basket(text, 1, Some(60)));
@@ -123,7 +123,7 @@ fn queries() -> Vec<(&'static str, Query)> {
 }
 
 /// The bytes that `work` reads from RocksDB and writes to it, and the size of the response that it returns.
-fn cost(state: &State, work: impl FnOnce() -> usize) -> [usize; 3] {
+fn cost(state: &ReplicatedState, work: impl FnOnce() -> usize) -> [usize; 3] {
     let stored = || state.flush_db().unwrap().dump().unwrap().into_iter().collect::<BTreeSet<_>>();
     let before = stored();
     set_perf_stats(PerfStatsLevel::EnableCount);

@@ -69,9 +69,9 @@ fn listed() -> Command {
     Command::new(vec![listing("A", 100), listing("B", 50)])
 }
 
-fn open() -> (tempfile::TempDir, Arc<State>) {
+fn open() -> (tempfile::TempDir, Arc<ReplicatedState>) {
     let folder = tempfile::tempdir().unwrap();
-    let state = State::open(folder.path()).unwrap();
+    let state = ReplicatedState::open(folder.path()).unwrap();
     (folder, state)
 }
 
@@ -80,12 +80,12 @@ fn ordered(outcome: Outcome) -> Decision {
     Decision::Ordered { number, stock_version, price: Cents::new(1_599).unwrap(), time: Timestamp::from_millis(0) }
 }
 
-fn query<Q: TypedQuery>(state: &State, query: Q) -> (Q::Output, u64) {
+fn query<Q: TypedQuery>(state: &ReplicatedState, query: Q) -> (Q::Output, u64) {
     let (result, shown) = state.read(&query.clone().into()).unwrap();
     (query.decode_output(&result).unwrap(), shown)
 }
 
-fn apply(state: &State, index: u64, command: &Command) -> Vec<Decision> {
+fn apply(state: &ReplicatedState, index: u64, command: &Command) -> Vec<Decision> {
     state.apply(&[&entry(index, command)]).unwrap().remove(0).decisions
 }
 
@@ -141,18 +141,18 @@ fn an_order_keeps_its_time_and_reference() {
     let time = Timestamp::from_millis(1_700_000_000_123);
     let reference = Reference::new("cart 17").ok();
     {
-        let state = State::open(folder.path()).unwrap();
+        let state = ReplicatedState::open(folder.path()).unwrap();
         apply(&state, 1, &listed());
         let buy = Command::new(vec![Trade { reference: reference.clone(), ..trade("k", "A", Side::Buy, 1) }]);
         let decisions = apply(&state, 2, &Command { time, ..buy });
         assert!(matches!(decisions[..], [Decision::Ordered { time: found, .. }] if found == time));
     }
-    let order = query(&State::open(folder.path()).unwrap(), OrderByNumber(1)).0.unwrap();
+    let order = query(&ReplicatedState::open(folder.path()).unwrap(), OrderByNumber(1)).0.unwrap();
     assert_eq!((order.time, order.reference), (time, reference));
 }
 
 /// Sets counters of the stock A that only millions of trades could reach.
-fn change_record(state: &State, change: impl FnOnce(&mut Stock)) {
+fn change_record(state: &ReplicatedState, change: impl FnOnce(&mut Stock)) {
     change(state.inner.write().state.stocks.get_mut(&name("A")).unwrap());
 }
 
@@ -171,12 +171,12 @@ fn a_full_volume_rejects_no_trade() {
 fn the_state_survives_a_restart() {
     let folder = tempfile::tempdir().unwrap();
     let (inventory, totals) = {
-        let state = State::open(folder.path()).unwrap();
+        let state = ReplicatedState::open(folder.path()).unwrap();
         apply(&state, 1, &listed());
         apply(&state, 2, &Command::new(vec![trade("k", "A", Side::Buy, 30)]));
         (state.inventory().unwrap(), state.totals())
     };
-    let state = State::open(folder.path()).unwrap();
+    let state = ReplicatedState::open(folder.path()).unwrap();
     assert_eq!((state.inventory().unwrap(), state.totals()), (inventory, totals));
     assert_eq!(state.applied_index(), 2);
     let (found, log_index) = query(&state, OutcomeByKey(key("k")));
@@ -196,13 +196,13 @@ fn a_removed_stock_is_not_found_also_after_a_restart_and_continues_its_versions(
     let removed = apply(&state, 3, &change("remove", ListingChange::Remove));
     assert_eq!(removed, [Decision::Fresh(Outcome::Listed { stock_version: 3, shortfall: 0 })]);
     drop(state);
-    let state = State::open(folder.path()).unwrap();
+    let state = ReplicatedState::open(folder.path()).unwrap();
     let not_found = [Decision::Fresh(Outcome::Rejected(Rejection::StockNotFound))];
     assert_eq!(apply(&state, 4, &Command::new(vec![trade("buy", "B", Side::Buy, 1)])), not_found);
     assert_eq!(apply(&state, 5, &change("again", ListingChange::Remove)), not_found);
     let stocks = query(&state, StocksFrom { from: Bound::Unbounded, limit: 9 }).0.items;
     assert_eq!(stocks.iter().map(|stock| stock.name).collect::<Vec<_>>(), [name("A")]);
-    let record = |state: &State| state.inventory().unwrap().stocks[1];
+    let record = |state: &ReplicatedState| state.inventory().unwrap().stocks[1];
     assert_eq!(record(&state).on_hand, 0);
     let price = Cents::new(1).unwrap();
     let list = ListingChange::list(price, 7);
@@ -245,7 +245,7 @@ proptest! {
 }
 
 /// Checks order numbers, quantities, versions, and the digest at every order number.
-fn check_consistency(state: &State) {
+fn check_consistency(state: &ReplicatedState) {
     let db = state.flush_db().unwrap();
     let orders = db.orders_after(0, usize::MAX).unwrap();
     let totals = state.totals();
@@ -285,7 +285,7 @@ mod openraft_suite {
 
     use crate::{
         raft::{log_store::LogStore, types::TypeConfig},
-        state_machine::{State, adapter::StateMachine},
+        state_machine::{ReplicatedState, adapter::StateMachine},
     };
 
     struct Builder;
@@ -294,7 +294,7 @@ mod openraft_suite {
         async fn build(&self) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
             let folder = tempfile::tempdir().unwrap();
             let log = LogStore::open(&folder.path().join("raft"), |fault| panic!("{fault}")).unwrap();
-            let state = State::open(folder.path()).unwrap();
+            let state = ReplicatedState::open(folder.path()).unwrap();
             Ok((folder, log, StateMachine::new(state)))
         }
     }
@@ -342,6 +342,6 @@ fn the_state_of_a_newer_cluster_version_is_refused_but_not_taken_for_damaged() {
     apply(&state, 1, &listed());
     state.inner.write().state.version = version::NEWEST + 1;
     drop(state);
-    let error = State::open(folder.path()).unwrap_err().to_string();
+    let error = ReplicatedState::open(folder.path()).unwrap_err().to_string();
     assert!(error.ends_with("upgrade it"), "{error}");
 }

@@ -13,7 +13,7 @@ pub(super) const YEAR_MS: u64 = 365 * 86_400_000;
 
 /// 100 of A and 50 of B, at most 200 of each. Requests are those of the account `ann`, each with a new key.
 pub(super) struct Shop {
-    pub(super) state: Arc<State>,
+    pub(super) state: Arc<ReplicatedState>,
     folder: tempfile::TempDir,
     pub(super) now_ms: u64,
     pub(super) token: &'static str,
@@ -29,7 +29,7 @@ impl Shop {
 
     pub(super) fn restarted(self) -> Self {
         drop(self.state);
-        Self { state: State::open(self.folder.path()).unwrap(), ..self }
+        Self { state: ReplicatedState::open(self.folder.path()).unwrap(), ..self }
     }
 
     pub(super) fn key(&self) -> IdempotencyKey {

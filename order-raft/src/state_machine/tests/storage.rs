@@ -20,7 +20,11 @@ fn a_snapshot_transfers_orders_outcomes_and_the_digest() {
     let replay = Command::new(vec![trade("k5", "A", Side::Buy, 1)]);
     assert!(matches!(apply(&other, 40, &replay)[0], Decision::Replayed(_)), "the snapshot contains outcomes");
     drop(other);
-    assert_eq!(State::open(other_folder.path()).unwrap().applied_index(), 40, "the installed state is durable");
+    assert_eq!(
+        ReplicatedState::open(other_folder.path()).unwrap().applied_index(),
+        40,
+        "the installed state is durable"
+    );
 }
 
 #[tokio::test]
@@ -54,16 +58,16 @@ async fn a_restart_continues_from_an_installed_snapshot_without_a_checkpoint() {
     let fault = other.failed().await;
     assert!(fault.message.contains("after a restart, the replica continues"), "{fault}");
     drop((machine, other));
-    assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
+    assert_eq!(ReplicatedState::open(folder.path()).unwrap().applied_index(), 1);
 }
 
 /// Opens a copy of the files of an open database: what a killed process leaves.
-fn killed(generation: &Path) -> (tempfile::TempDir, Arc<State>) {
+fn killed(generation: &Path) -> (tempfile::TempDir, Arc<ReplicatedState>) {
     let folder = tempfile::tempdir().unwrap();
     std::fs::create_dir(folder.path().join("state")).unwrap();
     std::fs::write(folder.path().join("state/CURRENT"), "generation-1").unwrap();
     copy_folder(generation, &folder.path().join("state/generation-1"));
-    let state = State::open(folder.path()).unwrap();
+    let state = ReplicatedState::open(folder.path()).unwrap();
     (folder, state)
 }
 
@@ -205,7 +209,7 @@ fn incomplete_checkpoints_are_deleted_at_the_next_start() {
         let unfinished = folder.path().join("snapshots").join(unfinished);
         std::fs::create_dir(&unfinished).unwrap();
         std::fs::write(unfinished.join("000004.sst"), "half").unwrap();
-        let state = State::open(folder.path()).unwrap();
+        let state = ReplicatedState::open(folder.path()).unwrap();
         assert!(!unfinished.exists() && state.generations.newest_checkpoint().is_none());
     }
 }
@@ -241,11 +245,11 @@ fn a_damaged_file_current_does_not_delete_the_state() {
     let path = path.to_str().unwrap();
     for name in ["generation-2", "gener\u{1}tion-1", "", "generation-", "./generation-1", "generation-1/", path] {
         std::fs::write(&current, name).unwrap();
-        let refused = Fault::within(&State::open(folder.path()).unwrap_err()).unwrap();
+        let refused = Fault::within(&ReplicatedState::open(folder.path()).unwrap_err()).unwrap();
         assert!(refused.is_untrusted() && refused.message.contains("CURRENT"), "{refused}");
     }
     std::fs::write(&current, "generation-1").unwrap();
-    assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
+    assert_eq!(ReplicatedState::open(folder.path()).unwrap().applied_index(), 1);
 }
 
 #[test]
@@ -293,7 +297,7 @@ fn a_checkpoint_that_lacks_a_file_is_not_sent_and_does_not_prevent_a_start() {
     fs::remove_file(checkpoint.join("CURRENT")).unwrap();
     StateDb::verify(&checkpoint).unwrap_err();
     drop(state);
-    assert_eq!(State::open(folder.path()).unwrap().applied_index(), 1);
+    assert_eq!(ReplicatedState::open(folder.path()).unwrap().applied_index(), 1);
 }
 
 #[test]

@@ -16,10 +16,10 @@ use bazaar_order_raft::{
     state_machine::{
         apply::{AppliedState, Applier, DIGEST_EVERY_ORDERS, Store, Totals},
         apply_entry, index_of,
-        recent::RecentEntries,
+        recent::RecentChanges,
         rows::HOLD,
         store::{
-            LAST_BASKET_KEY, META, ORDERS, OTHER_EVENTS_KEY, OUTCOMES, POSITION_KEY, Position, ROWS, Row, STOCKS,
+            LAST_BASKET_KEY, LogPosition, META, ORDERS, OTHER_EVENTS_KEY, OUTCOMES, POSITION_KEY, ROWS, Row, STOCKS,
             TIME_PEAK_KEY, TOTALS_KEY, VERSION_KEY, digest_key, put_rows,
         },
     },
@@ -62,19 +62,19 @@ impl Store for Rows {
 pub(super) struct InMemory {
     rows: Rows,
     state: AppliedState,
-    position: Position,
-    recent: RecentEntries,
+    position: LogPosition,
+    recent: RecentChanges,
 }
 
 impl InMemory {
     fn load(rows: Rows) -> Self {
-        let position: Position = rows.read(META, POSITION_KEY).unwrap_or_default();
+        let position: LogPosition = rows.read(META, POSITION_KEY).unwrap_or_default();
         let totals = rows.read(META, TOTALS_KEY).unwrap_or_default();
         let records: Vec<Stock> = rows.of_family(STOCKS);
         let checksum = StocksChecksum::of(&records);
         let time_peak = rows.read(META, TIME_PEAK_KEY).unwrap_or_default();
         let stocks = records.into_iter().map(|stock| (stock.name, stock)).collect();
-        let recent = RecentEntries::starting_at(index_of(position.last_applied), checksum);
+        let recent = RecentChanges::starting_at(index_of(position.last_applied), checksum);
         let version = rows.read(META, VERSION_KEY).unwrap_or_default();
         let holds = rows.0.keys().filter(|(family, key)| *family == ROWS && key[0] == HOLD);
         let holds = holds.filter_map(|(_, key)| rows.read(ROWS, key)).collect();

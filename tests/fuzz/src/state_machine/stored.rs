@@ -14,7 +14,7 @@ use bazaar_order_raft::{
     raft::types::{Entry, LogId},
     snapshot_dir::SnapshotDir,
     state_machine::{
-        State,
+        ReplicatedState,
         apply::{Store, Totals},
         store::Row,
     },
@@ -28,11 +28,11 @@ use super::{Replica, shop};
 pub(super) struct Stored {
     folder: TempDir,
     /// `None` only during a restart, because the database must be closed before it is opened again.
-    state: Option<Arc<State>>,
+    state: Option<Arc<ReplicatedState>>,
 }
 
 impl Stored {
-    fn state(&self) -> &State {
+    fn state(&self) -> &ReplicatedState {
         self.state.as_ref().expect("open, except during a restart")
     }
 
@@ -67,7 +67,7 @@ impl Stored {
     }
 
     fn open(&mut self) {
-        self.state = Some(State::open(self.folder.path()).expect("the state can be opened"));
+        self.state = Some(ReplicatedState::open(self.folder.path()).expect("the state can be opened"));
     }
 }
 

@@ -169,14 +169,14 @@ mod tests {
     use crate::commands::experiments::bench::{generator::Outcome, series::ThreadSecond, tally::Tally};
 
     #[derive(Parser)]
-    struct Line {
+    struct ResultsRecord {
         #[command(flatten)]
         args: BenchArgs,
     }
 
     /// A report of two seconds, each with this many responses. The n-th response took n milliseconds.
     fn report(flags: &[&str], responses: u64) -> BenchReport {
-        let args = Line::parse_from([&["bench", "--duration-s", "2"], flags].concat()).args;
+        let args = ResultsRecord::parse_from([&["bench", "--duration-s", "2"], flags].concat()).args;
         let mut series = Series::new(1);
         for second in 1..=2 {
             let mut tally = Tally::default();

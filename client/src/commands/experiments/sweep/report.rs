@@ -9,7 +9,7 @@ use crate::{
     load::{latency::LatencySummary, report::LoadReport},
     output::{
         Report,
-        chart::{Chart, Line, svg_file},
+        chart::{Chart, Series, svg_file},
         counted, table, table_text,
     },
 };
@@ -160,7 +160,7 @@ impl SweepReport {
     fn chart(&self, title: String, y_label: &'static str, value: impl Fn(&Point) -> Option<Spread>) -> Chart {
         let mut lines = BTreeMap::new();
         for point in &self.points {
-            let line = lines.entry(point.cache).or_insert(Line { name: point.cache.name(), points: Vec::new() });
+            let line = lines.entry(point.cache).or_insert(Series { name: point.cache.name(), points: Vec::new() });
             line.points.extend(value(point).map(|value| (f64::from(point.probability_percent), value.median)));
         }
         Chart::new(title, "probability of a trade after a lookup (%)", y_label, lines.into_values().collect())

@@ -19,7 +19,7 @@ impl Tour<'_> {
         let ids: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
         let victims = victims(&ids, leader);
         let introduction = format!(
-            "Trades need a majority of the replicas. Without {} of {}, the next trade fails after some seconds.\n\
+            "Trades need a majority of the replicas. Without {} of {}, the next trade gets no result: its outcome is unknown.\n\
              When one of them is back, we retry the trade with the same key.",
             victims.len(),
             ids.len()
@@ -54,7 +54,7 @@ impl Tour<'_> {
         let number = order.number;
         let retried = self.order_of(&key).await?.number;
         self.promise(
-            "a failed trade can be retried safely",
+            "an unknown outcome can be retried safely",
             retried == number,
             format!("the trade is order {number}, after another retry it is order {retried}"),
         );

@@ -95,7 +95,7 @@ impl Report for BackupReport {
         for (what, value) in [
             ("cluster", manifest.cluster_id.clone()),
             ("replica", manifest.replica.to_string()),
-            ("log position", format!("index {}, term {}", manifest.index, manifest.term)),
+            ("last log entry", format!("index {}, term {}", manifest.index, manifest.term)),
             ("orders", manifest.orders.to_string()),
             ("digest", manifest.digest.clone()),
             ("taken", self.taken.clone()),

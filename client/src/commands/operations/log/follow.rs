@@ -19,7 +19,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Serialize)]
-struct Line<'a> {
+struct FollowedEntry<'a> {
     replica: ReplicaId,
     #[serde(flatten)]
     entry: &'a EntryView,
@@ -119,5 +119,5 @@ fn note_gap(replica: ReplicaId, after: u64, entries: &[EntryView]) {
 }
 
 fn print(printer: Printer, replica: ReplicaId, entry: &EntryView) -> bool {
-    print_line(printer.line(&Line { replica, entry }, || text::line(entry)))
+    print_line(printer.line(&FollowedEntry { replica, entry }, || text::line(entry)))
 }

@@ -7,14 +7,14 @@ use super::*;
 use crate::commands::operations::certs::issue::names_of_file;
 
 #[derive(Parser)]
-struct Line {
+struct CommandLine {
     #[command(flatten)]
     args: SetupArgs,
 }
 
 fn run_in(dir: &TempDir, arguments: &str) -> Result<SetupReport> {
     let words = ["setup", "--dir", dir.path().to_str().unwrap()].into_iter().chain(arguments.split_whitespace());
-    setup(&Line::try_parse_from(words)?.args)
+    setup(&CommandLine::try_parse_from(words)?.args)
 }
 
 /// The contents of all files below a directory.

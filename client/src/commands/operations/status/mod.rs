@@ -13,8 +13,8 @@ use bazaar_domain::{
     status::{
         frontends::find,
         health::{
-            Blocker, ClusterHealth, NOT_PERMITTED, ReplicaReport, State, assess, is_removed, main_cluster,
-            newest_leader, voters,
+            Blocker, ClusterHealth, ClusterState, ReplicaReport, assess, is_removed, main_cluster, newest_leader,
+            voters,
         },
     },
 };
@@ -57,6 +57,8 @@ pub struct ReplicaRow {
     /// `None` if it does not answer. Then `unreachable` is the reason.
     pub health: Option<Health>,
     pub unreachable: Option<String>,
+    #[serde(skip)]
+    is_denied: bool,
     /// Whether it was removed from the cluster but still runs as a voter.
     pub removed: bool,
     /// Entries of the leader's log that it has not applied.
@@ -82,7 +84,7 @@ pub struct StatusArgs {
     /// comma-separated list.
     #[arg(long = "frontend", value_name = "URL", value_delimiter = ',')]
     pub frontends: Vec<String>,
-    /// Also show the Raft positions of the replicas, and a digest of their orders.
+    /// Also show the terms and log indexes of the replicas, and a digest of their orders.
     #[arg(long)]
     pub wide: bool,
 }
@@ -97,7 +99,7 @@ pub struct StatusReport {
     /// The catalog as the leader sees it.
     pub catalog_link: Option<HolderStatus>,
     pub frontends: Vec<FrontendRow>,
-    pub state: State,
+    pub state: ClusterState,
     /// The state with its reasons.
     pub sentence: String,
     /// The processes that do not answer, as `bazaar cluster` names them.
@@ -106,6 +108,9 @@ pub struct StatusReport {
     pub next_steps: Vec<String>,
     /// What will run out or was not loaded. Each begins with the processes that say it.
     pub warnings: Vec<String>,
+    /// The processes that do not accept our credentials.
+    #[serde(skip)]
+    denied: Vec<String>,
     #[serde(skip)]
     leader: Option<ReplicaId>,
     #[serde(skip)]
@@ -126,9 +131,9 @@ impl StatusReport {
     /// Fails unless the cluster is known to accept trades.
     pub(crate) fn verdict(&self) -> Result<()> {
         let (exit, what) = match self.state {
-            State::Healthy | State::Degraded => return Ok(()),
-            State::Unavailable => (Exit::Unavailable, "the cluster accepts no trades"),
-            State::Unknown => (Exit::Failed, "not permitted to read the status of the replicas"),
+            ClusterState::Healthy | ClusterState::Degraded => return Ok(()),
+            ClusterState::Unavailable => (Exit::Unavailable, "the cluster accepts no trades"),
+            ClusterState::Unknown => (Exit::Failed, "not permitted to read the status of the replicas"),
         };
         bail!(CliError::new(exit, format!("{what}; {}", self.next_steps.join("; "))))
     }
@@ -137,7 +142,7 @@ impl StatusReport {
     fn process_cells(&self, name: &str, address: &str, problem: Option<&String>, works: bool) -> Vec<Cell> {
         let state = match problem {
             None => "ready",
-            Some(problem) if problem.starts_with(NOT_PERMITTED) => NOT_PERMITTED,
+            Some(_) if self.denied.iter().any(|denied| denied == name) => outage::NOT_PERMITTED,
             Some(_) if self.silent.iter().any(|silent| silent == name) => "down",
             Some(_) if works => "degraded",
             Some(_) => "not ready",
@@ -213,8 +218,7 @@ impl Report for StatusReport {
 fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
     let name = format!("replica-{}", row.id);
     let Some(health) = row.health.as_ref().filter(|health| !health.is_damaged()) else {
-        let is_denied = row.unreachable.as_ref().is_some_and(|reason| reason.starts_with(NOT_PERMITTED));
-        let absent = if is_denied { NOT_PERMITTED } else { "down" };
+        let absent = if row.is_denied { outage::NOT_PERMITTED } else { "down" };
         let state = row.health.as_ref().map_or(absent.into(), Health::role_name);
         return vec![name.into(), verdict_cell(state, false), "-".into(), "-".into(), row.address.as_str().into()];
     };
@@ -295,6 +299,7 @@ pub(crate) async fn collect(
         .zip(healths)
         .map(|(replica, health)| ReplicaReport {
             id: replica.id,
+            is_denied: health.as_ref().err().and_then(outage) == Some(Outage::NotPermitted),
             health: health.map_err(|failure| reason(&failure)),
             leads_for: None,
         })
@@ -347,6 +352,8 @@ pub(crate) async fn collect(
     let outages: Vec<(String, Outage)> = replica_outages.chain(catalog_outage).chain(frontend_outages).collect();
     let silent = outages.iter().filter(|(_, outage)| matches!(outage, Outage::Stopped | Outage::Silent));
     let silent = silent.map(|(name, _)| name.clone()).collect();
+    let denied = outages.iter().filter(|(_, outage)| *outage == Outage::NotPermitted);
+    let denied = denied.map(|(name, _)| name.clone()).collect();
     let mut next_steps = next_steps(blocker, &outages);
     // Without a leader, a quorum or a catalog all frontends have problems, and the cause is elsewhere.
     if blocker == Some(Blocker::Frontend) || (blocker.is_none() && leader.is_some() && catalog.is_none()) {
@@ -370,6 +377,7 @@ pub(crate) async fn collect(
         state,
         sentence,
         silent,
+        denied,
         next_steps,
         warnings,
         leader,
@@ -453,6 +461,7 @@ fn row(report: ReplicaReport, digest: Option<String>, leader_last: Option<u64>, 
         health,
         removed: false,
         unreachable,
+        is_denied: report.is_denied,
         lag_entries,
         lag_ms: member.and_then(|member| member.lag_ms),
         problem: None,
@@ -470,7 +479,7 @@ mod tests {
             "last_log_index": 9, "committed": 9, "applied": 9, "orders": orders,
             "cluster_version": 1, "program_version": 1, "damaged_copies": 0, "uptime_ms": 9000,
         });
-        ReplicaReport { id, health: Ok(serde_json::from_value(text).unwrap()), leads_for: None }
+        ReplicaReport { id, health: Ok(serde_json::from_value(text).unwrap()), is_denied: false, leads_for: None }
     }
 
     #[test]
@@ -487,7 +496,7 @@ mod tests {
             lag_ms: Some(100_000),
             ..row(report, Some("ab".repeat(32)), Some(9), &[])
         };
-        let down = ReplicaReport { id: 2, health: Err("refused".into()), leads_for: None };
+        let down = ReplicaReport { id: 2, health: Err("refused".into()), is_denied: false, leads_for: None };
         let mut status = StatusReport {
             replicas: vec![row(1, report(1, 123_456_789)), row(2, down)],
             digest_number: 123_456_789,
@@ -496,10 +505,11 @@ mod tests {
             catalog_link: None,
             leader: None,
             frontends: Vec::new(),
-            state: State::Degraded,
+            state: ClusterState::Degraded,
             sentence: "Degraded: replica 1 leads term 5; cannot lose another replica; replica 2 is down (refused), \
                        catalog: refused"
                 .into(),
+            denied: Vec::new(),
             silent: vec!["replica-2".into(), "catalog".into()],
             next_steps: vec!["start replica-2, catalog, for example with: bazaar cluster start".into()],
             warnings: Vec::new(),
@@ -511,7 +521,7 @@ mod tests {
         assert!(!text.contains("ORDERS may lack"), "{text}");
         status.replicas[0].health.as_mut().unwrap().applied = Some(8);
         assert!(!status.to_text(false).contains("ORDERS may lack"), "a leader exists, but could not be asked");
-        status.state = State::Unavailable;
+        status.state = ClusterState::Unavailable;
         assert!(status.to_text(false).contains("ORDERS may lack"));
         status.replicas[0].health.as_mut().unwrap().role = Role::Leader;
         assert!(!status.to_text(false).contains("ORDERS may lack"));

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use bazaar_domain::{
-    ErrorKind,
-    api::LOST_CLUSTER_ADVICE,
-    status::health::{Blocker, NOT_PERMITTED},
-};
+use bazaar_domain::{ErrorKind, api::LOST_CLUSTER_ADVICE, status::health::Blocker};
 
 use crate::output::exit::Failure;
 
+pub(super) const NOT_PERMITTED: &str = "not permitted";
 /// How long a killed process may take to exit.
 const EXIT_TIME: Duration = Duration::from_millis(100);
 /// How often a request is repeated after its connection broke.
@@ -59,11 +56,13 @@ pub(super) fn outage(failure: &Failure) -> Option<Outage> {
 
 /// The failure as the status shows it.
 pub(super) fn reason(failure: &Failure) -> String {
-    let text = failure.to_string();
-    if outage(failure) == Some(Outage::NotPermitted) && !text.starts_with(NOT_PERMITTED) {
-        format!("{NOT_PERMITTED} ({text})")
+    // The text of these failures says so itself.
+    let is_explicit = matches!(failure, Failure::Untrusted(rustls::Error::AlertReceived(_)))
+        || matches!(failure.kind(), Some(ErrorKind::Unauthenticated | ErrorKind::Forbidden));
+    if outage(failure) == Some(Outage::NotPermitted) && !is_explicit {
+        format!("{NOT_PERMITTED} ({failure})")
     } else {
-        text
+        failure.to_string()
     }
 }
 

@@ -35,7 +35,9 @@ pub(super) async fn list(
     let limit = args.limit.unwrap_or(LIMIT_DEFAULT) as usize;
     let next_after = Some(args.after.as_ref().map_or(0, |after| after.number));
     let mut report = EventsReport { events: Vec::new(), next_after, cluster_id };
-    while let Some(after) = report.next_after.filter(|_| report.events.len() < limit) {
+    while let Some(after) = report.next_after
+        && report.events.len() < limit
+    {
         let limit = (limit - report.events.len()).min(PAGE_ORDERS_MAX);
         let wanted =
             FindEvents { name: args.stock, account: args.account.clone().into(), after, since: args.since, limit };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    Position,
+    ClusterNumber,
     api::{OrderView, events::EventView},
 };
 use serde::{Deserialize, Serialize};
@@ -15,7 +15,7 @@ use crate::{
     api::{
         frontend::{Frontend, explained},
         retry::is_retryable,
-        sse::{Event, Parser},
+        sse::{Parser, SseMessage},
     },
     context::Context,
     output::{
@@ -48,7 +48,7 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
         None => {
             let number = frontend.newest_order().await.map_err(|failure| explained(frontend, &failure))?;
             // After the reads, because they wait for a leader and this request does not.
-            Position { number, cluster: frontend.cluster_id().await.map(Into::into) }
+            ClusterNumber { number, cluster: frontend.cluster_id().await.map(Into::into) }
         }
     };
     let sees_all = frontend.sees_all_orders().await.map_err(|failure| explained(frontend, &failure))?;
@@ -68,7 +68,7 @@ fn noun(args: &OrdersArgs) -> &'static str {
 }
 
 /// A stream begins with its position.
-async fn end_of_feed(frontend: &Frontend) -> Result<Position, Failure> {
+async fn end_of_feed(frontend: &Frontend) -> Result<ClusterNumber, Failure> {
     let mut response = frontend.stream("events", None, None).await?;
     let mut parser = Parser::default();
     while let Some(chunk) = timeout(SILENCE_MAX, response.chunk()).await.map_err(|_| Failure::Timeout)?? {
@@ -153,7 +153,7 @@ struct Cursor<'a> {
     args: &'a OrdersArgs,
     printer: Printer,
     /// The last order in the stream, after which it is resumed.
-    position: Position,
+    position: ClusterNumber,
     /// Whether the frontend leaves out the orders of other accounts.
     has_gaps: bool,
     is_output_closed: bool,
@@ -163,8 +163,8 @@ struct Cursor<'a> {
 
 impl Cursor<'_> {
     /// Prints the order of an event. Returns whether that was the last one to print.
-    fn take(&mut self, event: &Event) -> Result<bool, String> {
-        if let Some(Ok(Position { cluster: Some(cluster), .. })) = event.id.as_deref().map(str::parse) {
+    fn take(&mut self, event: &SseMessage) -> Result<bool, String> {
+        if let Some(Ok(ClusterNumber { cluster: Some(cluster), .. })) = event.id.as_deref().map(str::parse) {
             self.position.cluster = Some(cluster);
         }
         if event.kind == "reset" {

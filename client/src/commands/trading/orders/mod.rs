@@ -5,7 +5,7 @@ mod follow;
 
 use anyhow::{Result, bail};
 use bazaar_domain::{
-    AccountId, IdempotencyKey, Position, StockName, Timestamp,
+    AccountId, ClusterNumber, IdempotencyKey, StockName, Timestamp,
     api::{KeyOutcome, OrderView},
 };
 use clap::Args;
@@ -50,7 +50,7 @@ when it ends, or with JSON output in each order.";
 pub struct OrderArgs {
     /// Number of the order. With NUMBER@CLUSTER, the command fails in any other cluster.
     #[arg(required_unless_present = "key", conflicts_with = "key", allow_negative_numbers = true)]
-    pub number: Option<Position>,
+    pub number: Option<ClusterNumber>,
     /// Idempotency key of the trade, return or basket.
     // The usual name of its variable would configure a replica.
     #[arg(long, env = "BAZAAR_KEY")]
@@ -62,7 +62,7 @@ pub struct OrderArgs {
 pub struct OrdersArgs {
     /// Show orders after this NUMBER or NUMBER@CLUSTER [default: the newest orders, or with --follow only new ones].
     #[arg(long, value_name = "POSITION", allow_negative_numbers = true)]
-    pub after: Option<Position>,
+    pub after: Option<ClusterNumber>,
     /// Maximum number of orders [default: 20, or unlimited with --follow].
     #[arg(long, value_name = "ORDERS", value_parser = clap::value_parser!(u64).range(1..=ORDERS_MAX))]
     pub limit: Option<u64>,
@@ -154,7 +154,7 @@ pub async fn show(context: &Context, args: OrderArgs) -> Result<()> {
     let response = match (&args.key, args.number) {
         (Some(key), _) => context.wait_for(frontend.by_key(key)).await,
         (None, number) => {
-            let Position { number, cluster } = number.expect("the number is required without --key");
+            let ClusterNumber { number, cluster } = number.expect("the number is required without --key");
             context.wait_for(frontend.of_cluster(cluster).order(number)).await.map(KeyOutcome::Order)
         }
     };

@@ -238,7 +238,9 @@ impl ImportReport {
             self.other_prices.extend(update.price.map(|price_in_file| OtherPrice { name, price, price_in_file }));
             self.other_quantities.extend(update.quantity.map(|_| name));
             self.unapplied_max_quantities.extend(update.max_quantity.map(|_| name));
-            self.other_rules.extend((update.sellers.is_some() || update.max_per_account.is_some()).then_some(name));
+            if update.sellers.is_some() || update.max_per_account.is_some() {
+                self.other_rules.push(name);
+            }
             return Ok(None);
         }
         let listing = Listing::new(key, name, ListingChange::Update(update));
@@ -278,7 +280,9 @@ impl ImportReport {
         while let Some((done, (name, result))) = results.next().await {
             let failure = match result {
                 Ok(receipt) => {
-                    self.shortfalls.extend((receipt.shortfall > 0).then_some((name, receipt.shortfall)));
+                    if receipt.shortfall > 0 {
+                        self.shortfalls.insert(name, receipt.shortfall);
+                    }
                     continue;
                 }
                 Err(failure) => failure,

@@ -4,7 +4,7 @@ mod import;
 
 use anyhow::Result;
 use bazaar_domain::{
-    Cents, IdempotencyKey, Listing, ListingChange, Position, Reference, Sellers, StockName,
+    Cents, ClusterNumber, IdempotencyKey, Listing, ListingChange, Reference, Sellers, StockName,
     api::{StockView, stock_list::StockPage},
     config::stocks_file::{FIELDS, parse_maximum},
     limits::{PAGE_STOCKS_MAX, STOCK_QUANTITY_MAX},
@@ -182,7 +182,7 @@ struct RuleArgs {
 struct UpdateArgs {
     /// Change nothing unless the stock still has this version. A restored cluster needs VERSION@CLUSTER.
     #[arg(long, value_name = "VERSION")]
-    if_version: Option<Position>,
+    if_version: Option<ClusterNumber>,
     #[command(flatten)]
     key: KeyArgs,
 }

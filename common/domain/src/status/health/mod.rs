@@ -19,12 +19,9 @@ const LAG_ENTRIES_MAX: u64 = 500;
 /// A round trip stands out if it exceeds twice the usual one by this much.
 const FAR_MARGIN_MS: f64 = 30.0;
 
-/// Starts the reason in a report if the process runs, but did not accept the caller's credentials or was not trusted.
-pub const NOT_PERMITTED: &str = "not permitted";
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+pub enum ClusterState {
     Healthy,
     /// The cluster accepts trades, but something is down.
     Degraded,
@@ -40,6 +37,8 @@ pub struct ReplicaReport {
     pub id: ReplicaId,
     /// The health, or why the replica did not respond.
     pub health: Result<Health, String>,
+    /// It runs, but did not accept the caller's credentials, or was not trusted.
+    pub is_denied: bool,
     /// How long the replica has led its term, if known.
     pub leads_for: Option<Duration>,
 }
@@ -89,7 +88,7 @@ pub enum Blocker {
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClusterHealth {
-    pub state: State,
+    pub state: ClusterState,
     /// The state with its reasons, in one line.
     pub sentence: String,
     pub blocker: Option<Blocker>,
@@ -120,7 +119,7 @@ pub fn is_removed(health: &Health, voters: &BTreeSet<ReplicaId>) -> bool {
 pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[FrontendReport]) -> ClusterHealth {
     if reports.is_empty() {
         let sentence = "Unknown: no replica has been checked yet".to_owned();
-        return ClusterHealth { state: State::Unknown, sentence, blocker: None, leader_last: None };
+        return ClusterHealth { state: ClusterState::Unknown, sentence, blocker: None, leader_last: None };
     }
     let reports = &without_other_clusters(reports);
     let members = voters(reports);
@@ -149,16 +148,16 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
     }
     let newest = newest_leader(reports.iter().copied());
     if voters.len() < quorum || !newest.is_some_and(|leader| leader.ready) {
-        if reports.iter().any(|report| is_not_permitted(report)) {
+        if reports.iter().any(|report| report.is_denied) {
             // The replicas that could not be asked may have a leader and a quorum, and a frontend knows that. But if no
             // replica can be asked, the caller's credentials are wrong, and that must fail.
             let witness = frontends.iter().find(|frontend| frontend.takes_trades && !voters.is_empty());
             let problems = problems.join(", ");
             let (state, sentence) = match witness {
                 Some(FrontendReport { address, .. }) => {
-                    (State::Degraded, format!("Degraded: frontend {address} accepts trades; {problems}"))
+                    (ClusterState::Degraded, format!("Degraded: frontend {address} accepts trades; {problems}"))
                 }
-                None => (State::Unknown, format!("Unknown: {problems}")),
+                None => (ClusterState::Unknown, format!("Unknown: {problems}")),
             };
             return ClusterHealth { state, sentence, blocker: None, leader_last: None };
         }
@@ -225,8 +224,8 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         let reason = format!("replica {} leads, but no frontend accepts trades", leader.id);
         return unavailable(Blocker::Frontend, reason, &problems);
     }
-    let state = if problems.is_empty() { State::Healthy } else { State::Degraded };
-    if state == State::Healthy {
+    let state = if problems.is_empty() { ClusterState::Healthy } else { ClusterState::Degraded };
+    if state == ClusterState::Healthy {
         // Such a link is needed only after a failover, and trades would go on without it.
         let cut_off = voters.iter().filter(|health| health.catalog.as_ref().is_some_and(|link| link.problem.is_some()));
         problems.extend(cut_off.map(|health| format!("the catalog loses contact with replica {}", health.id)));
@@ -331,7 +330,7 @@ fn format_duration(duration: Duration) -> String {
 fn unavailable(blocker: Blocker, reason: String, problems: &[String]) -> ClusterHealth {
     let tail = if problems.is_empty() { String::new() } else { format!("; {}", problems.join(", ")) };
     let sentence = format!("Unavailable: {reason}{tail}");
-    ClusterHealth { state: State::Unavailable, sentence, blocker: Some(blocker), leader_last: None }
+    ClusterHealth { state: ClusterState::Unavailable, sentence, blocker: Some(blocker), leader_last: None }
 }
 
 fn is_joining(report: &ReplicaReport) -> bool {
@@ -350,15 +349,7 @@ fn is_voter(health: &&Health) -> bool {
 fn unreachable(report: &ReplicaReport) -> Option<String> {
     let id = report.id;
     let reason = report.health.as_ref().err()?;
-    Some(if is_not_permitted(report) {
-        format!("replica {id}: {reason}")
-    } else {
-        format!("replica {id} is down ({reason})")
-    })
-}
-
-fn is_not_permitted(report: &ReplicaReport) -> bool {
-    report.health.as_ref().is_err_and(|reason| reason.starts_with(NOT_PERMITTED))
+    Some(if report.is_denied { format!("replica {id}: {reason}") } else { format!("replica {id} is down ({reason})") })
 }
 
 fn not_voting(report: &ReplicaReport) -> Option<String> {

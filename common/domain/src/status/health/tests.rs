@@ -15,7 +15,7 @@ fn replica(id: ReplicaId, role: Role, leader: Option<ReplicaId>) -> ReplicaRepor
         orders: 9,
         ..Health::new(id, role)
     };
-    ReplicaReport { id, health: Ok(health), leads_for: None }
+    ReplicaReport { id, health: Ok(health), is_denied: false, leads_for: None }
 }
 
 fn frontend(address: &str, problem: Option<&str>) -> FrontendReport {
@@ -27,7 +27,7 @@ fn ready() -> [FrontendReport; 1] {
 }
 
 fn down(id: ReplicaId, reason: &str) -> ReplicaReport {
-    ReplicaReport { id, health: Err(reason.into()), leads_for: None }
+    ReplicaReport { id, health: Err(reason.into()), is_denied: false, leads_for: None }
 }
 
 fn follower(id: ReplicaId) -> ReplicaReport {
@@ -42,7 +42,7 @@ fn leader() -> ReplicaReport {
 fn a_leader_with_two_followers_is_healthy() {
     let found = assess(&[follower(1), follower(2), leader()], None, &ready());
     assert_eq!(found.sentence, "Healthy: replica 3 leads term 7; can lose 1 more replica");
-    assert_eq!((found.state, found.leader_last), (State::Healthy, Some(40)));
+    assert_eq!((found.state, found.leader_last), (ClusterState::Healthy, Some(40)));
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn the_sentence_says_how_long_the_leader_has_led() {
 
 #[test]
 fn without_reports_the_state_is_unknown() {
-    assert_eq!(assess(&[], None, &ready()).state, State::Unknown);
+    assert_eq!(assess(&[], None, &ready()).state, ClusterState::Unknown);
 }
 
 #[test]
@@ -66,18 +66,22 @@ fn a_lost_replica_degrades_the_cluster_and_is_named() {
         found.sentence,
         "Degraded: replica 3 leads term 7; cannot lose another replica; replica 1 is down (refused)"
     );
-    assert_eq!(found.state, State::Degraded);
+    assert_eq!(found.state, ClusterState::Degraded);
 }
 
 #[test]
 fn a_frontend_speaks_for_a_leader_that_refuses_the_caller() {
-    let refusing = |id| down(id, NOT_PERMITTED);
+    let refusing = |id| ReplicaReport { is_denied: true, ..down(id, "not permitted") };
     let reports = [follower(1), follower(2), refusing(3)];
     let found = assess(&reports, None, &ready());
     assert_eq!(found.sentence, "Degraded: frontend a:1 accepts trades; replica 3: not permitted");
-    assert_eq!(found.state, State::Degraded);
-    assert_eq!(assess(&reports, None, &[frontend("a:1", Some("no leader"))]).state, State::Unknown);
-    assert_eq!(assess(&[1, 2, 3].map(refusing), None, &ready()).state, State::Unknown, "the credentials are wrong");
+    assert_eq!(found.state, ClusterState::Degraded);
+    assert_eq!(assess(&reports, None, &[frontend("a:1", Some("no leader"))]).state, ClusterState::Unknown);
+    assert_eq!(
+        assess(&[1, 2, 3].map(refusing), None, &ready()).state,
+        ClusterState::Unknown,
+        "the credentials are wrong"
+    );
 }
 
 #[test]
@@ -87,14 +91,14 @@ fn less_than_a_quorum_is_unavailable() {
         found.sentence,
         "Unavailable: no quorum: 1 of 3 replicas reachable, need 2; replica 2 is down (refused), replica 3 is down (timeout)"
     );
-    assert_eq!(found.state, State::Unavailable);
+    assert_eq!(found.state, ClusterState::Unavailable);
 }
 
 #[test]
 fn a_joining_replica_does_not_count_for_the_quorum() {
     let joining = replica(1, Role::Joining, None);
     let found = assess(&[joining, down(2, "refused"), leader()], None, &ready());
-    assert_eq!(found.state, State::Unavailable);
+    assert_eq!(found.state, ClusterState::Unavailable);
     assert!(found.sentence.contains("replica 1 does not vote (joining)"), "{}", found.sentence);
 }
 
@@ -121,7 +125,7 @@ fn no_leader_and_a_leader_that_is_not_ready_are_unavailable() {
     assert!(found.sentence.starts_with("Unavailable: no leader: 3 voting replicas reachable"), "{}", found.sentence);
     let mut unready = leader();
     unready.health.as_mut().unwrap().ready = false;
-    assert_eq!(assess(&[follower(1), follower(2), unready], None, &ready()).state, State::Unavailable);
+    assert_eq!(assess(&[follower(1), follower(2), unready], None, &ready()).state, ClusterState::Unavailable);
 }
 
 #[test]
@@ -149,7 +153,7 @@ fn one_working_frontend_is_enough_for_trades() {
     let found = assess(&all, None, &[works, gone.clone()]);
     assert_eq!(found.sentence, "Degraded: replica 3 leads term 7; can lose 1 more replica; frontend b:1: refused");
     let found = assess(&all, None, &[gone]);
-    assert_eq!(found.state, State::Unavailable);
+    assert_eq!(found.state, ClusterState::Unavailable);
     assert_eq!(found.sentence, "Unavailable: replica 3 leads, but no frontend accepts trades; frontend b:1: refused");
     assert_eq!(found.blocker, Some(Blocker::Frontend));
 }
@@ -159,7 +163,7 @@ fn the_cluster_accepts_trades_without_a_catalog() {
     let all = [follower(1), follower(2), leader()];
     let waits = FrontendReport { takes_trades: true, ..frontend("a:1", Some("the catalog gives no lease")) };
     let found = assess(&all, Some("refused"), &[waits]);
-    assert_eq!((found.state, found.blocker), (State::Degraded, None));
+    assert_eq!((found.state, found.blocker), (ClusterState::Degraded, None));
     assert!(
         found.sentence.ends_with("catalog: refused, frontend a:1: the catalog gives no lease"),
         "{}",
@@ -179,10 +183,10 @@ fn a_follower_that_is_catching_up_does_not_count_as_a_spare() {
         assess(&[young, second, leader], None, &ready())
     };
     let found = with(1_031);
-    assert_eq!(found.state, State::Degraded);
+    assert_eq!(found.state, ClusterState::Degraded);
     let expected = "cannot lose another replica; replica 1 is catching up (7897 log entries behind)";
     assert!(found.sentence.ends_with(expected), "{}", found.sentence);
-    assert_eq!(with(8_928 - LAG_ENTRIES_MAX).state, State::Healthy);
+    assert_eq!(with(8_928 - LAG_ENTRIES_MAX).state, ClusterState::Healthy);
 }
 
 fn blaming(mut report: ReplicaReport, ids: &[ReplicaId]) -> ReplicaReport {
@@ -201,7 +205,7 @@ fn a_replica_with_a_problem_is_not_a_spare_whoever_reports_it() {
     }
     let mut stuck = follower(1);
     stuck.health.as_mut().unwrap().ready = false;
-    assert_eq!(assess(&[stuck, follower(2), leader()], None, &ready()).state, State::Degraded);
+    assert_eq!(assess(&[stuck, follower(2), leader()], None, &ready()).state, ClusterState::Degraded);
 }
 
 #[test]
@@ -213,7 +217,7 @@ fn a_replica_that_is_cut_off_does_not_discredit_the_others() {
 #[test]
 fn an_unavailable_cluster_shows_what_its_replicas_know() {
     let found = assess(&[blaming(follower(1), &[2]), follower(2), follower(3)], None, &ready());
-    assert!(found.state == State::Unavailable && found.sentence.contains("1 blames 2"), "{}", found.sentence);
+    assert!(found.state == ClusterState::Unavailable && found.sentence.contains("1 blames 2"), "{}", found.sentence);
 }
 
 #[test]

@@ -133,7 +133,9 @@ impl Tokens {
         entries.dedup_by(|(_, later), (_, first)| {
             let is_stray =
                 !later.lines().any(|line| ["name", "hash"].iter().any(|key| line.trim_start().starts_with(key)));
-            first.extend(is_stray.then_some(later.as_str()));
+            if is_stray {
+                first.push_str(later);
+            }
             is_stray
         });
         let mut tokens = HashMap::new();

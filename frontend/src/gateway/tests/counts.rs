@@ -17,7 +17,7 @@ fn a_retried_trade_that_was_already_executed_counts_as_replayed() {
     harness.finds_leader(2, 6);
     let (call, ..) = harness.calls.remove(0);
     let first = Decision::Replayed(Outcome::Accepted { number: 2, stock_version: 3 });
-    harness.step(Event::Operations(Input::CallDone { call, result: Ok(vec![first, accepted(3)]) }));
+    harness.step(GatewayEvent::Operations(Input::CallDone { call, result: Ok(vec![first, accepted(3)]) }));
     assert_eq!(harness.machine.counts(), TradeCounts { resent: 2, replayed: 1, expired: 0, newest_order: 3 });
     assert_eq!(harness.machine.waiting_since(), None);
 }

@@ -15,7 +15,7 @@ use bazaar_service::CallError;
 
 use super::{
     outages::TradeCounts,
-    state::{Effect, Route},
+    state::{GatewayEffect, Route},
 };
 
 /// Concurrent calls to the leader, per queue.
@@ -39,8 +39,8 @@ pub trait Item: Clone {
 
     fn size(&self) -> usize;
 
-    /// Addresses an output to the driver's lane for this kind of item.
-    fn effect(output: Output<Self>) -> Effect;
+    /// Addresses an output to the task's lane for this kind of item.
+    fn effect(output: Output<Self>) -> GatewayEffect;
 
     /// The error for a request with these responses, if the leader has not executed all of it.
     fn refusal(_responses: &[Self::Response]) -> Option<ApiError> {
@@ -60,8 +60,8 @@ impl Item for Operation {
         self.weight()
     }
 
-    fn effect(output: Output<Self>) -> Effect {
-        Effect::Operations(output)
+    fn effect(output: Output<Self>) -> GatewayEffect {
+        GatewayEffect::Operations(output)
     }
 
     fn refusal(decisions: &[Decision]) -> Option<ApiError> {
@@ -86,8 +86,8 @@ impl Item for Query {
         self.items_max()
     }
 
-    fn effect(output: Output<Self>) -> Effect {
-        Effect::Queries(output)
+    fn effect(output: Output<Self>) -> GatewayEffect {
+        GatewayEffect::Queries(output)
     }
 }
 
@@ -103,7 +103,7 @@ pub enum Input<I: Item> {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output<I: Item> {
-    /// Call a leader with the items of the requests `works`. The driver must report [`Input::CallDone`].
+    /// Call a leader with the items of the requests `works`. The task must report [`Input::CallDone`].
     Call { call: CallId, replica: ReplicaId, items: Vec<I>, works: Vec<WorkId> },
     /// Respond to a client, with one response for each of its items.
     Respond { id: WorkId, result: Result<Vec<I::Response>, ApiError> },
@@ -152,7 +152,7 @@ impl<I: Item> Batcher<I> {
         }
     }
 
-    pub fn step(&mut self, input: Input<I>, now: MonotonicTime, effects: &mut Vec<Effect>) {
+    pub fn step(&mut self, input: Input<I>, now: MonotonicTime, effects: &mut Vec<GatewayEffect>) {
         match input {
             Input::Arrived(requests) => {
                 let deadline = now.plus(self.timeout);
@@ -187,7 +187,7 @@ impl<I: Item> Batcher<I> {
     }
 
     /// Sends waiting requests to the leader, if there is room for another call.
-    pub fn send(&mut self, route: Route, last_call: &mut CallId, now: MonotonicTime, effects: &mut Vec<Effect>) {
+    pub fn send(&mut self, route: Route, last_call: &mut CallId, now: MonotonicTime, effects: &mut Vec<GatewayEffect>) {
         while now >= self.resume_at && self.can_send() {
             *last_call += 1;
             effects.push(self.start_call(*last_call, route));
@@ -200,7 +200,7 @@ impl<I: Item> Batcher<I> {
     }
 
     /// Puts as many waiting requests as fit into one call.
-    fn start_call(&mut self, call: CallId, route: Route) -> Effect {
+    fn start_call(&mut self, call: CallId, route: Route) -> GatewayEffect {
         let mut requests: Vec<PendingRequest<I>> = Vec::new();
         let mut size = 0;
         while let Some(request) = self.waiting.front() {
@@ -222,7 +222,7 @@ impl<I: Item> Batcher<I> {
     }
 
     /// Splits the leader's responses among the requests of a call.
-    fn respond(&mut self, call: &Call<I>, responses: Vec<I::Response>, effects: &mut Vec<Effect>) {
+    fn respond(&mut self, call: &Call<I>, responses: Vec<I::Response>, effects: &mut Vec<GatewayEffect>) {
         let mut rest = responses.into_iter();
         for (position, request) in call.requests.iter().enumerate() {
             let own: Vec<I::Response> = rest.by_ref().take(request.items.len()).collect();
@@ -257,7 +257,7 @@ impl<I: Item> Batcher<I> {
     }
 
     /// Fails the requests that have reached their deadline.
-    pub fn expire(&mut self, now: MonotonicTime, unavailable: impl Fn() -> ApiError, effects: &mut Vec<Effect>) {
+    pub fn expire(&mut self, now: MonotonicTime, unavailable: impl Fn() -> ApiError, effects: &mut Vec<GatewayEffect>) {
         let mut fail = |request: &PendingRequest<I>, maybe_applied: bool| {
             self.counts.expired += request.items.len() as u64;
             let error = match (I::IS_WRITE, maybe_applied) {

@@ -14,7 +14,7 @@ use bazaar_service::CallError;
 
 use super::{
     batcher::{CallId, Input, Output, WorkId},
-    state::{Effect, Event, Machine, Route},
+    state::{GatewayEffect, GatewayEvent, GatewayState, Route},
 };
 
 const TRADE_DEADLINE_MS: u64 = 10_000;
@@ -41,7 +41,7 @@ enum Answer {
 
 /// The state machine, its clock, and its output that the test has not handled yet.
 struct Harness {
-    machine: Machine,
+    machine: GatewayState,
     now: u64,
     next_work: WorkId,
     calls: Vec<(CallId, ReplicaId, Work)>,
@@ -51,7 +51,7 @@ struct Harness {
 impl Harness {
     /// No replica is reachable.
     fn new() -> Self {
-        let machine = Machine::new(std::time::Duration::from_millis(TRADE_DEADLINE_MS));
+        let machine = GatewayState::new(std::time::Duration::from_millis(TRADE_DEADLINE_MS));
         let mut harness = Self { machine, now: 0, next_work: 0, calls: Vec::new(), answers: Vec::new() };
         harness.loses_quorum();
         harness
@@ -65,19 +65,21 @@ impl Harness {
         harness
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: GatewayEvent) {
         for effect in self.machine.step(event, MonotonicTime::from_millis(self.now)) {
             match effect {
-                Effect::Operations(Output::Call { call, replica, items, .. }) => {
+                GatewayEffect::Operations(Output::Call { call, replica, items, .. }) => {
                     self.calls.push((call, replica, Work::Trades(items)))
                 }
-                Effect::Queries(Output::Call { call, replica, items, .. }) => {
+                GatewayEffect::Queries(Output::Call { call, replica, items, .. }) => {
                     self.calls.push((call, replica, Work::Reads(items)))
                 }
-                Effect::Operations(Output::Respond { id, result }) => {
+                GatewayEffect::Operations(Output::Respond { id, result }) => {
                     self.answers.push((id, result.map(Answer::Trades)))
                 }
-                Effect::Queries(Output::Respond { id, result }) => self.answers.push((id, result.map(Answer::Reads))),
+                GatewayEffect::Queries(Output::Respond { id, result }) => {
+                    self.answers.push((id, result.map(Answer::Reads)))
+                }
             }
         }
     }
@@ -87,7 +89,7 @@ impl Harness {
         while let Some(wake) = self.machine.next_wake().filter(|wake| *wake <= MonotonicTime::from_millis(millis)) {
             let wake = u64::try_from(wake.since_origin().as_millis()).unwrap();
             self.now = self.now.max(wake);
-            self.step(Event::Tick);
+            self.step(GatewayEvent::Tick);
         }
         self.now = millis;
     }
@@ -98,11 +100,11 @@ impl Harness {
         for work in works {
             match work {
                 Work::Trades(items) => trades.push((self.next_work, items)),
-                Work::Reads(items) => self.step(Event::Queries(Input::Arrived(vec![(self.next_work, items)]))),
+                Work::Reads(items) => self.step(GatewayEvent::Queries(Input::Arrived(vec![(self.next_work, items)]))),
             }
             self.next_work += 1;
         }
-        self.step(Event::Operations(Input::Arrived(trades)));
+        self.step(GatewayEvent::Operations(Input::Arrived(trades)));
         (first..self.next_work).collect()
     }
 
@@ -111,11 +113,11 @@ impl Harness {
     }
 
     fn finds_leader(&mut self, replica: ReplicaId, term: u64) {
-        self.step(Event::Leader(Ok(Route { replica, term })));
+        self.step(GatewayEvent::Leader(Ok(Route { replica, term })));
     }
 
     fn loses_quorum(&mut self) {
-        self.step(Event::Leader(Err(ApiError::new(ErrorKind::NoQuorum, "0 of 3 replicas reachable"))));
+        self.step(GatewayEvent::Leader(Err(ApiError::new(ErrorKind::NoQuorum, "0 of 3 replicas reachable"))));
     }
 
     /// Answers the oldest open call. All trades are accepted and numbered from 1.
@@ -162,15 +164,15 @@ fn one_trade(key: &str) -> Work {
 }
 
 /// The end of a call. If it succeeds, it accepts all trades, with numbers from 1, and finds no orders.
-fn call_done(call: CallId, request: &Work, result: Result<(), CallError>) -> Event {
+fn call_done(call: CallId, request: &Work, result: Result<(), CallError>) -> GatewayEvent {
     match request {
         Work::Trades(items) => {
             let result = result.map(|()| (1..).take(items.len()).map(accepted).collect());
-            Event::Operations(Input::CallDone { call, result })
+            GatewayEvent::Operations(Input::CallDone { call, result })
         }
         Work::Reads(items) => {
             let result = result.map(|()| vec![OrderByNumber(1).encode_output(&None); items.len()]);
-            Event::Queries(Input::CallDone { call, result })
+            GatewayEvent::Queries(Input::CallDone { call, result })
         }
     }
 }

@@ -22,7 +22,7 @@ pub struct Route {
 
 /// Input of the state machine.
 #[derive(Debug, Clone)]
-pub enum Event {
+pub enum GatewayEvent {
     Operations(Input<Operation>),
     Queries(Input<Query>),
     /// The result of the health checks: the leader, or why there is none.
@@ -31,15 +31,15 @@ pub enum Event {
     Tick,
 }
 
-/// Output of the state machine: what the driver has to do.
+/// Output of the state machine: what the task has to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum GatewayEffect {
     Operations(Output<Operation>),
     Queries(Output<Query>),
 }
 
 #[derive(Debug)]
-pub struct Machine {
+pub struct GatewayState {
     leader: Result<Route, ApiError>,
     operations: Batcher<Operation>,
     /// Apart from the operations, so that reads do not wait for an fsync.
@@ -47,7 +47,7 @@ pub struct Machine {
     last_call: CallId,
 }
 
-impl Machine {
+impl GatewayState {
     /// `trade_deadline` is how long a trade is retried.
     pub fn new(trade_deadline: Duration) -> Self {
         Self {
@@ -59,12 +59,12 @@ impl Machine {
     }
 
     /// Handles an event and returns what to do.
-    pub fn step(&mut self, event: Event, now: MonotonicTime) -> Vec<Effect> {
+    pub fn step(&mut self, event: GatewayEvent, now: MonotonicTime) -> Vec<GatewayEffect> {
         let mut effects = Vec::new();
         match event {
-            Event::Operations(input) => self.operations.step(input, now, &mut effects),
-            Event::Queries(input) => self.queries.step(input, now, &mut effects),
-            Event::Leader(leader) => {
+            GatewayEvent::Operations(input) => self.operations.step(input, now, &mut effects),
+            GatewayEvent::Queries(input) => self.queries.step(input, now, &mut effects),
+            GatewayEvent::Leader(leader) => {
                 // Without a leader, calls in flight go on: the last one may only be slow.
                 if let Ok(route) = leader
                     && self.leader != leader
@@ -74,7 +74,7 @@ impl Machine {
                 }
                 self.leader = leader;
             }
-            Event::Tick => {}
+            GatewayEvent::Tick => {}
         }
         self.operations.expire(now, || unavailable(&self.leader), &mut effects);
         self.queries.expire(now, || unavailable(&self.leader), &mut effects);
@@ -85,10 +85,14 @@ impl Machine {
         effects
     }
 
-    /// The latest time for the next [`Event::Tick`].
+    /// The latest time for the next [`GatewayEvent::Tick`].
     pub fn next_wake(&self) -> Option<MonotonicTime> {
-        let sends = [self.operations.next_send(), self.queries.next_send()].into_iter().filter(|_| self.leader.is_ok());
-        sends.chain([self.operations.next_deadline(), self.queries.next_deadline()]).flatten().min()
+        let deadline = [self.operations.next_deadline(), self.queries.next_deadline()].into_iter().flatten().min();
+        if self.leader.is_err() {
+            // Nothing can be sent.
+            return deadline;
+        }
+        [deadline, self.operations.next_send(), self.queries.next_send()].into_iter().flatten().min()
     }
 
     /// The replica to which requests are sent.

@@ -10,12 +10,12 @@ pub const NO_VERSION: u64 = 0;
 /// An order number or a stock's version that a client holds. After a restore, the same number can mean another order or
 /// another price. Written `7@CLUSTER`, or `7` if the cluster is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Position {
+pub struct ClusterNumber {
     pub number: u64,
     pub cluster: Option<Arc<str>>,
 }
 
-impl Position {
+impl ClusterNumber {
     /// The `ETag` of a stock with this version.
     pub fn etag(&self) -> String {
         format!("\"{self}\"")
@@ -36,7 +36,7 @@ pub fn is_cluster_id(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-impl FromStr for Position {
+impl FromStr for ClusterNumber {
     type Err = InvalidValue;
 
     fn from_str(text: &str) -> Result<Self, InvalidValue> {
@@ -53,7 +53,7 @@ impl FromStr for Position {
     }
 }
 
-impl fmt::Display for Position {
+impl fmt::Display for ClusterNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.cluster {
             Some(cluster) => write!(f, "{}@{cluster}", self.number),
@@ -69,10 +69,10 @@ mod tests {
     #[test]
     fn positions_are_parsed_with_and_without_a_cluster() {
         for text in ["7", "0@a@b"] {
-            assert_eq!(text.parse::<Position>().unwrap().to_string(), text);
+            assert_eq!(text.parse::<ClusterNumber>().unwrap().to_string(), text);
         }
         for malformed in ["", "@c", "1@", "1@a b", "1@a\nb", "+1", "-1", "x@c", "1.0", "18446744073709551616@c"] {
-            assert!(malformed.parse::<Position>().is_err(), "{malformed}");
+            assert!(malformed.parse::<ClusterNumber>().is_err(), "{malformed}");
         }
     }
 }

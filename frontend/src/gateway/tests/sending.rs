@@ -128,7 +128,7 @@ fn failed_trades_are_retried_first_and_in_order() {
     }
     // The second call fails first.
     let (call, ..) = harness.calls.remove(1);
-    harness.step(Event::Operations(Input::CallDone { call, result: Err(CallError::Refused) }));
+    harness.step(GatewayEvent::Operations(Input::CallDone { call, result: Err(CallError::Refused) }));
     harness.call_fails(CallError::Refused);
     harness.finds_leader(2, 6);
     assert_eq!(harness.keys(0), ["a", "b", "c"]);
@@ -164,7 +164,7 @@ fn an_answer_that_does_not_match_the_call_is_a_failure() {
     let mut harness = Harness::with_leader();
     let id = harness.trade("a");
     let (call, ..) = harness.calls.remove(0);
-    harness.step(Event::Operations(Input::CallDone { call, result: Ok(vec![]) }));
+    harness.step(GatewayEvent::Operations(Input::CallDone { call, result: Ok(vec![]) }));
     assert!(!harness.is_answered(id));
     harness.run_to(20);
     assert_eq!(harness.keys(0), ["a"]);

@@ -28,7 +28,7 @@ use super::{
     SharedOutages,
     batcher::{Input, Item, Output, WorkId},
     outages::{Outages, Signal},
-    state::{Effect, Event, Machine, Route},
+    state::{GatewayEffect, GatewayEvent, GatewayState, Route},
 };
 use crate::metrics;
 
@@ -41,29 +41,29 @@ type QueryLinks = Arc<Mutex<BTreeMap<ReplicaId, LinkSender<ToReplica>>>>;
 type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
 pub(super) type Submission<I> = (Vec<I>, PendingResponse<I>);
 
-/// The queues of the driver. They are bounded by the gateway's places.
+/// The queues of the task. They are bounded by the gateway's places.
 #[derive(Clone)]
 pub(super) struct Inboxes {
     pub(super) operations: mpsc::UnboundedSender<Submission<Operation>>,
     pub(super) queries: mpsc::UnboundedSender<Submission<Query>>,
 }
 
-/// What the driver needs to know to send one kind of item.
-trait Lane: Item<Response: Send> + Send + 'static {
-    const EVENT: fn(Input<Self>) -> Event;
+/// What the task needs to know to send one kind of item.
+trait SentItem: Item<Response: Send> + Send + 'static {
+    const EVENT: fn(Input<Self>) -> GatewayEvent;
     type Reply: DeserializeOwned + Send;
 
     fn message(items: Vec<Self>, to: ReplyTo<Result<Self::Reply, Refusal>>) -> ToReplica;
 
     fn responses(reply: Self::Reply) -> Vec<Self::Response>;
 
-    fn link(driver: &Driver, replica: ReplicaId) -> Option<LinkSender<ToReplica>>;
+    fn link(driver: &GatewayTask, replica: ReplicaId) -> Option<LinkSender<ToReplica>>;
 
-    fn pending(driver: &mut Driver) -> &mut HashMap<WorkId, PendingResponse<Self>>;
+    fn pending(driver: &mut GatewayTask) -> &mut HashMap<WorkId, PendingResponse<Self>>;
 }
 
-impl Lane for Operation {
-    const EVENT: fn(Input<Self>) -> Event = Event::Operations;
+impl SentItem for Operation {
+    const EVENT: fn(Input<Self>) -> GatewayEvent = GatewayEvent::Operations;
     type Reply = Submitted;
 
     fn message(items: Vec<Self>, to: ReplyTo<Result<Submitted, Refusal>>) -> ToReplica {
@@ -74,17 +74,17 @@ impl Lane for Operation {
         reply.decisions
     }
 
-    fn link(driver: &Driver, replica: ReplicaId) -> Option<LinkSender<ToReplica>> {
+    fn link(driver: &GatewayTask, replica: ReplicaId) -> Option<LinkSender<ToReplica>> {
         driver.replicas.link(replica)
     }
 
-    fn pending(driver: &mut Driver) -> &mut HashMap<WorkId, PendingResponse<Self>> {
+    fn pending(driver: &mut GatewayTask) -> &mut HashMap<WorkId, PendingResponse<Self>> {
         &mut driver.pending_operations
     }
 }
 
-impl Lane for Query {
-    const EVENT: fn(Input<Self>) -> Event = Event::Queries;
+impl SentItem for Query {
+    const EVENT: fn(Input<Self>) -> GatewayEvent = GatewayEvent::Queries;
     type Reply = Vec<QueryResult>;
 
     fn message(items: Vec<Self>, to: ReplyTo<Result<Vec<QueryResult>, Refusal>>) -> ToReplica {
@@ -95,11 +95,11 @@ impl Lane for Query {
         reply
     }
 
-    fn link(driver: &Driver, replica: ReplicaId) -> Option<LinkSender<ToReplica>> {
+    fn link(driver: &GatewayTask, replica: ReplicaId) -> Option<LinkSender<ToReplica>> {
         driver.query_links.lock().get(&replica).filter(|link| link.is_open()).cloned()
     }
 
-    fn pending(driver: &mut Driver) -> &mut HashMap<WorkId, PendingResponse<Self>> {
+    fn pending(driver: &mut GatewayTask) -> &mut HashMap<WorkId, PendingResponse<Self>> {
         &mut driver.pending_queries
     }
 }
@@ -191,8 +191,8 @@ struct GatewayMetrics {
     new_leaders: Counter,
 }
 
-pub(super) struct Driver {
-    machine: Machine,
+pub(super) struct GatewayTask {
+    machine: GatewayState,
     replicas: Arc<Replicas>,
     query_links: QueryLinks,
     clock: Clock,
@@ -200,13 +200,13 @@ pub(super) struct Driver {
     pending_operations: HashMap<WorkId, PendingResponse<Operation>>,
     pending_queries: HashMap<WorkId, PendingResponse<Query>>,
     next_work: WorkId,
-    calls: FuturesUnordered<BoxFuture<'static, Event>>,
+    calls: FuturesUnordered<BoxFuture<'static, GatewayEvent>>,
     outages: Outages,
     shared_outages: SharedOutages,
     metrics: Arc<GatewayMetrics>,
 }
 
-impl Driver {
+impl GatewayTask {
     pub(super) fn new(trade_deadline: Duration, replicas: Arc<Replicas>, clock: Clock, outages: SharedOutages) -> Self {
         let metrics = GatewayMetrics {
             sent_trades: metrics::GATEWAY_SENT_TRADES.counter(),
@@ -217,7 +217,7 @@ impl Driver {
             new_leaders: metrics::GATEWAY_NEW_LEADERS.counter(),
         };
         Self {
-            machine: Machine::new(trade_deadline),
+            machine: GatewayState::new(trade_deadline),
             replicas,
             query_links: QueryLinks::default(),
             clock,
@@ -231,7 +231,7 @@ impl Driver {
         }
     }
 
-    /// Returns the queues, and the work for the driver's task, which never ends.
+    /// Returns the queues, and the work for the task's task, which never ends.
     pub(super) fn start(mut self) -> (Inboxes, impl Future<Output = ()>) {
         let (operations, mut new_operations) = mpsc::unbounded_channel();
         let (queries, mut new_queries) = mpsc::unbounded_channel();
@@ -247,8 +247,8 @@ impl Driver {
                     1.. = new_operations.recv_many(&mut operations, ARRIVALS_PER_STEP_MAX) => self.accept(&mut operations),
                     1.. = new_queries.recv_many(&mut queries, ARRIVALS_PER_STEP_MAX) => self.accept(&mut queries),
                     Some(event) = self.calls.next() => event,
-                    _ = directory.changed() => Event::Leader(route(&directory.borrow_and_update())),
-                    () = tokio::time::sleep_until(self.clock.instant(wake).into()) => Event::Tick,
+                    _ = directory.changed() => GatewayEvent::Leader(route(&directory.borrow_and_update())),
+                    () = tokio::time::sleep_until(self.clock.instant(wake).into()) => GatewayEvent::Tick,
                 };
                 self.step(event);
             }
@@ -260,14 +260,16 @@ impl Driver {
         (Inboxes { operations, queries }, work)
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: GatewayEvent) {
         let signal = self.signal(&event);
         let before = self.machine.leader();
         let now = self.clock.now();
         let effects = self.machine.step(event, now);
         let leader = self.machine.leader();
         if leader != before {
-            self.metrics.new_leaders.increment(u64::from(leader.is_some()));
+            if leader.is_some() {
+                self.metrics.new_leaders.increment(1);
+            }
             metrics::GATEWAY_LEADER_ID.gauge().set(leader.unwrap_or(0) as f64);
         }
         let has_changed =
@@ -277,13 +279,13 @@ impl Driver {
         }
         for effect in effects {
             match effect {
-                Effect::Operations(output) => self.perform(output),
-                Effect::Queries(output) => self.perform(output),
+                GatewayEffect::Operations(output) => self.perform(output),
+                GatewayEffect::Queries(output) => self.perform(output),
             }
         }
     }
 
-    fn accept<I: Lane>(&mut self, arrivals: &mut Vec<Submission<I>>) -> Event {
+    fn accept<I: SentItem>(&mut self, arrivals: &mut Vec<Submission<I>>) -> GatewayEvent {
         let mut works = Vec::with_capacity(arrivals.len());
         for (items, pending) in arrivals.drain(..) {
             self.next_work += 1;
@@ -294,7 +296,7 @@ impl Driver {
         I::EVENT(Input::Arrived(works))
     }
 
-    fn perform<I: Lane>(&mut self, output: Output<I>) {
+    fn perform<I: SentItem>(&mut self, output: Output<I>) {
         match output {
             Output::Respond { id, result } => {
                 let pending = I::pending(self).remove(&id).expect("each request gets one response");
@@ -333,7 +335,7 @@ impl Driver {
     }
 
     /// Creates the context of a call with these requests, and a span if one of them is traced.
-    fn share<I: Lane>(&mut self, works: &[WorkId]) -> (Option<Arc<RequestContext>>, Option<Span>) {
+    fn share<I: SentItem>(&mut self, works: &[WorkId]) -> (Option<Arc<RequestContext>>, Option<Span>) {
         let pending = I::pending(self);
         let context_of = |work: &WorkId| pending.get(work).and_then(|pending| pending.context.as_ref());
         let traces = works.iter().filter_map(context_of).filter_map(|context| context.trace.clone());
@@ -360,14 +362,16 @@ impl Driver {
         (shared, span)
     }
 
-    fn signal(&self, event: &Event) -> Signal {
+    fn signal(&self, event: &GatewayEvent) -> Signal {
         match event {
             // A late response of an old leader says nothing about the current one.
-            Event::Operations(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => {
+            GatewayEvent::Operations(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => {
                 Signal::Answer
             }
-            Event::Queries(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => Signal::Contact,
-            Event::Leader(Ok(route)) if Some(route.replica) == self.machine.leader() => Signal::Contact,
+            GatewayEvent::Queries(Input::CallDone { call, result: Ok(_) }) if self.machine.waits_for(*call) => {
+                Signal::Contact
+            }
+            GatewayEvent::Leader(Ok(route)) if Some(route.replica) == self.machine.leader() => Signal::Contact,
             _ => Signal::None,
         }
     }

@@ -34,7 +34,7 @@ use tokio::{
 
 use self::outages::Outage;
 use crate::{
-    leader_client::{
+    gateway::{
         batcher::Item,
         task::{Inboxes, PendingResponse, Submission},
     },
@@ -65,7 +65,8 @@ impl Gateway {
         let places = Pool::new(config.frontend.queued_trades_max.max(1));
         let outages = SharedOutages::default();
         let deadline = Duration::from_millis(config.frontend.trade_deadline_ms);
-        let (inboxes, work) = task::Driver::new(deadline, Arc::clone(&replicas), clock, Arc::clone(&outages)).start();
+        let (inboxes, work) =
+            task::GatewayTask::new(deadline, Arc::clone(&replicas), clock, Arc::clone(&outages)).start();
         (Self { inboxes, replicas, places, outages }, tokio::spawn(work))
     }
 
