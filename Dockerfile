@@ -12,7 +12,7 @@ COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/cache \
     --mount=type=cache,target=/src/target \
-    scripts/package && cp -r target/package /packages
+    scripts/build/package && cp -r target/package /packages
 
 # For users without Docker: docker build --target packages --output packages .
 FROM scratch AS packages

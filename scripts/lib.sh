@@ -42,7 +42,7 @@ fail() {
 
 # Reports a wrong argument, before the script has done anything.
 refuse() {
-  echo "error: $*; see scripts/$(basename "$0") --help" >&2
+  echo "error: $*; see $0 --help" >&2
   exit 2
 }
 
@@ -142,7 +142,7 @@ programs=(bazaar bazaar-catalog bazaar-frontend bazaar-order-raft)
 # Runs a cargo command. Choose targets with arguments such as --bin.
 cargo_release() {
   # 'set -e' has no effect here if the caller handles errors.
-  scripts/rocksdb || return
+  scripts/build/rocksdb || return
   # shellcheck disable=SC2086 # 'nextest run' is two words
   cargo $1 "${profile[@]}" --locked "${selection[@]}" "${@:2}"
 }

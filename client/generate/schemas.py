@@ -1,4 +1,4 @@
-"""Reads the OpenAPI description, and prints the schemas from which scripts/client-types generates the packages' types."""
+"""Reads the OpenAPI description, and prints the schemas from which scripts/build/client-types generates the packages' types."""
 
 import json
 import sys

@@ -1,5 +1,5 @@
 # Prometheus alerts. They expect the jobs bazaar-frontend, bazaar-catalog and bazaar-replica; docs/guides/operations.md has the
-# scrape configuration. `scripts/check-alerts` checks this file and runs deploy/monitoring/alerts_test.yml.
+# scrape configuration. `scripts/check/alerts` checks this file and runs deploy/monitoring/alerts_test.yml.
 groups:
   - name: orders
     rules:

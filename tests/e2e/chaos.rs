@@ -1,4 +1,4 @@
-//! Short runs of `scripts/chaos`, without its time limits. Together they inject every kind of fault at least once.
+//! Short runs of `scripts/check/chaos`, without its time limits. Together they inject every kind of fault at least once.
 
 use anyhow::{Context, Result};
 use bazaar_harness::chaos::{Chaos, Fault, prepare_cluster};

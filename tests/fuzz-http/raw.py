@@ -86,7 +86,7 @@ class Fuzz:
             if len(case.raw) <= SHOWN_BYTES:
                 text = base64.b64encode(case.raw).decode()
                 lines.append(f"  repeat: echo {text} | base64 -d | nc -N {host} {port}")
-            lines.append(f"  repeat: scripts/fuzz-http --seed {self.seed} --case {case.number}")
+            lines.append(f"  repeat: scripts/check/fuzz-http --seed {self.seed} --case {case.number}")
         self.findings.append("\n".join(lines))
         print(self.findings[-1], flush=True)
 

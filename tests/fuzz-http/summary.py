@@ -1,4 +1,4 @@
-"""Prints a summary of a run of scripts/fuzz-http from the counts in its folder."""
+"""Prints a summary of a run of scripts/check/fuzz-http from the counts in its folder."""
 
 import collections
 import json

@@ -7,7 +7,7 @@ use bazaar_harness::{faults::disk::files, project};
 use regex::Regex;
 
 const README_WORDS_MAX: usize = 1_200;
-const OUTSIDE_DOCS: [&str; 8] = [
+const OUTSIDE_DOCS: [&str; 9] = [
     "README.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
@@ -15,6 +15,7 @@ const OUTSIDE_DOCS: [&str; 8] = [
     "client/python/README.md",
     "client/typescript/README.md",
     "examples/tickets/README.md",
+    "scripts/README.md",
     "tests/README.md",
 ];
 

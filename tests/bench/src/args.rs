@@ -1,4 +1,4 @@
-//! Command-line arguments of `scripts/bench`.
+//! Command-line arguments of `scripts/measure/bench`.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ const SOAK_MINUTES_MAX: u64 = 7 * 24 * 60;
 
 /// Measures new clusters on this machine. Data is written to the temporary folder (TMPDIR), which must be on a disk.
 #[derive(Debug, Clone, Parser)]
-#[command(name = "scripts/bench")]
+#[command(name = "scripts/measure/bench")]
 pub struct Args {
     /// Measure only the service, not PostgreSQL.
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! The driver of `scripts/bench`, which measures the service and compares it with PostgreSQL.
+//! The driver of `scripts/measure/bench`, which measures the service and compares it with PostgreSQL.
 //!
 //! All measured programs are child processes of the driver and end with it.
 

@@ -1,4 +1,4 @@
-//! `measure`: the driver of `scripts/bench`.
+//! `measure`: the driver of `scripts/measure/bench`.
 
 use std::process::ExitCode;
 

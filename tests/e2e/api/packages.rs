@@ -122,7 +122,7 @@ async fn the_typescript_package_survives_the_death_of_the_leader_and_of_frontend
 #[cfg_attr(not(all(feature = "python", feature = "npm")), ignore = "needs Python and npm")]
 async fn the_types_of_the_packages_match_the_description() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let check = format!("\"$project/scripts/client-types\" --check {}", cluster.url());
+    let check = format!("\"$project/scripts/build/client-types\" --check {}", cluster.url());
     wait_installed(shell(&cluster, "types", &check)?).await
 }
 

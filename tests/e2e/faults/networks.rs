@@ -1,4 +1,4 @@
-//! Distant machines and narrow links, with TLS and tokens. `scripts/chaos` judges the speed on such networks.
+//! Distant machines and narrow links, with TLS and tokens. `scripts/check/chaos` judges the speed on such networks.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! This version reads the files of every release. `scripts/freeze` has written them to `tests/released`.
+//! This version reads the files of every release. `scripts/build/freeze` has written them to `tests/released`.
 
 use std::{net::TcpListener, process::Command};
 
@@ -16,7 +16,7 @@ async fn the_data_directories_and_backups_of_all_releases_can_be_used() -> Resul
     // The released files have fixed addresses on this host, so other checkouts must wait until this test has ended.
     let reserve = || async { TcpListener::bind("127.46.0.1:28079").ok() };
     let _reservation = wait_until("no other checkout runs this test", reserve).await?;
-    let mut check = Command::new(project().join("scripts/freeze"));
+    let mut check = Command::new(project().join("scripts/build/freeze"));
     check.arg("--check").arg(binary("bazaar").parent().context("the program is in no folder")?);
     let done = run(check)?;
     ensure!(done.status.success() && done.out.contains("0.1.0: ok"), "{}{}", done.out, done.err);

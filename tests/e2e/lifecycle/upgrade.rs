@@ -1,4 +1,4 @@
-//! A cluster can be upgraded process by process, in any order, while clients trade. `scripts/check-upgrade` builds an
+//! A cluster can be upgraded process by process, in any order, while clients trade. `scripts/check/upgrade` builds an
 //! earlier version and runs those tests.
 
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ fn acknowledged(records: &Path) -> usize {
 /// Starts a cluster of the earlier version.
 async fn start_previous() -> Result<Cluster> {
     let previous =
-        std::env::var_os(PREVIOUS).with_context(|| format!("{PREVIOUS} is not set; run scripts/check-upgrade"))?;
+        std::env::var_os(PREVIOUS).with_context(|| format!("{PREVIOUS} is not set; run scripts/check/upgrade"))?;
     let mut cluster = Cluster::prepare("")?.with_product_timeouts()?;
     cluster.programs = Some(PathBuf::from(previous));
     cluster.launch_all().await?;
@@ -67,13 +67,13 @@ async fn upgrade(order: [Name; 5]) -> Result<()> {
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "upgrade"), ignore = "needs scripts/check-upgrade")]
+#[cfg_attr(not(feature = "upgrade"), ignore = "needs scripts/check/upgrade")]
 async fn replicas_first() -> Result<()> {
     upgrade([Name::Replica(1), Name::Replica(2), Name::Replica(3), Name::Catalog, Name::Frontend(1)]).await
 }
 
 #[tokio::test]
-#[cfg_attr(not(feature = "upgrade"), ignore = "needs scripts/check-upgrade")]
+#[cfg_attr(not(feature = "upgrade"), ignore = "needs scripts/check/upgrade")]
 async fn replicas_last() -> Result<()> {
     upgrade([Name::Frontend(1), Name::Catalog, Name::Replica(3), Name::Replica(2), Name::Replica(1)]).await
 }

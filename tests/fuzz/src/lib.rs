@@ -1,5 +1,5 @@
 //! Fuzz targets: each checks arbitrary bytes as a peer's message, a file or a sequence of commands.
-//! `scripts/fuzz` runs them, and a test replays their corpus (docs/internals/reliability.md).
+//! `scripts/check/fuzz` runs them, and a test replays their corpus (docs/internals/reliability.md).
 
 mod backups;
 mod catalog_messages;

@@ -1,4 +1,4 @@
-//! The command line of the simulation; see `scripts/simulate --help`.
+//! The command line of the simulation; see `scripts/check/simulate --help`.
 
 use std::{
     env, fs,
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 /// Runs the real programs under random faults, in virtual time. The same seed repeats a run exactly, as long as the
 /// programs and the other options are the same. After a change of the programs, it still draws the same faults.
 #[derive(Debug, Parser)]
-#[command(name = "scripts/simulate")]
+#[command(name = "scripts/check/simulate")]
 struct Args {
     /// Run only this seed, print its faults, and keep the logs and data of its processes.
     #[arg(long, conflicts_with_all = ["first", "seeds", "minutes"])]
@@ -48,7 +48,7 @@ struct Args {
     /// The folder with the four programs [default: that of this program].
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
-    /// The bug to turn on, in programs that scripts/mutants has built.
+    /// The bug to turn on, in programs that scripts/check/mutants has built.
     #[arg(long, value_name = "NAME", requires = "programs")]
     mutant: Option<String>,
     /// Run as the first simulated process, with these options in JSON.
@@ -118,7 +118,7 @@ fn run_seed(args: &Args, simulator: &Path, options: &Options, totals: &Mutex<Tot
         Err(error) => format!("{error:#}"),
     };
     totals.failed += 1;
-    let mut command = format!("scripts/simulate --seed {}", options.seed);
+    let mut command = format!("scripts/check/simulate --seed {}", options.seed);
     command.extend(args.faults.iter().map(|fault| format!(" --faults {fault}")));
     command.extend(args.programs.iter().map(|folder| format!(" --programs {}", folder.display())));
     command.extend(args.mutant.iter().map(|mutant| format!(" --mutant {mutant}")));

@@ -1,4 +1,4 @@
-//! A minimal HTTP server in front of PostgreSQL, so that `scripts/bench` can send both systems the same requests.
+//! A minimal HTTP server in front of PostgreSQL, so that `scripts/measure/bench` can send both systems the same requests.
 //!
 //! Each request runs the statement that pgbench runs. The server has no TLS, tokens, limits, retries or failover.
 

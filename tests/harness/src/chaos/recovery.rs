@@ -1,4 +1,4 @@
-//! Checks that the cluster recovers from each fault. Only `scripts/chaos` also judges how fast it does.
+//! Checks that the cluster recovers from each fault. Only `scripts/check/chaos` also judges how fast it does.
 
 use std::{
     mem,

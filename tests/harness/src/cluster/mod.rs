@@ -60,7 +60,7 @@ pub const REPLICAS: [u64; 3] = [1, 2, 3];
 const REPLICAS_MAX: u64 = 5;
 /// How long a command of the client may take: a workload reads back everything it did before it exits.
 const FINISH_MAX: Duration = Duration::from_secs(180);
-/// The program, and its variant whose rules can be broken, which `scripts/mutants` builds.
+/// The program, and its variant whose rules can be broken, which `scripts/check/mutants` builds.
 const REPLICA_BINARIES: [&str; 2] = ["bazaar-order-raft", "../mutants/release/bazaar-order-raft"];
 const CATALOG_BINARIES: [&str; 2] = ["bazaar-catalog", "../mutants/release/bazaar-catalog"];
 const FRONTEND_BINARIES: [&str; 2] = ["bazaar-frontend", "../mutants/release/bazaar-frontend"];
@@ -171,7 +171,7 @@ impl Cluster {
         Ok(self)
     }
 
-    /// Makes all processes break a rule of `tests/mutants.patch`. Call it before any process starts. `scripts/mutants` builds
+    /// Makes all processes break a rule of `tests/mutants.patch`. Call it before any process starts. `scripts/check/mutants` builds
     /// the programs.
     pub fn with_mutant(self, mutant: &'static str) -> Self {
         Self { mutant: Some(mutant), ..self }

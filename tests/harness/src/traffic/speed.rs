@@ -1,4 +1,4 @@
-//! Measures how many trades and lookups the clients of each frontend complete. Only `scripts/chaos` judges rates.
+//! Measures how many trades and lookups the clients of each frontend complete. Only `scripts/check/chaos` judges rates.
 
 use std::{
     fmt,

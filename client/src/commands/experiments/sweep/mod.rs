@@ -40,7 +40,7 @@ Examples:
   bazaar sweep --url-uncached http://127.0.0.1:9080 --out plots
   bazaar sweep --probs 0,50,100 --requests 1000 --repeats 1
 
-Start the frontend of --url-uncached with --cache-size 0. 'scripts/evaluation' starts both clusters, and runs this
+Start the frontend of --url-uncached with --cache-size 0. 'scripts/measure/evaluation' starts both clusters, and runs this
 command on them. The exit code is 0 only if no request failed and no acknowledged order was lost.
 
 It trades stocks of its own. If it cannot add them, it uses the existing ones, and on a terminal asks first.";

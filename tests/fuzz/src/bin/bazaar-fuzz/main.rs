@@ -1,4 +1,4 @@
-//! Runs one fuzz target with libFuzzer, and limits its memory. `scripts/fuzz` builds and starts this program.
+//! Runs one fuzz target with libFuzzer, and limits its memory. `scripts/check/fuzz` builds and starts this program.
 
 #![no_main]
 
@@ -27,7 +27,7 @@ libfuzzer_sys::fuzz_target!(init: begin(), |bytes: &[u8]| check(bytes));
 fn begin() {
     let name = env::var(TARGET_NAME).unwrap_or_default();
     let Some(found) = TARGETS.into_iter().find(|target| target.name == name) else {
-        panic!("unknown target '{name}'; set {TARGET_NAME} to one of: scripts/fuzz --list")
+        panic!("unknown target '{name}'; set {TARGET_NAME} to one of: scripts/check/fuzz --list")
     };
     TARGET.get_or_init(|| found);
     let Some(folder) = env::var_os(SEEDS) else { return };

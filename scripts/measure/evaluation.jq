@@ -1,4 +1,4 @@
-# The text of docs/internals/evaluation.md. scripts/evaluation passes the results of 'bazaar sweep' and 'bazaar failover'.
+# The text of docs/internals/evaluation.md. scripts/measure/evaluation passes the results of 'bazaar sweep' and 'bazaar failover'.
 
 def fixed: (. * 100 | round) as $n | "\($n / 100 | floor).\($n % 100 + 100 | tostring | .[1:])";
 def span: "\(min | fixed) to \(max | fixed)";
@@ -16,7 +16,7 @@ $sweep[0] as $sweep | $failover[0] as $failover
     + "and the slowest lookup \(map(.clients.lookup.max_ms) | max | round) ms." end;
 "# Evaluation
 \(if $quick == "" then "" else "\n**This was a quick run: its figures and observations mean nothing.**\n" end)
-`scripts/evaluation` writes this page. All processes and the clients ran on one machine with \($sweep.processors) cores, with TLS and a token. [Performance](performance.md) has the rates under high load.
+`scripts/measure/evaluation` writes this page. All processes and the clients ran on one machine with \($sweep.processors) cores, with TLS and a token. [Performance](performance.md) has the rates under high load.
 
 ## What the cache is worth
 
