@@ -1,28 +1,88 @@
-# A tag like v1.2.3 makes a release with the packages. If the repository has the variable IMAGE (the image's full name) and
-# the secrets REGISTRY_USER and REGISTRY_TOKEN, the image is pushed as well.
+# A tag like v1.2.3 makes a release: the programs and the image for x86-64 and arm64, a wheel, and an npm archive. A tag
+# with a hyphen, like v1.2.3-rc.1, makes a pre-release, which does not become 'latest'.
+#
+# The images are attached to the release. If the repository has the variable IMAGE (the image's full name) and the secrets
+# REGISTRY_USER and REGISTRY_TOKEN, they are pushed as well.
+#
+# This workflow has not run yet.
 name: release
 on:
   push:
     tags: ["v*"]
 permissions:
-  contents: write
+  contents: read
+defaults:
+  run:
+    # This also turns on pipefail.
+    shell: bash
 jobs:
-  release:
-    runs-on: ubuntu-latest
+  clients:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - name: Compare the tag with the versions
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          grep -Fx "version = \"$version\"" Cargo.toml
+          grep -Fx "version = \"$version\"" client/python/pyproject.toml
+          grep -F "\"version\": \"$version\"" client/typescript/package.json
+      - run: python3 -m pip wheel --no-deps --wheel-dir packages ./client/python
+      - run: cd client/typescript && npm pack --pack-destination ../../packages
+      - uses: actions/upload-artifact@v4
+        with: { name: clients, path: packages }
+
+  programs:
+    needs: clients
+    strategy:
+      matrix:
+        include:
+          - { arch: amd64, runner: ubuntu-24.04 }
+          - { arch: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     env:
-      IMAGE: ${{ vars.IMAGE }}
+      ARCH: ${{ matrix.arch }}
     steps:
       - uses: actions/checkout@v4
       # The image's build stage makes the packages, so that the programs run on its Debian and on all that is newer.
-      - run: docker build --target packages --output packages .
-      - name: Compare the tag with the version in Cargo.toml
-        run: version=${GITHUB_REF_NAME#v}; ls packages/bazaar_"${version/-/\~}"_*.deb
-      - run: gh release create "$GITHUB_REF_NAME" --generate-notes packages/*
-        env:
-          GH_TOKEN: ${{ github.token }}
-      - name: Build and push the image
+      # They go outside of the checkout, or the second build would see other sources and compile again.
+      - run: docker build --target packages --output "$RUNNER_TEMP/packages" .
+      - run: |
+          image=stock-bazaar:${GITHUB_REF_NAME#v}-$ARCH
+          docker build --provenance=false --tag "$image" .
+          docker run --rm "$image" bazaar --version
+          docker save "$image" | gzip >"$RUNNER_TEMP/packages/image-$ARCH.tar.gz"
+      - uses: actions/upload-artifact@v4
+        with: { name: "${{ matrix.arch }}", path: "${{ runner.temp }}/packages" }
+
+  # Nothing is published unless everything was built.
+  publish:
+    needs: programs
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    env:
+      IMAGE: ${{ vars.IMAGE }}
+      IS_PRERELEASE: ${{ contains(github.ref_name, '-') }}
+    steps:
+      - uses: actions/download-artifact@v4
+        with: { path: packages, merge-multiple: true }
+      - name: Push the image
         if: env.IMAGE != ''
+        env:
+          REGISTRY_USER: ${{ secrets.REGISTRY_USER }}
+          REGISTRY_TOKEN: ${{ secrets.REGISTRY_TOKEN }}
         run: |
-          docker build --tag "$IMAGE:${GITHUB_REF_NAME#v}" --tag "$IMAGE:latest" .
-          docker login "${IMAGE%%/*}" --username '${{ secrets.REGISTRY_USER }}' --password-stdin <<<'${{ secrets.REGISTRY_TOKEN }}'
-          docker push --all-tags "$IMAGE"
+          version=${GITHUB_REF_NAME#v}
+          docker login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
+          for arch in amd64 arm64; do
+            docker load --input "packages/image-$arch.tar.gz"
+            docker tag "stock-bazaar:$version-$arch" "$IMAGE:$version-$arch"
+            docker push "$IMAGE:$version-$arch"
+          done
+          tags=(--tag "$IMAGE:$version")
+          if [ "$IS_PRERELEASE" = false ]; then tags+=(--tag "$IMAGE:latest"); fi
+          docker buildx imagetools create "${tags[@]}" "$IMAGE:$version-amd64" "$IMAGE:$version-arm64"
+      - run: gh release create "$GITHUB_REF_NAME" --generate-notes --prerelease="$IS_PRERELEASE" packages/*
+        env:
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ github.token }}
