@@ -171,7 +171,7 @@ impl Catalog {
             let store = store.as_ref().ok_or_else(stopping)?;
             let warning = format!(
                 "its copy at log index {} did not match the order log, and was replaced; if the replicas were set back \
-                 to old disks, the later orders are lost; follow \"Disk snapshots\" in the operations guide",
+                 to old disks, the later orders are lost; follow \"Disk snapshots\" in the backup guide",
                 catalog.read().applied()
             );
             warnings::set(Topic::Cluster, "copy", Some(warning));

@@ -193,7 +193,7 @@ class Bazaar:
         cluster_id: str | None = None,
         timeout: float | None = None,
     ) -> Generator[tuple[str, types.Order], None, None]:
-        """Like `stream_events`. Orders have their own positions."""
+        """Like `stream_events`. Orders have their own cursors."""
         return self._stream("/orders/stream", after, account, cluster_id, timeout)
 
     # Baskets and accounts
@@ -272,7 +272,7 @@ class Bazaar:
         cluster_id: str | None = None,
         timeout: float | None = None,
     ) -> Generator[tuple[str, types.Event], None, None]:
-        """Yields each event after a position once, with its own position. Save that to continue later.
+        """Yields each event after a cursor once, with its own cursor. Save that to continue later.
 
         "0" is the beginning, and "now" is the moment at which you start to iterate. Once the stream has connected, it
         waits through any outage. It raises `BazaarError` after `timeout`, and `FeedReset` if the cluster was restored.
@@ -339,7 +339,7 @@ class Bazaar:
         self, path: str, after: str | int, account: str, cluster_id: str | None, timeout: float | None
     ) -> Generator[tuple[str, Any], None, None]:
         if not isinstance(after, (str, int)):
-            raise TypeError(f'after: expected a position, "0" or "now", got {after!r}')
+            raise TypeError(f'after: expected a cursor, "0" or "now", got {after!r}')
         query = {"after": None if after == "now" else after, "account": _account(account)}
         return self._transport.stream(
             Request(path, query, {"X-Cluster-Id": cluster_id}, timeout, accept="text/event-stream")

@@ -48,8 +48,8 @@ class UnknownOutcome(BazaarError):
 
 
 class FeedReset(BazaarError):
-    """The cluster was restored or replaced. Discard what you have read, and follow the feed from `position`."""
+    """The cluster was restored or replaced. Discard what you have read, and follow the feed from `cursor`."""
 
-    def __init__(self, position: str, info: ResponseInfo):
-        super().__init__(f"the position does not belong to this cluster; start again from {position}", info)
-        self.position = position
+    def __init__(self, cursor: str, info: ResponseInfo):
+        super().__init__(f"the cursor does not belong to this cluster; start again from {cursor}", info)
+        self.cursor = cursor

@@ -47,12 +47,12 @@ export class UnknownOutcome extends BazaarError {
   }
 }
 
-/** The cluster was restored or replaced. Discard what you have read, and follow the feed from `position`. */
+/** The cluster was restored or replaced. Discard what you have read, and follow the feed from `cursor`. */
 export class FeedReset extends BazaarError {
   constructor(
-    readonly position: string,
+    readonly cursor: string,
     info: ResponseInfo,
   ) {
-    super(`the position does not belong to this cluster; start again from ${position}`, info);
+    super(`the cursor does not belong to this cluster; start again from ${cursor}`, info);
   }
 }

@@ -42,7 +42,7 @@ export interface AllOptions<Cursor> {
   ifNoneMatch?: string | undefined;
   /** Accept an old value while there is no leader. */
   consistency?: "stale";
-  /** Begin after the item with this number, id, name or position. */
+  /** Begin after the item with this number, id, name or cursor. */
   after?: Cursor | undefined;
   before?: number;
   order?: "asc" | "desc";
@@ -152,9 +152,9 @@ export class Bazaar {
     return this.#post(`/orders/${digits(number)}/returns`, body, options, surplus, "clusterId");
   }
 
-  /** Like `streamEvents`. Orders have their own positions. */
-  async *streamOrders(options?: StreamOptions): AsyncGenerator<{ position: string; order: types.Order }> {
-    for await (const { position, item } of this.#stream("/orders/stream", options)) yield { position, order: item };
+  /** Like `streamEvents`. Orders have their own cursors. */
+  async *streamOrders(options?: StreamOptions): AsyncGenerator<{ cursor: string; order: types.Order }> {
+    for await (const { cursor, item } of this.#stream("/orders/stream", options)) yield { cursor, order: item };
   }
 
   // Baskets and accounts
@@ -218,13 +218,13 @@ export class Bazaar {
   }
 
   /**
-   * Yields each event after a position once, with its own position. Save that to continue later.
+   * Yields each event after a cursor once, with its own cursor. Save that to continue later.
    *
    * The default `"0"` is the beginning, and `"now"` is the moment at which you start to iterate. Once the stream has
    * connected, it waits through any outage. It throws when `signal` aborts, and `FeedReset` if the cluster was restored.
    */
-  async *streamEvents(options?: StreamOptions): AsyncGenerator<{ position: string; event: types.Event }> {
-    for await (const { position, item } of this.#stream("/events/stream", options)) yield { position, event: item };
+  async *streamEvents(options?: StreamOptions): AsyncGenerator<{ cursor: string; event: types.Event }> {
+    for await (const { cursor, item } of this.#stream("/events/stream", options)) yield { cursor, event: item };
   }
 
   // The service

@@ -77,7 +77,7 @@ export class Transport {
           call.noteStreamWorks(event !== "start");
           if (!id) continue;
           if (event === "reset") throw new FeedReset(id, info);
-          if (event !== "start") yield { position: id, item: decodeEvent(data) };
+          if (event !== "start") yield { cursor: id, item: decodeEvent(data) };
           request.query.after = id;
         }
         throw new Failure("the stream has ended", "time", false);

@@ -12,7 +12,7 @@
 //!
 //! The [messages] are Raft's, with two additions:
 //!
-//! - The replica that has accepted a control link sends its [status](messages::PeerStatus) over it, four times a second
+//! - The replica that has accepted a control link sends its [status](messages::PeerStatus) over it, five times a second
 //!   and at once when it loses its leader. Everything that replicas know about each other beyond Raft comes from
 //!   there: clocks, versions, whether their orders agree, and whether a majority has lost the leader.
 //! - Each append says for how long a lease may rest on its acknowledgement, and each reply says when the leases of

@@ -10,18 +10,23 @@ use bazaar_harness::{
 };
 use regex::Regex;
 
-/// For sections of the operations guide: the heading, commands that create the situation which the section assumes, and
+/// For sections of the guides for operators: the heading, commands that create the situation which the section assumes, and
 /// commands that check its result.
-const SITUATIONS: [(&str, &str, &str); 5] = [
+const SITUATIONS: [(&str, &str, &str); 6] = [
     (
         "Start and stop",
         "leader() { curl -s http://127.0.0.1:8080/leader | jq .data.leader; }
          while [ \"$(leader)\" = 2 ]; do bazaar cluster restart 2; done",
         "until [ \"$(leader)\" = 2 ]; do sleep 0.1; done",
     ),
-    ("Stocks", "printf 'name,price,quantity,max_quantity\\nCsvCo,1.50,10,20\\n' >stocks.csv", "bazaar query CsvCo"),
+    ("Restore a backup", "bazaar backup orders.backup", ""),
+    (
+        "Import a file",
+        "printf 'name,price,quantity,max_quantity\\nCsvCo,1.50,10,20\\n' >stocks.csv",
+        "bazaar query CsvCo",
+    ),
     // The text, not a block, says to delete the removed replica from the configuration.
-    ("Members", "", "head -n -5 config/cluster.toml >shorter; mv shorter config/cluster.toml"),
+    ("Add and remove replicas", "", "head -n -5 config/cluster.toml >shorter; mv shorter config/cluster.toml"),
     (
         "One survivor of three",
         "bazaar check; for id in 1 2 3; do bazaar cluster kill $id; done; rm -r data/replica-[23]",
@@ -81,9 +86,12 @@ fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
 
 #[test]
 #[cfg_attr(not(feature = "jq"), ignore = "needs jq")]
-fn the_commands_of_the_operations_guide_work_and_lose_no_order() -> Result<()> {
+fn the_commands_of_the_guides_for_operators_work_and_lose_no_order() -> Result<()> {
     program("jq").context("jq not found (Debian: jq)")?;
-    let text = fs::read_to_string(project().join("docs/guides/operations.md"))?;
+    let mut text = String::new();
+    for guide in ["operations.md", "stocks.md", "replicas.md", "backup.md"] {
+        text += &fs::read_to_string(project().join("docs/guides").join(guide))?;
+    }
     let sections = sections(&text)?;
     for (heading, ..) in SITUATIONS {
         ensure!(sections.iter().any(|(found, _)| *found == heading), "no commands under '{heading}'");

@@ -168,9 +168,9 @@ fn bundles_work_with_ipv6_public_addresses_and_names_that_resolve_to_loopback() 
 fn the_procedures_for_systemd_on_one_machine_work_twice() -> Result<()> {
     let install = block("deploy.md", "enable --now bazaar-order-raft@")?;
     let upgrade = block("operations.md", "for process in frontend:8080")?;
-    let replace = block("operations.md", "systemctl stop bazaar-order-raft@2")?;
-    let restore = block("operations.md", "sudo bazaar restore")?;
-    let afresh = block("operations.md", "sudo rm -rf")?;
+    let replace = block("replicas.md", "systemctl stop bazaar-order-raft@2")?;
+    let restore = block("backup.md", "sudo bazaar restore")?;
+    let afresh = block("backup.md", "sudo rm -rf")?;
     as_operator(&format!(
         r#"mkdir /etc/bazaar; cp "$UNITS"/../../config/{{cluster,stocks}}.toml /etc/bazaar
         {install}

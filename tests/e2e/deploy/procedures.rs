@@ -1,4 +1,4 @@
-//! Runs the blocks for Docker Compose in the operations guide as they are written.
+//! Runs the blocks for Docker Compose in the guides as they are written.
 
 use std::{fs, process::Stdio};
 
@@ -16,8 +16,8 @@ const DOCKER: &str = r#"docker() { local IFS=$'\t'; printf '%s\0' "$*"; read -r 
 
 impl Project {
     /// Runs the block that contains these words.
-    async fn follow_guide(&mut self, words: &str) -> Result<()> {
-        let script = format!("{DOCKER}\n{}", block("operations.md", words)?);
+    async fn follow_guide(&mut self, guide: &str, words: &str) -> Result<()> {
+        let script = format!("{DOCKER}\n{}", block(guide, words)?);
         let mut shell = Command::new("timeout");
         let mut shell =
             shell.args(["200", "bash", "-ec", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
@@ -68,10 +68,10 @@ async fn the_procedures_for_compose_work_and_a_missing_folder_starts_no_new_clus
     project.wait_all_healthy().await?;
     project.bought("kept").await?;
     project.run("operator", &["bazaar", "backup", "orders.backup"]).await?;
-    project.follow_guide("compose stop order-2").await?;
+    project.follow_guide("replicas.md", "compose stop order-2").await?;
     project.bought("lost").await?;
 
-    project.follow_guide("operator bazaar restore").await?;
+    project.follow_guide("backup.md", "operator bazaar restore").await?;
     let number = wait_until("the restored cluster trades", || async { project.bought("next").await.ok() }).await?;
     ensure!(number == 2, "the old cluster is back");
 
@@ -81,7 +81,7 @@ async fn the_procedures_for_compose_work_and_a_missing_folder_starts_no_new_clus
     let refusal = project.up().await.err().context("an empty cluster has started")?;
     ensure!(refusal.to_string().contains("has run here"), "{refusal}");
 
-    project.follow_guide("down --volumes").await?;
+    project.follow_guide("backup.md", "down --volumes").await?;
     project.wait_all_healthy().await?;
     ensure!(project.bought("next").await? == 1);
     Ok(())

@@ -1,6 +1,6 @@
 //! Every route of every listener × every kind of caller, in every configuration that the programs accept.
 //!
-//! The tables state what docs/guides/security.md promises. The routes are found in the running programs, so a new route fails
+//! The tables state what docs/reference/permissions.md promises. The routes are found in the running programs, so a new route fails
 //! these tests until it has a row.
 
 use std::{

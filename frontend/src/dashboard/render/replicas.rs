@@ -51,7 +51,7 @@ fn summary(view: &View) -> String {
         [first, rest @ ..] if rest.iter().all(|digest| digest == first) => {
             format!("{} of {} replicas agree on {orders}.", digests.len(), view.replicas.len())
         }
-        _ => format!("The replicas have different orders among {orders}. See docs/guides/operations.md."),
+        _ => format!("The replicas have different orders among {orders}. See docs/guides/replicas.md."),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::kernel::call::Signal;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Injection<'_> {
-    /// Repeats a command until it succeeds, as the operations guide allows.
+    /// Repeats a command until it succeeds, as the guides allow.
     async fn insist(&self, arguments: &str) -> Result<()> {
         loop {
             let (code, output) = bazaar(self.context, arguments).await?;

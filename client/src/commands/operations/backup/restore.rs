@@ -62,7 +62,7 @@ pub(crate) fn next_steps(context: &Context, data: &Path) -> String {
     advice::complete(&format!(
         "stop the old cluster:   bazaar cluster stop\n\
          start the new cluster:  bazaar cluster start --data {}{secure}\n\
-         with systemd or Docker: follow \"Backup and restore\" in the operations guide",
+         with systemd or Docker: follow \"Restore a backup\" in the backup guide",
         advice::path_word(data)
     ))
 }
