@@ -1,5 +1,6 @@
 # A tag like v1.2.3 makes a release: the programs and the image for x86-64 and arm64, a wheel, and an npm archive. A tag
-# with a hyphen, like v1.2.3-rc.1, makes a pre-release, which does not become 'latest'.
+# with a hyphen, like v1.2.3-rc.1, makes a pre-release, which does not become 'latest'. Cargo.toml and both packages
+# must have exactly the version of the tag.
 #
 # The images are attached to the release. If the repository has the variable IMAGE (the image's full name) and the secrets
 # REGISTRY_USER and REGISTRY_TOKEN, they are pushed as well.

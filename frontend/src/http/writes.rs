@@ -100,7 +100,7 @@ impl WriteHead {
         Self { is_generated: true, ..Self::given(key) }
     }
 
-    /// The response to a request that is not sent to the leader.
+    /// The response to a request that has no result.
     fn reject(&self, failure: ApiFailure) -> Response {
         ApiFailure(self.undecided(failure.0)).into_response()
     }

@@ -120,8 +120,11 @@ impl Detector {
     pub async fn run(mut self, shutdown: CancellationToken) {
         let peers = Arc::clone(&self.peers);
         let mut role = self.raft.server_metrics();
-        let mut ticks = ticks(CHECK_EVERY);
-        let mut was_paused = false;
+        // A pause that goes unnoticed must be too short to look like a silent leader.
+        let check_every = CHECK_EVERY.min(peers.leader_silence_max / 3);
+        let late = CHECK_LATE.min(peers.leader_silence_max / 4);
+        let mut ticks = ticks(check_every);
+        let mut resumed_at = Instant::now();
         let watching = async {
             loop {
                 // Subscribe before the check, or a change during it would be missed.
@@ -133,8 +136,9 @@ impl Detector {
                 }
                 let heard_at = self.leader_heard_at();
                 // Raft's timer fires five times per heartbeat. On a follower it only starts elections, and none is due
-                // soon after a message from the leader. After a pause, `heard_at` is not the time of a message.
-                let is_timer_idle = !was_paused && heard_at.is_some_and(|at| at.elapsed() < peers.ack_age_max);
+                // soon after a message from the leader. The reset after a pause is no message: if pauses keep this
+                // detector from acting, that timer must start the election.
+                let is_timer_idle = heard_at.is_some_and(|at| at > resumed_at && at.elapsed() < peers.ack_age_max);
                 self.raft.runtime_config().tick(!is_timer_idle);
                 let deadline = match (lost, heard_at) {
                     (None, Some(at)) => at + peers.leader_silence_max,
@@ -149,9 +153,10 @@ impl Detector {
                 }
                 // This process was suspended or starved, so heartbeats may wait unread in its sockets. Without the
                 // reset, it would blame the leader for its own pause.
-                was_paused = Instant::now() > deadline.min(began + CHECK_EVERY) + CHECK_LATE;
-                if was_paused {
+                let planned = deadline.min(began + check_every);
+                if planned.elapsed() > late {
                     peers.reset_silence();
+                    resumed_at = Instant::now();
                 }
             }
         };

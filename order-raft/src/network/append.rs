@@ -27,6 +27,8 @@ use crate::raft::types::{LogId, TypeConfig};
 
 /// Most appends in flight to one follower.
 const PIPELINE_APPENDS_MAX: usize = 16;
+/// If no entries follow a commit for this long, the follower gets the commit index in an append of its own.
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(5);
 /// An append carries the commit index after this many bytes of entries. That is about fifty trades, which a follower
 /// applies in less time than its disk needs for a sync.
 const COMMIT_EVERY_BYTES: usize = 4 * 1024;
@@ -97,7 +99,7 @@ pub(super) async fn replicate(
     // Send each append without waiting for the reply to the one before (Raft dissertation, section 10.2.2). They share
     // one link, so they arrive in order, and `buffered` returns the replies in order.
     let replies = stream::once(future::ready(first))
-        .chain(commit_in_steps(rest))
+        .chain(commit_in_steps(skip_empty_appends(rest)))
         .map(move |request| {
             let previous = request.prev_log_id;
             let last = last_log_id(&request);
@@ -169,16 +171,27 @@ pub(super) async fn heartbeat(
     }
 }
 
-/// Tells the follower the commit index in larger steps than Raft would. No client waits for a follower to apply an entry,
+/// Drops appends without entries if another append follows soon. They only tell the follower the commit index, which can
+/// wait while trades go on. Raft needs no reply to them, because a reply acknowledges all earlier appends.
+fn skip_empty_appends(input: impl Stream<Item = Request> + Send + Unpin) -> impl Stream<Item = Request> + Send {
+    stream::unfold(input.fuse(), |mut input| async move {
+        let mut request = input.next().await?;
+        let deadline = tokio::time::Instant::now() + COMMIT_DELAY_MAX;
+        while request.entries.is_empty() {
+            let Ok(Some(next)) = tokio::time::timeout_at(deadline, input.next()).await else { break };
+            request = next;
+        }
+        Some((request, input))
+    })
+}
+
+/// Tells a busy follower the commit index in larger steps than Raft would. No trade waits for a follower to apply an entry,
 /// and applying many together is much less work. Each heartbeat also carries the index, so none stays untold for long.
 pub(super) fn commit_in_steps(appends: impl Stream<Item = Request>) -> impl Stream<Item = Request> {
-    // An append without entries would only tell the index. Raft needs no reply to it, because the reply to a later append
-    // acknowledges all earlier ones.
-    let with_entries = appends.filter(|request| future::ready(!request.entries.is_empty()));
     let mut untold_bytes = 0;
-    with_entries.map(move |mut request| {
+    appends.map(move |mut request| {
         untold_bytes += command_bytes(&request);
-        if untold_bytes < COMMIT_EVERY_BYTES {
+        if !request.entries.is_empty() && untold_bytes < COMMIT_EVERY_BYTES {
             request.leader_commit = None;
         } else {
             untold_bytes = 0;

@@ -152,15 +152,28 @@ fn commit(index: u64) -> AppendEntriesRequest<TypeConfig> {
 
 #[tokio::test]
 async fn a_follower_learns_the_commit_index_in_steps() {
-    let appends = (1..=9).flat_map(|index| {
+    let appends = (1..=9).map(|index| {
         let mut request = AppendEntriesRequest { leader_commit: Some(log_id(1, index - 1)), ..append(index) };
         let command = LogCommand { bytes: vec![0; 1024].into(), context: None };
         request.entries[0].payload = openraft::EntryPayload::Normal(command);
-        [request, commit(index)]
+        request
     });
-    let sent = super::append::commit_in_steps(stream::iter(appends));
+    let sent = super::append::commit_in_steps(stream::iter(appends.chain([commit(9)])));
     let told: Vec<_> = sent.map(|request| request.leader_commit.map(|id| id.index)).collect().await;
-    assert_eq!(told, [None, None, None, Some(3), None, None, None, Some(7), None]);
+    assert_eq!(told, [None, None, None, Some(3), None, None, None, Some(7), None, Some(9)]);
+}
+
+#[tokio::test]
+async fn a_commit_index_waits_for_the_next_entries_but_not_forever() {
+    let peer = TestPeer::answering();
+    let server = TestServer::start(peer.clone()).await;
+    let mut client = server.client().await;
+    let burst = stream::iter([commit(0), append(1), commit(1), commit(1), append(2), commit(2)]);
+    let answers = client.stream_append(burst.chain(stream::pending()), option()).await.unwrap();
+    let answers: Vec<_> = answers.take(4).map(|answer| answer.unwrap().unwrap().unwrap().index).collect().await;
+    assert_eq!(answers, [0, 1, 2, 2]);
+    // The first append is sent at once, and the last one after a pause. Both have no entries.
+    assert_eq!(peer.wait_for_started(4).await, [0, 1, 2, 0]);
 }
 
 /// Raft expects a response to each of its requests or a later one.
@@ -184,7 +197,8 @@ async fn raft_continues_without_answers_to_dropped_appends() {
     leader.trigger().elect(false).await.unwrap();
     leader.wait(Some(WAIT_MAX)).leader_with_quorum_acked(None, "the follower votes for it").await.unwrap();
     let nothing = LogCommand::encode(&Command::new(Vec::<bazaar_domain::Operation>::new()));
-    // Each write causes an append without entries.
+    // Each write causes an append without entries, which is dropped only if the next write follows within milliseconds.
+    // So a busy machine needs more writes.
     let without_entries = || peer.started.borrow().iter().filter(|first| **first == 0).count();
     let writing = async {
         let mut writes = 0;
