@@ -25,7 +25,7 @@ use super::{
 };
 
 pub const DATA_KIND: &str = "order-replica";
-pub const DATA_FORMAT: u32 = 7;
+pub const DATA_FORMAT: u32 = 8;
 
 pub(crate) const IDENTITY_FILE: &str = "identity.json";
 /// The directory of the Raft log. It is created after the identity.

@@ -24,7 +24,8 @@ use super::{holds::Holds, rows};
 use crate::raft::fault::Fault;
 
 /// The store keeps the digest at each multiple of this order number. The digest at any other number is computed from
-/// the nearest stored one, which replicas do several times a second to compare their orders.
+/// the nearest stored one, which replicas do several times a second to compare their orders. This number is part of the
+/// data format.
 pub const DIGEST_EVERY_ORDERS: u64 = 64;
 
 /// Why an operation was not executed.

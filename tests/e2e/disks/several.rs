@@ -196,8 +196,11 @@ async fn replicas_that_all_lose_their_logs_save_their_orders_before_they_stop() 
         fs::rename(cluster.data(Name::Replica(id)).join("raft"), cluster.folder().join(format!("gone-{id}")))?;
     }
     for id in REPLICAS {
-        wait_until("it reports its damage", || async { cluster.health(id).await.ok()?.is_damaged().then_some(()) })
-            .await?;
+        // The first one to notice can begin its repair before the others have stopped.
+        let has_restarted = || async {
+            cluster.health(id).await.ok().filter(|health| health.is_damaged() || health.damaged_copies > 0)
+        };
+        wait_until("it has noticed its damage", has_restarted).await?;
     }
     cluster.kill_all()?;
     for id in REPLICAS {

@@ -148,6 +148,8 @@ fn variants<T: serde::de::DeserializeOwned + fmt::Debug>() -> usize {
 #[test]
 fn no_request_costs_more_than_its_weight() {
     let (_folder, state) = prepared();
+    let [read, ..] = cost(&state, || state.inventory().unwrap().stocks.len());
+    assert!(read > 0, "this build of RocksDB does not count what it reads");
     let mut table =
         String::from("| request | weight | bytes read | written | in the response |\n|---|---|---|---|---|\n");
     let mut too_dear = Vec::new();
