@@ -18,7 +18,8 @@ pub struct Order {
     pub key: IdempotencyKey,
     pub name: StockName,
     pub side: Side,
-    /// The side as a legacy client has spelled it, such as `Buy`, unless that is our spelling. It reads that back.
+    /// The side as a legacy client has spelled it, such as `Buy`, unless that is our spelling. Such a client
+    /// expects its own spelling when it reads the order.
     pub legacy_side: Option<Box<str>>,
     pub quantity: Quantity,
     /// The price per unit at the time of the trade.
@@ -126,7 +127,7 @@ impl StoredOutcome {
 /// The result of applying one operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Decision {
-    /// The key is new, and the operation made no order.
+    /// The key is new, and the result is a rejection, a changed listing or the return of a basket.
     Fresh(Outcome),
     /// The key was used before for the same request, with this outcome.
     Replayed(Outcome),
@@ -141,7 +142,7 @@ pub enum Decision {
     /// The leader knows no outcome for the key, and has not put the operation into the log, because disks are full.
     NoSpace,
     /// The basket has more lines than the request has made room for. Nothing is stored; the frontend sends it again.
-    Underweight { lines: u16 },
+    RetryWithLineCount { lines: u16 },
 }
 
 impl Decision {
@@ -152,7 +153,7 @@ impl Decision {
             Self::BasketRejected(_) => Some(Outcome::BasketRejected),
             Self::Basket(basket) => Some(Outcome::Basket { id: basket.id }),
             &Self::Ordered { number, stock_version, .. } => Some(Outcome::Accepted { number, stock_version }),
-            Self::KeyReused | Self::NoSpace | Self::Underweight { .. } => None,
+            Self::KeyReused | Self::NoSpace | Self::RetryWithLineCount { .. } => None,
         }
     }
 

@@ -195,7 +195,7 @@ async fn act<F: Future<Output = Result<BasketAction, ApiFailure>>>(
         let mut request = BasketRequest { key: head.scoped_key(), id, action, actor: head.actor(), lines: None };
         for _ in 0..ATTEMPTS_MAX {
             match writes::decide(app, Operation::OnBasket(request.clone())).await? {
-                Decision::Underweight { lines } => {
+                Decision::RetryWithLineCount { lines } => {
                     request.lines = Some(lines);
                     // Requests that waited for more memory while they held some could block each other.
                     drop(memory);

@@ -1,6 +1,6 @@
 //! Detects a failed leader and starts an election before the election timeout (ADR 0007).
 //!
-//! A follower that has lost the leader says so in its status. If a majority has, the one with the longest log starts an
+//! A follower that has lost the leader says so in its status. If a majority has, the one with the newest log starts an
 //! election at once, with the same message as a leadership transfer. The election itself follows Raft's rules; only the
 //! wait is skipped.
 
@@ -106,14 +106,14 @@ pub struct Detector {
     peers: Arc<Peers>,
     events: Arc<Events>,
     /// The lost leader that this replica has tried to replace. If that fails, Raft's own timer starts the next election.
-    replaced: Option<Vote>,
+    campaigned_against: Option<Vote>,
     /// Since when every check has given [`Action::CampaignSoon`].
     waiting_since: Option<Instant>,
 }
 
 impl Detector {
     pub fn new(raft: OrderRaft, peers: Arc<Peers>, events: Arc<Events>) -> Self {
-        Self { raft, peers, events, replaced: None, waiting_since: None }
+        Self { raft, peers, events, campaigned_against: None, waiting_since: None }
     }
 
     /// Watches the leader until `shutdown`.
@@ -136,8 +136,8 @@ impl Detector {
                 }
                 let heard_at = self.leader_heard_at();
                 // Raft's timer fires five times per heartbeat. On a follower it only starts elections, and none is due
-                // soon after a message from the leader. The reset after a pause is no message: if pauses keep this
-                // detector from acting, that timer must start the election.
+                // soon after a message from the leader. `reset_silence` moves `heard_at` too, but only a real message may
+                // stop the timer. If pauses keep this detector from acting, the timer must start the election.
                 let is_timer_idle = heard_at.is_some_and(|at| at > resumed_at && at.elapsed() < peers.ack_age_max);
                 self.raft.runtime_config().tick(!is_timer_idle);
                 let deadline = match (lost, heard_at) {
@@ -178,7 +178,7 @@ impl Detector {
         let leader = FollowedLeader::followed(&self.raft.metrics().borrow_watched())?;
         let liveness = self.peers.liveness(leader.id);
         if matches!(liveness, Liveness::Heard | Liveness::Unknown) {
-            self.replaced = None;
+            self.campaigned_against = None;
             return None;
         }
         let position = self.raft.with_raft_state(|state| (*state.vote_ref(), state.log_ids.last().copied()));
@@ -202,8 +202,8 @@ impl Detector {
             }
             Action::Defer | Action::Wait => false,
         };
-        if campaigns && self.replaced != Some(vote) {
-            self.replaced = Some(vote);
+        if campaigns && self.campaigned_against != Some(vote) {
+            self.campaigned_against = Some(vote);
             let event = EventDetails::LeaderLost { leader: leader.id.replica, exited: liveness == Liveness::Exited };
             self.events.note(vote.leader_id.term, event);
             // Voters ignore an ordinary candidate shortly after a message from the leader (Raft dissertation, section

@@ -20,8 +20,8 @@ pub struct ReplicaStatus {
     /// The leader that this replica knows; itself if it leads.
     pub leader: Option<ReplicaId>,
     pub term: u64,
-    /// This replica leads and has applied an entry of its own term (R1). So it has applied every trade that any leader
-    /// ever acknowledged.
+    /// This replica leads and has applied an entry of its own term (rule R1 in `docs/internals/leases.md`). So it has
+    /// applied every trade that any leader ever acknowledged.
     pub own_term_applied: bool,
     /// Leader: when it sent the newest message that a quorum has answered.
     pub quorum_ack: Option<Instant>,

@@ -326,8 +326,8 @@ impl<'a, S: Store> Applier<'a, S> {
         }
     }
 
-    /// The order that has led to this state of the stock, at its current price. Only accepted trades take a number, so
-    /// there are no gaps.
+    /// The next order of a basket or a return, to which the caller adds the client's fields. `stock` is as it is after
+    /// that order. Only accepted trades take a number, so there are no gaps.
     pub(super) fn next_order(&self, key: &IdempotencyKey, stock: &Stock, side: Side, quantity: Quantity) -> Order {
         Order {
             number: self.state.totals.orders + 1,

@@ -165,7 +165,7 @@ impl<S: Store> Applier<'_, S> {
         if let Some(lines) =
             self.row(&rows::numbered(LINE_COUNT, request.id))?.filter(|lines| *lines > request.lines_max())
         {
-            return Ok(Decision::Underweight { lines });
+            return Ok(Decision::RetryWithLineCount { lines });
         }
         let mut basket: Basket = self.row(&rows::numbered(BASKET, request.id))?.ok_or(Rejection::BasketNotFound)?;
         check_owner(&request.actor, key, (&basket.key, basket.account.as_ref()), Rejection::BasketNotFound)?;
@@ -228,7 +228,7 @@ impl<S: Store> Applier<'_, S> {
         Ok(())
     }
 
-    /// No rule is asked, so only the store can fail.
+    /// Freeing held units cannot be rejected, so only the store can fail.
     fn release(&mut self, key: Option<&IdempotencyKey>, basket: &mut Basket, state: BasketState) -> Result<(), Fault> {
         let mut draft = Draft::new(basket.account.as_ref());
         for (index, line) in basket.lines.iter().enumerate() {

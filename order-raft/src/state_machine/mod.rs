@@ -281,7 +281,7 @@ impl ReplicatedState {
             decisions.push(match (stored, operation) {
                 (Some(stored), _) => Some(stored.repeated_by(operation)),
                 (None, Operation::OnBasket(request)) => match db.row(&rows::numbered(rows::LINE_COUNT, request.id))? {
-                    Some(lines) if lines > request.lines_max() => Some(Decision::Underweight { lines }),
+                    Some(lines) if lines > request.lines_max() => Some(Decision::RetryWithLineCount { lines }),
                     _ => {
                         let basket = db.row(&rows::numbered(rows::BASKET, request.id))?;
                         baskets::decide_without_log(&self.inner().state, request, basket)

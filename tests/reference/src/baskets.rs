@@ -166,7 +166,7 @@ impl Model {
         let basket = self.baskets.iter().find(|basket| basket.id == *id);
         let basket = basket.ok_or(Rejection::BasketNotFound)?.clone();
         if basket.lines.len() > usize::from(lines.unwrap_or(0)).max(64) {
-            return Ok(Decision::Underweight { lines: basket.lines.len() as u16 });
+            return Ok(Decision::RetryWithLineCount { lines: basket.lines.len() as u16 });
         }
         if !can_see(actor, basket.account.as_ref()) {
             return Err(Rejection::BasketNotFound);

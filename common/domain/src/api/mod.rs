@@ -186,7 +186,7 @@ impl From<KeyedTradeBody> for Trade {
     }
 }
 
-/// Reads a field whose absence makes a request do more. JavaScript writes `NaN` as null, so null is likely a mistake.
+/// Rejects null, which would silently remove a limit. JavaScript writes `NaN` as null, so null is likely a mistake.
 pub fn not_null<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     let value = Option::deserialize(deserializer)?;
     value

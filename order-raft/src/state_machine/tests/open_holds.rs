@@ -88,7 +88,7 @@ fn a_request_must_make_room_for_a_basket_that_is_larger_than_usual() {
         let request = BasketRequest { key: key("pay"), id, action: CONFIRM, actor: Actor::Admin, lines };
         shop.apply(vec![Operation::OnBasket(request)]).remove(0)
     };
-    assert_eq!(confirm(None), Decision::Underweight { lines: 65 });
+    assert_eq!(confirm(None), Decision::RetryWithLineCount { lines: 65 });
     assert_eq!(confirm(Some(65)).outcome(), Some(Outcome::Basket { id }));
 }
 
