@@ -181,6 +181,8 @@ where
         let result = runtime.block_on(async {
             let shutdown = CancellationToken::new();
             cancel_on_signal(shutdown.clone())?;
+            // The first thread for blocking work must exist before the process serves. `upkeep_metrics` keeps it alive.
+            tokio::task::spawn_blocking(|| ()).await?;
             tokio::spawn(upkeep_metrics());
             set_slow_ms(common.slow_request_ms);
             let endpoint = common.otlp_endpoint.as_deref().filter(|endpoint| !endpoint.is_empty());
