@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use bazaar_domain::{
     Address, Listing, ReplicaId,
     api::{
@@ -247,18 +247,18 @@ pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
     }
 }
 
-async fn healthy_leader(replicas: &[Replica]) -> Result<ReplicaId, String> {
+async fn healthy_leader(replicas: &[Replica]) -> Result<ReplicaId> {
     let mut healths = Vec::with_capacity(replicas.len());
     for replica in replicas {
         let health = replica.health().await;
-        healths.push(health.map_err(|failure| format!("no response from replica {} ({failure})", replica.id))?);
+        healths.push(health.map_err(|failure| anyhow!("no response from replica {} ({failure})", replica.id))?);
     }
     let leader =
-        healths.iter().find(|health| health.role == Role::Leader && health.ready).ok_or("there is no leader")?;
+        healths.iter().find(|health| health.role == Role::Leader && health.ready).context("there is no leader")?;
     let last = leader.last_log_index.unwrap_or(0);
     let is_behind = |applied: Option<u64>| applied.unwrap_or(0) + LAG_ENTRIES_MAX < last;
     match healths.iter().find(|health| health.leader != Some(leader.id) || is_behind(health.applied)) {
-        Some(health) => Err(format!("replica {} has not caught up", health.id)),
+        Some(health) => bail!("replica {} has not caught up", health.id),
         None => Ok(leader.id),
     }
 }

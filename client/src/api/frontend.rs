@@ -412,18 +412,18 @@ impl Frontend {
         self.get(&format!("/events?after={after}&limit={limit}{filter}")).await
     }
 
-    /// `GET /{items}/stream`: the `orders` or `events` after `position`, or without one only new ones. The body does not end.
+    /// `GET /{items}/stream`: the `orders` or `events` after `cursor`, or without one only new ones. The body does not end.
     pub async fn stream(
         &self,
         items: &str,
-        position: Option<&str>,
+        cursor: Option<&str>,
         account: Option<&AccountId>,
     ) -> Result<Response, Failure> {
         let filter = parameter("?account", account);
         let request = self.caller().http().get(format!("{}/{items}/stream{filter}", self.choose().await));
         let mut request = request.header(header::ACCEPT, "text/event-stream");
-        if let Some(position) = position {
-            request = request.header("Last-Event-ID", position);
+        if let Some(cursor) = cursor {
+            request = request.header("Last-Event-ID", cursor);
         }
         let response = timeout(READ_TIMEOUT, async { successful(dns::send(request).await?).await }).await;
         response.unwrap_or(Err(Failure::Timeout)).inspect_err(|failure| self.note_failure(failure))

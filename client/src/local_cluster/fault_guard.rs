@@ -50,12 +50,7 @@ impl FaultGuard {
         match (result, self.restore_all().await) {
             (result, Ok(())) => result,
             (Ok(_), Err(error)) => Err(error),
-            (Err(first), Err(error)) => {
-                let first = format!("{first:#}");
-                let error = format!("{error:#}");
-                // Often, the work failed because it could not restore the same replica.
-                if error.contains(&first) { bail!(error) } else { bail!("{first}; {error}") }
-            }
+            (Err(first), Err(error)) => bail!("{first:#}; {error:#}"),
         }
     }
 

@@ -46,8 +46,7 @@ fn tls_text(error: &rustls::Error) -> String {
 }
 
 fn api_text(error: &ApiError) -> String {
-    // What follows the semicolon is advice for HTTP clients.
-    let why = error.message.split(';').next().unwrap_or_default();
+    let why = &error.message;
     match error.kind {
         ErrorKind::Unauthenticated => format!("not permitted: {why}; check --token or BAZAAR_TOKEN"),
         ErrorKind::Forbidden => format!("not permitted: {why}; check --token and --certificate"),

@@ -53,7 +53,7 @@ pub(crate) struct FakeState {
     /// Streams skip the order with this number.
     pub(crate) stream_skips: Option<u64>,
     pub(crate) cluster_id: Option<String>,
-    /// The position at which each stream started.
+    /// The cursor at which each stream started.
     pub(crate) streams: Vec<u64>,
     /// The idempotency keys of all requests, in order.
     pub(crate) keys: Vec<String>,

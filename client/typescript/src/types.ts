@@ -209,7 +209,7 @@ export interface components {
              * @description The largest quantity that the failed rule allows after the earlier lines.
              */
             available?: number;
-            /** @description The position in `lines`, from 0. */
+            /** @description The index in `lines`, from 0. */
             index: number;
             kind: components["schemas"]["ErrorKind"];
             message: string;
@@ -336,7 +336,7 @@ export interface components {
         };
         /** @description Units of one line of a basket. */
         ReturnedLine: {
-            /** @description The position in the basket's `lines`, from 0. */
+            /** @description The index in the basket's `lines`, from 0. */
             index: number;
             quantity: components["schemas"]["Quantity"];
         };

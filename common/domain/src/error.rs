@@ -240,7 +240,7 @@ pub struct ApiError {
 /// Why a line of a basket failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LineError {
-    /// The position in `lines`, from 0.
+    /// The index in `lines`, from 0.
     pub index: usize,
     pub kind: ErrorKind,
     pub message: String,

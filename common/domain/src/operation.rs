@@ -318,7 +318,7 @@ pub enum BasketAction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReturnedLine {
-    /// The position in the basket's `lines`, from 0.
+    /// The index in the basket's `lines`, from 0.
     #[schema(maximum = 2047)]
     pub index: usize,
     pub quantity: Quantity,

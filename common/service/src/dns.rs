@@ -29,7 +29,7 @@ const NAMES_MAX: usize = 1_024;
 
 /// Addresses without a port.
 type Addresses = Arc<[SocketAddr]>;
-type Lookup = Shared<BoxFuture<'static, Result<Answer, String>>>;
+type Lookup = Shared<BoxFuture<'static, Result<Answer, Arc<io::Error>>>>;
 
 static NAMES: Names = Names { entries: Mutex::new(BTreeMap::new()), fresh_for: FRESH_FOR };
 
@@ -69,8 +69,7 @@ impl Names {
             let lookup = entry.lookup.get_or_insert_with(|| {
                 let answer = look_up(host.to_owned()).map_ok(|addresses| Answer { addresses, at: Instant::now() });
                 let answer = tokio::spawn(answer);
-                let answer =
-                    async { answer.await.map_err(io::Error::other).flatten().map_err(|error| error.to_string()) };
+                let answer = async { answer.await.map_err(io::Error::other).flatten().map_err(Arc::new) };
                 answer.boxed().shared()
             });
             (entry.answer.clone(), lookup.clone())

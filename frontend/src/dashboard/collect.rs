@@ -148,7 +148,7 @@ impl Collector {
         let started = Instant::now();
         let health = match self.get::<Health>(&self.caller.url(&address.service, "/health"), HEALTH_TIMEOUT).await {
             Ok(health) if health.id != id => Err("this is the address of another replica".to_owned()),
-            result => result,
+            result => result.map_err(|error| error.to_string()),
         };
         (id, health, started.elapsed())
     }
@@ -211,12 +211,12 @@ impl Collector {
         limit + self.gateway.travel_time()
     }
 
-    async fn get<T>(&self, url: &str, limit: Duration) -> Result<T, String>
+    async fn get<T>(&self, url: &str, limit: Duration) -> Result<T, CallError>
     where
         Data<T>: DeserializeOwned,
     {
-        let response: Result<Data<T>, CallError> = self.caller.get_json(url, self.with_travel(limit)).await;
-        response.map(|body| body.data).map_err(|error| error.to_string())
+        let body: Data<T> = self.caller.get_json(url, self.with_travel(limit)).await?;
+        Ok(body.data)
     }
 
     /// Stores the state of the replicas, and the addresses of members that are missing in the configuration.

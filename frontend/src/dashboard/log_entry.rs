@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use bazaar_domain::{AccountId, api::Data, status::raft_view::EntryView};
 use bazaar_service::{Caller, security::auth::Sender};
 use serde::Deserialize;
@@ -10,16 +11,14 @@ use serde_json::Value;
 /// An entry can contain thousands of trades.
 const ENTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Leaves out the items that `sender` may not see. Returns the error as text for the dashboard.
-pub(super) async fn fetch(caller: &Caller, admin: &str, index: u64, sender: &Sender) -> Result<EntryView, String> {
+/// Leaves out the items that `sender` may not see.
+pub(super) async fn fetch(caller: &Caller, admin: &str, index: u64, sender: &Sender) -> Result<EntryView> {
     let after = index.checked_sub(1).map(|after| format!("after={after}&")).unwrap_or_default();
     let url = caller.url(admin, &format!("/admin/log?{after}limit=1"));
-    let found: Data<Vec<EntryView>> = caller
-        .get_json(&url, ENTRY_TIMEOUT)
-        .await
-        .map_err(|error| format!("cannot read the entry from the replica: {error}"))?;
+    let found: Data<Vec<EntryView>> =
+        caller.get_json(&url, ENTRY_TIMEOUT).await.context("cannot read the entry from the replica")?;
     let entry = found.data.into_iter().next().filter(|entry| entry.index == index);
-    let mut entry = entry.ok_or("the replica does not have this entry; it was purged or has not arrived yet")?;
+    let mut entry = entry.context("the replica does not have this entry; it was purged or has not arrived yet")?;
     entry.items.retain(|item| is_visible(item, sender));
     Ok(entry)
 }

@@ -86,7 +86,7 @@ async fn entry(
     Ok(match log_entry::fetch(&ui.caller, &admin, index, &sender).await {
         Ok(entry) => Html(render::entry_page(replica, index, Ok(&entry)).into_string()).into_response(),
         Err(error) => {
-            let page = Html(render::entry_page(replica, index, Err(&error)).into_string());
+            let page = Html(render::entry_page(replica, index, Err(&format!("{error:#}"))).into_string());
             (StatusCode::BAD_GATEWAY, page).into_response()
         }
     })

@@ -161,7 +161,7 @@ async fn receive(mut response: reqwest::Response, data: &Path, request: &StateRe
     };
     let data = data.to_owned();
     let request = request.clone();
-    let unpacking = offload(move || unpack(Chunks { receiver, rest: Bytes::new() }, &data, &request));
+    let unpacking = offload(move || unpack(BodyReader { receiver, rest: Bytes::new() }, &data, &request));
     let (received, unpacked) = tokio::join!(receiving, unpacking);
     received.and(unpacked)
 }
@@ -195,12 +195,12 @@ fn check_same_orders(draft: &SnapshotDir, data: &Path) -> Result<()> {
 }
 
 /// The body of a response, for a thread that may block.
-struct Chunks {
+struct BodyReader {
     receiver: mpsc::Receiver<Bytes>,
     rest: Bytes,
 }
 
-impl Read for Chunks {
+impl Read for BodyReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.rest.is_empty() {
             let Some(chunk) = self.receiver.blocking_recv() else { return Ok(0) };

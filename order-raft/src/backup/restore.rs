@@ -1,4 +1,4 @@
-//! Creates the data directories of a new cluster from a backup. A recovery ends with the same steps ([`Draft`]).
+//! Creates the data directories of a new cluster from a backup. A recovery ends with the same steps ([`WorkDir`]).
 //!
 //! They are created in a subdirectory and moved into place at the end, so that the target can be a mounted disk.
 
@@ -46,7 +46,7 @@ pub fn restore(backup: &Path, data: &Path, config: &ClusterConfig) -> Result<Res
     let shown = backup.display();
     let input = open_backup(backup).with_context(|| format!("cannot read the backup {shown}"))?;
     let bytes = input.metadata().with_context(|| format!("cannot read the backup {shown}"))?.len();
-    let draft = Draft::begin(data)?;
+    let draft = WorkDir::begin(data)?;
     draft.require_room(bytes, config)?;
     let unpacked = draft.state();
     fs::create_dir(&unpacked.path).with_context(|| format!("cannot create {}", unpacked.path.display()))?;
@@ -118,14 +118,14 @@ fn make_replica(
 }
 
 /// The directory in which the restore works. It is deleted on drop, but remains after a crash.
-pub(super) struct Draft {
+pub(super) struct WorkDir {
     data: PathBuf,
     path: PathBuf,
     /// `data` did not exist before.
     is_new: bool,
 }
 
-impl Draft {
+impl WorkDir {
     pub(super) fn begin(data: &Path) -> Result<Self> {
         let shown = data.display();
         let path = data.join(DRAFT_FOLDER);
@@ -222,7 +222,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for WorkDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.path) {
             tracing::warn!(folder = %self.path.display(), %error, "cannot delete an unfinished restore");

@@ -17,11 +17,11 @@ const FORGET_AFTER: Duration = Duration::from_secs(600);
 #[derive(Debug)]
 pub struct Roster {
     started: Instant,
-    frontends: Mutex<BTreeMap<SocketAddr, Entry>>,
+    frontends: Mutex<BTreeMap<SocketAddr, RosterEntry>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Entry {
+struct RosterEntry {
     first_heard: Instant,
     last_heard: Instant,
     state: LinkState,
@@ -52,7 +52,7 @@ impl Roster {
             Some(entry) if state == LinkState::Silent => entry.last_heard,
             _ => now,
         };
-        frontends.insert(address, Entry { first_heard, last_heard, state, round_trip });
+        frontends.insert(address, RosterEntry { first_heard, last_heard, state, round_trip });
     }
 
     /// A silent frontend counts as replaced, and is left out, if a new address has appeared since. A container that

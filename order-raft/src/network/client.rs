@@ -85,7 +85,7 @@ pub(super) fn call<T: DeserializeOwned, F: FnOnce(PeerReply<T>) -> ToPeer>(
 
 /// Verifies a snapshot before it is sent. May read all of it. The checksums of the transfer cannot detect that the original
 /// is corrupt.
-type SnapshotCheck = Arc<dyn Fn(&Path) -> Result<(), String> + Send + Sync>;
+type SnapshotCheck = Arc<dyn Fn(&Path) -> anyhow::Result<()> + Send + Sync>;
 
 /// Creates the clients with which openraft calls the other replicas. Clones share their links.
 #[derive(Clone)]
@@ -310,7 +310,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let began = Instant::now();
         let sent = match checked {
             // Raft tries again. By then there is a new checkpoint, or this replica has handed over.
-            Ok(Err(damage)) => Err(PeerError::Failed(damage)),
+            Ok(Err(damage)) => Err(PeerError::Failed(damage.to_string())),
             _ => tokio::select! {
                 biased;
                 closed = &mut cancel => return Err(closed.into()),

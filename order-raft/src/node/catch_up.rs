@@ -91,7 +91,7 @@ impl Node {
         let ReadIndex { index, .. } = if self.status().role == Role::Leader {
             self.read_index().await?
         } else {
-            self.read_index_of_leader().await.map_err(|why| ApiError::new(ErrorKind::NoLeader, why))?
+            self.read_index_of_leader().await?
         };
         timeout(READ_TIMEOUT, self.wait_applied(index)).await.map_err(|_| {
             let applied = self.state.applied_index();
@@ -100,20 +100,23 @@ impl Node {
         })
     }
 
-    async fn read_index_of_leader(&self) -> Result<ReadIndex, String> {
+    async fn read_index_of_leader(&self) -> Result<ReadIndex, ApiError> {
+        let no_leader = |why: String| Err(ApiError::new(ErrorKind::NoLeader, why));
         // Raft remembers a leader until the next election. Do not wait for a timeout from one that is gone.
         if !self.hears_leader() {
-            return Err(self.why_no_leader());
+            return no_leader(self.why_no_leader());
         }
         let metrics = self.raft_metrics();
         let leader = metrics.current_leader.and_then(|id| self.addresses(&metrics, id));
-        let Some(leader) = leader else { return Err(self.why_no_leader()) };
+        let Some(leader) = leader else { return no_leader(self.why_no_leader()) };
         let url = self.caller.url(&leader.admin, "/admin/read-index");
         match self.caller.get_json::<Data<ReadIndex>>(&url, READ_TIMEOUT).await {
             Ok(Data { data }) if data.cluster_id == self.cluster_id => Ok(data),
             // After a restore, the new cluster has the addresses of the old one.
-            Ok(Data { data }) => Err(format!("address {} now belongs to cluster {}", leader.admin, data.cluster_id)),
-            Err(error) => Err(format!("the leader at {} did not confirm its log index: {error}", leader.admin)),
+            Ok(Data { data }) => {
+                no_leader(format!("address {} now belongs to cluster {}", leader.admin, data.cluster_id))
+            }
+            Err(error) => no_leader(format!("the leader at {} did not confirm its log index: {error}", leader.admin)),
         }
     }
 }

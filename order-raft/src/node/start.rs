@@ -70,7 +70,7 @@ pub(crate) async fn start(
     let on_snapshot = note_snapshots(Arc::clone(&events));
     let peers = Peers::new(raft_id, cluster_id.clone(), &config, clock);
     let checked = Arc::clone(&state);
-    let check = Arc::new(move |path: &Path| checked.check_checkpoint(path).map_err(|fault| fault.to_string()));
+    let check = Arc::new(move |path: &Path| Ok(checked.check_checkpoint(path)?));
     let network = PeerNetwork::new(Arc::clone(&peers), tls.connector(), check, Arc::clone(&on_snapshot));
     // In a new cluster, the election timer stays off until `rejoin_or_elect` has given the highest id its chance.
     let raft_config = Arc::new(Config { enable_elect: !is_new, ..raft_config(&config, &cluster_id) }.validate()?);

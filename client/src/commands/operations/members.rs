@@ -201,7 +201,7 @@ impl Cluster {
     }
 
     /// `Err` says why there is none.
-    async fn leader(&self) -> Result<&Replica, String> {
+    async fn leader(&self) -> Result<&Replica> {
         let mut why = "there is no leader".to_owned();
         for replica in self.replicas.iter().rev() {
             match replica.health().await {
@@ -210,7 +210,7 @@ impl Cluster {
                 Ok(_) | Err(_) => {}
             }
         }
-        Err(why)
+        bail!(why)
     }
 
     fn configured(&self, id: ReplicaId) -> Result<(&ReplicaConfig, &Replica)> {
@@ -309,7 +309,7 @@ impl Cluster {
         let mut has_noted = false;
         loop {
             let why = match self.leader().await {
-                Err(why) => why,
+                Err(error) => error.to_string(),
                 Ok(leader) => match request(leader).await {
                     Ok(members) => return Ok(members),
                     Err(failure) if !is_retryable(&failure) => bail!(failure),

@@ -58,11 +58,11 @@ const LINE_FORM: &str = "expected 'buy|sell NAME QUANTITY[=PRICE][@LIMIT_PRICE]'
 #[command(after_help = EXAMPLES)]
 pub struct BasketArgs {
     #[command(subcommand)]
-    action: Action,
+    action: BasketCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Action {
+enum BasketCommand {
     /// Trade or hold up to 2048 lines, all or none.
     #[command(after_help = NEW_EXAMPLES)]
     New(NewArgs),
@@ -151,7 +151,7 @@ struct ChangeArgs {
 struct ReturnArgs {
     #[command(flatten)]
     basket: SettleArgs,
-    /// The position of a line in the basket, from 0, and the quantity to return [default: all that is left].
+    /// The index of a line in the basket, from 0, and the quantity to return [default: all that is left].
     #[arg(value_name = "INDEX:QUANTITY", value_parser = parse_returned)]
     lines: Vec<ReturnedLine>,
     /// Do not add the units to the stock, for example because they are broken.
@@ -186,13 +186,13 @@ struct HoldsArgs {
 
 pub async fn run(context: &Context, args: BasketArgs) -> Result<()> {
     match args.action {
-        Action::New(args) => create(context, args).await,
-        Action::Confirm { args, total } => settle(context, "confirm", args, &ConfirmBody { total }).await,
-        Action::Cancel(args) => settle(context, "cancel", args, &Nothing {}).await,
-        Action::Change(args) => change_hold(context, args).await,
-        Action::Return(args) => return_lines(context, args).await,
-        Action::Holds(args) => holds(context, args).await,
-        Action::Show { id } => {
+        BasketCommand::New(args) => create(context, args).await,
+        BasketCommand::Confirm { args, total } => settle(context, "confirm", args, &ConfirmBody { total }).await,
+        BasketCommand::Cancel(args) => settle(context, "cancel", args, &Nothing {}).await,
+        BasketCommand::Change(args) => change_hold(context, args).await,
+        BasketCommand::Return(args) => return_lines(context, args).await,
+        BasketCommand::Holds(args) => holds(context, args).await,
+        BasketCommand::Show { id } => {
             let basket = context.wait_for(context.frontend.basket(id)).await;
             context.printer.print(&basket.map_err(|failure| explained(&context.frontend, &failure))?);
             Ok(())

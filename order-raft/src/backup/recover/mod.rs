@@ -21,7 +21,7 @@ use bazaar_service::{
     storage::data_dir::{DataDir, has_marker},
 };
 
-use super::restore::Draft;
+use super::restore::WorkDir;
 use crate::{
     membership::{identity::Identity, is_quorum},
     raft::{
@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// The data directory of a stopped replica.
-struct Source {
+struct StoppedReplica {
     /// Locked, so that the replica cannot start during the recovery.
     dir: DataDir,
     cluster_id: Option<String>,
@@ -52,7 +52,7 @@ struct Source {
     damage: Option<String>,
 }
 
-impl Source {
+impl StoppedReplica {
     /// Fails if `path` is not a replica's data directory of this format, or if it is in use. Damage is not an error.
     fn open(path: &Path) -> Result<Self> {
         // The marker holds no data, so its loss must not keep a log from being read.
@@ -88,7 +88,7 @@ impl Source {
     }
 }
 
-/// Decides [`Source::damage`] for the data directory `data`.
+/// Decides [`StoppedReplica::damage`] for the data directory `data`.
 fn damage_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
     match log {
         Err(_) if !data.join(LOG_FOLDER).exists() => Some("it has no Raft log".into()),
@@ -109,7 +109,7 @@ fn damage_of(data: &Path, log: &Result<SalvagedLog>) -> Option<String> {
 /// If a directory is in use, if the directories belong to different clusters or hold different orders, or if nothing
 /// in them can be used. Missing entries are not an error: the result names them.
 pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> Result<Recovered> {
-    let mut sources = directories.iter().map(|path| Source::open(path)).collect::<Result<Vec<_>>>()?;
+    let mut sources = directories.iter().map(|path| StoppedReplica::open(path)).collect::<Result<Vec<_>>>()?;
     // The newest log comes first: by term, then by index. A longer log of an older term ends in entries that were never
     // committed.
     sources.sort_by_key(|source| Reverse(source.log_end()));
@@ -120,7 +120,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let existing = std::path::absolute(data)?.ancestors().find_map(|path| path.canonicalize().ok());
     let is_inside = existing.is_some_and(|path| named.iter().any(|source| path.starts_with(source)));
     ensure!(!is_inside, "{} is inside a directory to recover from; choose another --data", data.display());
-    let draft = Draft::begin(data)?;
+    let draft = WorkDir::begin(data)?;
 
     let mut skipped = unnamed_subfolders(&named);
     let states = find_states(&sources, &mut skipped);
@@ -165,7 +165,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     Ok(Recovered {
         restored: draft.create_cluster(from_cluster_id.unwrap_or("unknown").to_owned(), config)?,
         complete: has_majority && lost_through.is_none(),
-        sources: sources.iter().map(Source::report).collect(),
+        sources: sources.iter().map(StoppedReplica::report).collect(),
         skipped,
         unread_voters,
         lost_through,
@@ -175,7 +175,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
 }
 
 /// The cluster of all sources that still know theirs.
-fn common_cluster(sources: &[Source]) -> Result<Option<&str>> {
+fn common_cluster(sources: &[StoppedReplica]) -> Result<Option<&str>> {
     let mut known = sources.iter().filter_map(|source| Some((source.dir.path(), source.cluster_id.as_deref()?)));
     let Some((path, cluster)) = known.next() else { return Ok(None) };
     if let Some((other_path, other)) = known.find(|(_, other)| *other != cluster) {
@@ -196,7 +196,7 @@ fn unnamed_subfolders(named: &[PathBuf]) -> Vec<String> {
 }
 
 /// The state databases and checkpoints that are not empty, each with its last entry, the newest first.
-fn find_states(sources: &[Source], skipped: &mut Vec<String>) -> Vec<(LogId, PathBuf)> {
+fn find_states(sources: &[StoppedReplica], skipped: &mut Vec<String>) -> Vec<(LogId, PathBuf)> {
     let mut states = Vec::new();
     for path in sources.iter().flat_map(|source| stored_states(source.dir.path())) {
         match StateDb::position_in(&path) {
@@ -298,7 +298,7 @@ fn entry_after(last: Option<LogId>, logs: &[&SalvagedLog], skipped: &mut Vec<Str
 
 /// Whether the replicas with intact logs could elect a leader, and the other voters. If they could, the newest of their
 /// logs has every committed entry.
-fn count_voters(sources: &[Source], membership: &StoredMembership) -> (bool, BTreeSet<ReplicaId>) {
+fn count_voters(sources: &[StoppedReplica], membership: &StoredMembership) -> (bool, BTreeSet<ReplicaId>) {
     // By Raft id: two copies of a directory count once, and that of a replaced replica does not count.
     let intact: BTreeSet<RaftId> =
         sources.iter().filter(|source| source.damage.is_none()).filter_map(|source| source.id).collect();

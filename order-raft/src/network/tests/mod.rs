@@ -326,7 +326,7 @@ async fn a_corrupt_snapshot_is_not_sent_and_does_not_stop_raft() {
     let server = TestServer::start(peer.clone()).await;
     let (_folder, dir) = snapshot_folder();
     let snapshot = Snapshot { meta: meta(), snapshot: dir };
-    let check = Arc::new(|path: &std::path::Path| Err(format!("{} is damaged", path.display())));
+    let check = Arc::new(|path: &std::path::Path| Err(anyhow::anyhow!("{} is damaged", path.display())));
     let mut network = PeerNetwork::new(peers(FIRST, CLUSTER), Connector::default(), check, Arc::new(|_, _| {}));
     network.rejected_snapshot_pause = Duration::ZERO;
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;

@@ -53,7 +53,7 @@ type Chunk = io::Result<Bytes>;
 pub(super) async fn take(
     context: &Context,
     replica: Option<ReplicaId>,
-    write: impl FnOnce(Chunks) -> Result<Verified> + Send + 'static,
+    write: impl FnOnce(ChunkReader) -> Result<Verified> + Send + 'static,
 ) -> Result<Verified> {
     let config = context.cluster()?;
     let caller = context.frontend.caller();
@@ -109,10 +109,10 @@ fn candidates(mut healths: Vec<Health>) -> Vec<ReplicaId> {
 /// Passes the chunks of the response to the thread that verifies and writes them.
 async fn receive(
     mut response: Response,
-    write: impl FnOnce(Chunks) -> Result<Verified> + Send + 'static,
+    write: impl FnOnce(ChunkReader) -> Result<Verified> + Send + 'static,
 ) -> Result<Verified> {
     let (sender, receiver) = mpsc::channel(CHUNKS_WAITING_MAX);
-    let writing = spawn_blocking(move || write(Chunks { receiver, current: Bytes::new() }));
+    let writing = spawn_blocking(move || write(ChunkReader { receiver, current: Bytes::new() }));
     loop {
         let chunk = match timeout(SILENCE_MAX, response.chunk()).await {
             Ok(Ok(Some(chunk))) => Ok(chunk),
@@ -132,12 +132,12 @@ async fn receive(
 }
 
 /// Reads received chunks.
-pub(super) struct Chunks {
+pub(super) struct ChunkReader {
     receiver: mpsc::Receiver<Chunk>,
     current: Bytes,
 }
 
-impl Read for Chunks {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.current.is_empty() {
             let Some(chunk) = self.receiver.blocking_recv() else { return Ok(0) };
@@ -174,7 +174,7 @@ fn copy_verified(input: impl Read, output: &File) -> Result<Verified> {
 }
 
 /// Verifies the backup and writes it to standard output. Unlike with other output, a closed pipe is an error. Blocks.
-pub(super) fn to_standard_output(input: Chunks) -> Result<Verified> {
+pub(super) fn to_standard_output(input: ChunkReader) -> Result<Verified> {
     let output = File::from(io::stdout().as_fd().try_clone_to_owned().context("cannot use standard output")?);
     let verified = copy_verified(input, &output)?;
     if output.metadata().is_ok_and(|found| found.is_file()) {
@@ -185,14 +185,14 @@ pub(super) fn to_standard_output(input: Chunks) -> Result<Verified> {
 
 /// The unfinished backup. Removed when dropped, unless it was renamed to its final name.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct UnfinishedBackup {
     partial: PathBuf,
     file: PathBuf,
     output: File,
     is_kept: bool,
 }
 
-impl Draft {
+impl UnfinishedBackup {
     pub(super) fn begin(file: &Path) -> Result<Self> {
         must_not_exist(file)?;
         let Some(name) = file.file_name() else { bail!("{} is not a file name", file.display()) };
@@ -242,7 +242,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for UnfinishedBackup {
     fn drop(&mut self) {
         if !self.is_kept {
             // The error that was returned matters more than this one.
@@ -326,8 +326,8 @@ mod tests {
         let file = folder.path().join("backup");
         let archive = archive();
         let write = || {
-            let draft = Draft::begin(&file).unwrap();
-            move |input: Chunks| draft.fill(input)
+            let draft = UnfinishedBackup::begin(&file).unwrap();
+            move |input: ChunkReader| draft.fill(input)
         };
         let half = Bytes::copy_from_slice(&archive[..archive.len() / 2]);
         let mut flipped = archive.clone();
@@ -392,12 +392,12 @@ mod tests {
     fn an_incomplete_backup_leaves_no_file_and_existing_files_are_kept() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("backup");
-        let draft = Draft::begin(&file).unwrap();
-        assert!(Draft::begin(&file).unwrap_err().to_string().contains("another backup is being written"));
+        let draft = UnfinishedBackup::begin(&file).unwrap();
+        assert!(UnfinishedBackup::begin(&file).unwrap_err().to_string().contains("another backup is being written"));
         draft.fill(&b"BAZAARBK\0\0\0\x01"[..]).unwrap_err();
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
         fs::write(&file, "letters").unwrap();
-        assert!(Draft::begin(&file).unwrap_err().to_string().contains("already exists"));
+        assert!(UnfinishedBackup::begin(&file).unwrap_err().to_string().contains("already exists"));
         assert_eq!(fs::read(&file).unwrap(), b"letters");
     }
 }

@@ -19,12 +19,12 @@ const DAY: Duration = Duration::from_secs(24 * 3_600);
 
 #[derive(Debug, Serialize)]
 pub(super) struct CertificateReport {
-    pub(super) certificates: Vec<Row>,
+    pub(super) certificates: Vec<CertificateRow>,
     pub(super) has_authority_key: bool,
 }
 
 #[derive(Debug, Serialize)]
-pub(super) struct Row {
+pub(super) struct CertificateRow {
     pub(super) file: String,
     /// Whole days until it expires. Negative if it has expired.
     pub(super) days_left: i64,
@@ -52,7 +52,7 @@ pub(super) fn read(dir: &Path, now: SystemTime) -> Result<CertificateReport> {
     Ok(CertificateReport { certificates, has_authority_key: dir.join(AUTHORITY_KEY).exists() })
 }
 
-fn row(file: &Path, now: SystemTime) -> Result<Row> {
+fn row(file: &Path, now: SystemTime) -> Result<CertificateRow> {
     let not_after = expiry::of_file(file)?;
     let days = |span: Duration| i64::try_from(span.as_secs() / DAY.as_secs()).unwrap_or(i64::MAX);
     let days_left = match not_after.duration_since(now) {
@@ -61,7 +61,7 @@ fn row(file: &Path, now: SystemTime) -> Result<Row> {
     };
     let not_after_unix_s = not_after.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
     let file = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-    Ok(Row { file, days_left, not_after_unix_s })
+    Ok(CertificateRow { file, days_left, not_after_unix_s })
 }
 
 impl Report for CertificateReport {

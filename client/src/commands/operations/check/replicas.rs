@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use anyhow::{Result, anyhow};
 use bazaar_domain::{
     ReplicaId,
     api::{DigestView, admin::Finding},
@@ -17,14 +18,14 @@ use crate::{
 const POLL_PERIOD: Duration = Duration::from_millis(200);
 
 /// The number of orders of each replica, or why it is unknown.
-pub type OrderCounts = Vec<(ReplicaId, Result<u64, String>)>;
+pub type OrderCounts = Vec<(ReplicaId, Result<u64>)>;
 
 pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
     let counts = replicas.iter().map(async |replica| {
         let count = match replica.health().await {
-            Ok(health) if health.is_damaged() => Err("damaged; see 'bazaar status'".to_owned()),
+            Ok(health) if health.is_damaged() => Err(anyhow!("damaged; see 'bazaar status'")),
             Ok(health) => Ok(health.orders),
-            Err(failure) => Err(failure.to_string()),
+            Err(failure) => Err(failure.into()),
         };
         (replica.id, count)
     });
@@ -33,7 +34,7 @@ pub async fn order_counts(replicas: &[Replica]) -> OrderCounts {
 
 pub fn reachable_row(counts: &OrderCounts, allow_unreachable: bool) -> Row {
     const NAME: &str = "replicas answer";
-    let unreachable = |(id, count): &(ReplicaId, Result<u64, String>)| {
+    let unreachable = |(id, count): &(ReplicaId, Result<u64>)| {
         count.as_ref().err().map(|reason| format!("replica {id} is down ({reason})"))
     };
     let missing: Vec<String> = counts.iter().filter_map(unreachable).collect();
@@ -80,7 +81,7 @@ pub async fn same_count_row(replicas: &[Replica], most: u64, timeout: Duration) 
             return Row::pass(NAME, most.to_string());
         }
         if Instant::now() >= deadline {
-            let text = |count: &Result<u64, String>| count.as_ref().map_or_else(String::clone, u64::to_string);
+            let text = |count: &Result<u64>| count.as_ref().map_or_else(ToString::to_string, u64::to_string);
             let all: Vec<String> = counts.iter().map(|(id, count)| format!("replica {id}: {}", text(count))).collect();
             return Row::fail(NAME, format!("{}; see 'bazaar status'", all.join(", ")));
         }
@@ -126,11 +127,11 @@ mod tests {
 
     #[test]
     fn an_unreachable_replica_fails_unless_it_is_allowed_and_another_answers() {
-        let counts = vec![(1, Ok(3)), (2, Err("refused".into()))];
+        let counts = vec![(1, Ok(3)), (2, Err(anyhow!("refused")))];
         assert!(!reachable_row(&counts, false).passed);
         let allowed = reachable_row(&counts, true);
         assert!(allowed.passed);
         assert_eq!(allowed.details, "1 of 2; replica 2 is down (refused)");
-        assert!(!reachable_row(&vec![(1, Err("refused".into()))], true).passed);
+        assert!(!reachable_row(&vec![(1, Err(anyhow!("refused")))], true).passed);
     }
 }

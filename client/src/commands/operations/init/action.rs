@@ -9,7 +9,7 @@ use bazaar_domain::{
 use crate::output::exit::Failure;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Action {
+pub(super) enum InitAction {
     /// All replicas wait: send them this plan.
     Create(BootstrapPlan),
     /// A cluster exists.
@@ -36,13 +36,13 @@ pub(super) struct Unfinished {
 }
 
 /// `views` has the response of each replica, in the same order.
-pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, Failure>]) -> Action {
+pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, Failure>]) -> InitAction {
     let answered: Vec<&BootstrapView> = views.iter().flatten().collect();
     for (replica, view) in replicas.iter().zip(views) {
         if let Ok(view) = view
             && view.id != replica.id
         {
-            return Action::Fail(format!(
+            return InitAction::Fail(format!(
                 "address {} belongs to replica {}, not replica {}; correct the configuration",
                 replica.admin, view.id, replica.id
             ));
@@ -53,25 +53,28 @@ pub(super) fn choose(replicas: &[ReplicaConfig], views: &[Result<BootstrapView, 
     }
     for (replica, view) in replicas.iter().zip(views) {
         if let Err(failure) = view {
-            return Action::Wait(format!("replica {} does not answer at {} ({failure})", replica.id, replica.admin));
+            return InitAction::Wait(format!(
+                "replica {} does not answer at {} ({failure})",
+                replica.id, replica.admin
+            ));
         }
     }
     if let Some(expected) = answered.iter().find_map(|view| view.expected_cluster_id.as_ref()) {
-        return Action::Refuse(format!(
+        return InitAction::Refuse(format!(
             "the replicas are empty, but cluster {expected} has run here, and a new one would sell its stocks again; \
              {LOST_CLUSTER_ADVICE}"
         ));
     }
     match answered.iter().find_map(|view| view.prepared.as_ref()) {
         Some(plan) => resume(plan, &answered),
-        None => Action::Create(new_plan(replicas, &answered)),
+        None => InitAction::Create(new_plan(replicas, &answered)),
     }
 }
 
-fn finish(cluster_id: &str, answered: &[&BootstrapView]) -> Action {
+fn finish(cluster_id: &str, answered: &[&BootstrapView]) -> InitAction {
     let other = answered.iter().find_map(|view| view.cluster_id.as_ref().filter(|other| *other != cluster_id));
     if let Some(other) = other {
-        return Action::Fail(format!(
+        return InitAction::Fail(format!(
             "the replicas belong to different clusters, {cluster_id} and {other}; start all of them with the data \
              directories of one cluster"
         ));
@@ -83,17 +86,17 @@ fn finish(cluster_id: &str, answered: &[&BootstrapView]) -> Action {
         plan,
     });
     let outsiders = waiting().filter(|view| prepared(view).is_none()).map(|view| view.id).collect();
-    Action::Finish { cluster_id: cluster_id.to_owned(), unfinished, outsiders }
+    InitAction::Finish { cluster_id: cluster_id.to_owned(), unfinished, outsiders }
 }
 
 /// Continues with a plan that no replica has begun, if all data directories are still the ones that it names.
-fn resume(plan: &BootstrapPlan, answered: &[&BootstrapView]) -> Action {
+fn resume(plan: &BootstrapPlan, answered: &[&BootstrapView]) -> InitAction {
     let fits = |view: &&&BootstrapView| {
         plan.names(view.id, view.incarnation) && view.prepared.as_ref().is_none_or(|prepared| prepared == plan)
     };
     match answered.iter().find(|view| !fits(view)) {
-        None => Action::Create(plan.clone()),
-        Some(view) => Action::Fail(format!(
+        None => InitAction::Create(plan.clone()),
+        Some(view) => InitAction::Fail(format!(
             "replica {} got another data directory after 'bazaar init' was interrupted; empty the data directories of all \
              replicas, which have no data yet, and run 'bazaar init' again",
             view.id
@@ -144,14 +147,14 @@ mod tests {
         BootstrapView { cluster_id: Some(cluster.into()), ..waiting(id) }
     }
 
-    fn action(views: [Result<BootstrapView, Failure>; 3]) -> Action {
+    fn action(views: [Result<BootstrapView, Failure>; 3]) -> InitAction {
         choose(&replicas(), &views)
     }
 
     /// The plan for three new replicas.
     fn plan() -> BootstrapPlan {
         match action([1, 2, 3].map(|id| Ok(waiting(id)))) {
-            Action::Create(plan) => plan,
+            InitAction::Create(plan) => plan,
             other => panic!("{other:?}"),
         }
     }
@@ -175,20 +178,20 @@ mod tests {
     fn no_cluster_is_created_while_a_replica_is_silent() {
         let action = action([Ok(waiting(1)), Ok(waiting(2)), Err(Failure::Refused)]);
         assert!(
-            matches!(&action, Action::Wait(why) if why.contains("replica 3 does not answer at o3:3")),
+            matches!(&action, InitAction::Wait(why) if why.contains("replica 3 does not answer at o3:3")),
             "{action:?}"
         );
     }
 
     #[test]
     fn an_interrupted_call_is_resumed_only_with_the_same_directories() {
-        assert_eq!(action([Ok(prepared(1)), Ok(waiting(2)), Ok(waiting(3))]), Action::Create(plan()));
-        assert_eq!(action([1, 2, 3].map(|id| Ok(prepared(id)))), Action::Create(plan()));
+        assert_eq!(action([Ok(prepared(1)), Ok(waiting(2)), Ok(waiting(3))]), InitAction::Create(plan()));
+        assert_eq!(action([1, 2, 3].map(|id| Ok(prepared(id)))), InitAction::Create(plan()));
         let wiped = BootstrapView { incarnation: 7, ..waiting(2) };
-        assert!(matches!(action([Ok(prepared(1)), Ok(wiped), Ok(prepared(3))]), Action::Fail(_)));
+        assert!(matches!(action([Ok(prepared(1)), Ok(wiped), Ok(prepared(3))]), InitAction::Fail(_)));
         let other = BootstrapPlan { cluster_id: "other".into(), ..plan() };
         let of_another = BootstrapView { prepared: Some(other), ..waiting(3) };
-        assert!(matches!(action([Ok(prepared(1)), Ok(waiting(2)), Ok(of_another)]), Action::Fail(_)));
+        assert!(matches!(action([Ok(prepared(1)), Ok(waiting(2)), Ok(of_another)]), InitAction::Fail(_)));
     }
 
     #[test]
@@ -196,12 +199,12 @@ mod tests {
         let cluster_id = plan().cluster_id;
         let action = action([Ok(member(1, &cluster_id)), Ok(prepared(2)), Err(Failure::Timeout)]);
         let unfinished = Some(Unfinished { plan: plan(), ids: vec![2] });
-        assert_eq!(action, Action::Finish { cluster_id, unfinished, outsiders: vec![] });
+        assert_eq!(action, InitAction::Finish { cluster_id, unfinished, outsiders: vec![] });
     }
 
     #[test]
     fn a_member_that_lost_its_data_is_an_outsider() {
-        let outsider = |id| Action::Finish { cluster_id: "c".into(), unfinished: None, outsiders: vec![id] };
+        let outsider = |id| InitAction::Finish { cluster_id: "c".into(), unfinished: None, outsiders: vec![id] };
         assert_eq!(action([Ok(member(1, "c")), Ok(waiting(2)), Ok(member(3, "c"))]), outsider(2));
         // It had stored an earlier plan, which was abandoned.
         assert_eq!(action([Ok(member(1, "c")), Ok(prepared(2)), Err(Failure::Refused)]), outsider(2));
@@ -209,7 +212,7 @@ mod tests {
 
     #[test]
     fn replicas_of_two_clusters_or_at_wrong_addresses_are_rejected() {
-        assert!(matches!(action([Ok(member(1, "c")), Ok(member(2, "d")), Ok(member(3, "c"))]), Action::Fail(_)));
-        assert!(matches!(action([Ok(waiting(1)), Ok(waiting(3)), Ok(waiting(2))]), Action::Fail(_)));
+        assert!(matches!(action([Ok(member(1, "c")), Ok(member(2, "d")), Ok(member(3, "c"))]), InitAction::Fail(_)));
+        assert!(matches!(action([Ok(waiting(1)), Ok(waiting(3)), Ok(waiting(2))]), InitAction::Fail(_)));
     }
 }

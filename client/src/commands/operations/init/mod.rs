@@ -16,7 +16,7 @@ use crate::{
     commands::{
         WAIT_S_MAX,
         operations::{
-            init::action::{Action, Unfinished, choose},
+            init::action::{InitAction, Unfinished, choose},
             ready,
         },
     },
@@ -88,9 +88,9 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
         let hears_catalog = views.iter().flatten().any(|view| view.hears_catalog);
         let action = choose(&config.replicas, &views);
         let is_uncertain = match action {
-            Action::Refuse(_) => true,
+            InitAction::Refuse(_) => true,
             // A frontend can remember a cluster that the catalog has lost with its disk.
-            Action::Create(_) => args.unattended || !hears_catalog,
+            InitAction::Create(_) => args.unattended || !hears_catalog,
             _ => false,
         };
         if is_uncertain && !has_waited {
@@ -98,11 +98,11 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
             continue;
         }
         let why = match action {
-            Action::Create(_) if args.unattended && !hears_catalog => {
+            InitAction::Create(_) if args.unattended && !hears_catalog => {
                 "the catalog does not reach the replicas, and only it knows whether a cluster has run here".to_owned()
             }
-            Action::Refuse(why) => bail!(CliError::new(Exit::Refused, why)),
-            Action::Fail(why) => bail!("{why}"),
+            InitAction::Refuse(why) => bail!(CliError::new(Exit::Refused, why)),
+            InitAction::Fail(why) => bail!("{why}"),
             action => match run_action(&replicas, action).await {
                 Ok(report) => {
                     context.printer.print(&report);
@@ -139,15 +139,15 @@ pub async fn run(context: &Context, args: InitArgs) -> Result<()> {
 }
 
 /// Returns the reason if it cannot be done yet.
-async fn run_action(replicas: &[Replica], action: Action) -> Result<InitReport> {
+async fn run_action(replicas: &[Replica], action: InitAction) -> Result<InitReport> {
     match action {
-        Action::Create(plan) => {
+        InitAction::Create(plan) => {
             // Every replica stores the plan before the first one begins. If this is interrupted, the next call finishes it.
             send_to_all(replicas, &BootstrapStep::Prepare(plan.clone())).await?;
             send_to_all(replicas, &BootstrapStep::Begin(plan.clone())).await?;
             Ok(InitReport { cluster_id: plan.cluster_id, created: true, outsiders: vec![] })
         }
-        Action::Finish { cluster_id, unfinished, outsiders } => {
+        InitAction::Finish { cluster_id, unfinished, outsiders } => {
             let created = unfinished.is_some();
             if let Some(Unfinished { plan, ids }) = unfinished {
                 let rest: Vec<Replica> = replicas.iter().filter(|replica| ids.contains(&replica.id)).cloned().collect();
@@ -155,7 +155,7 @@ async fn run_action(replicas: &[Replica], action: Action) -> Result<InitReport> 
             }
             Ok(InitReport { cluster_id, created, outsiders })
         }
-        Action::Wait(why) | Action::Refuse(why) | Action::Fail(why) => bail!(why),
+        InitAction::Wait(why) | InitAction::Refuse(why) | InitAction::Fail(why) => bail!(why),
     }
 }
 

@@ -44,7 +44,7 @@ pub(super) struct Bundle {
 }
 
 /// The authority and the operator's files, validated.
-pub(super) struct Source {
+pub(super) struct Materials {
     dir: PathBuf,
     issuer: Issuer,
     config: ClusterConfig,
@@ -52,7 +52,7 @@ pub(super) struct Source {
     new_keys: bool,
 }
 
-impl Source {
+impl Materials {
     pub(super) fn read(dir: &Path) -> Result<Self> {
         let path = |name| dir.join(OPERATOR).join(name);
         let shown = |name| path(name).display().to_string();

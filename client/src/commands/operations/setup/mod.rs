@@ -18,7 +18,7 @@ use clap::Args;
 use serde::Serialize;
 
 use self::{
-    bundles::{Bundle, CONFIG, OPERATOR, STOCKS, Source, TOKENS},
+    bundles::{Bundle, CONFIG, Materials, OPERATOR, STOCKS, TOKENS},
     hosts::{Host, parse_network},
 };
 use super::certs::rotate::Step;
@@ -101,10 +101,10 @@ fn setup(args: &SetupArgs) -> Result<SetupReport> {
     }
     if let Some(step) = args.rotate {
         // Finds mistakes in the operator's files before anything changes.
-        Source::read(&args.dir)?;
+        Materials::read(&args.dir)?;
         step.apply(&args.dir.join(AUTHORITY_KEY), &args.dir.join(OPERATOR).join("certs").join(AUTHORITY))?;
     }
-    let hosts = Source::read(&args.dir)?.write_bundles(args.rotate == Some(Step::Sign))?;
+    let hosts = Materials::read(&args.dir)?.write_bundles(args.rotate == Some(Step::Sign))?;
     args.rotate.map_or(Ok(()), |step| step.finish(&args.dir.join(AUTHORITY_KEY)))?;
     Ok(SetupReport { config, authority_key: args.dir.join(AUTHORITY_KEY), hosts, is_new })
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 use bazaar_domain::{
     ClusterNumber,
     api::{OrderView, events::EventView},
@@ -42,7 +42,7 @@ enum End {
 /// Runs until standard output is closed, `--limit` is reached, or a signal arrives.
 pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     let frontend = &context.frontend;
-    let position = match args.after.clone() {
+    let cursor = match args.after.clone() {
         Some(after) => after,
         None if args.events => end_of_feed(frontend).await.map_err(|failure| explained(frontend, &failure))?,
         None => {
@@ -53,12 +53,12 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     };
     let sees_all = frontend.sees_all_orders().await.map_err(|failure| explained(frontend, &failure))?;
     let has_gaps = !sees_all || args.account.is_some();
-    print_hint(&format!("waiting for {}s after {}; press Ctrl-C to stop", noun(args), position.number));
-    let mut cursor = Cursor { args, printer: context.printer, position, has_gaps, count: 0, is_output_closed: false };
-    let result = until_interrupted(follow(frontend, &mut cursor)).await;
+    print_hint(&format!("waiting for {}s after {}; press Ctrl-C to stop", noun(args), cursor.number));
+    let mut reader = Reader { args, printer: context.printer, cursor, has_gaps, count: 0, is_output_closed: false };
+    let result = until_interrupted(follow(frontend, &mut reader)).await;
     // If the output is closed, nobody knows which order was the last one that its reader has seen.
-    if result.is_ok() && context.printer.format == Format::Table && !cursor.is_output_closed {
-        print_note(&format!("continue with --after {}", cursor.position));
+    if result.is_ok() && context.printer.format == Format::Table && !reader.is_output_closed {
+        print_note(&format!("continue with --after {}", reader.cursor));
     }
     result
 }
@@ -67,36 +67,36 @@ fn noun(args: &OrdersArgs) -> &'static str {
     if args.events { "event" } else { "order" }
 }
 
-/// A stream begins with its position.
+/// A stream begins with its cursor.
 async fn end_of_feed(frontend: &Frontend) -> Result<ClusterNumber, Failure> {
     let mut response = frontend.stream("events", None, None).await?;
     let mut parser = Parser::default();
     while let Some(chunk) = timeout(SILENCE_MAX, response.chunk()).await.map_err(|_| Failure::Timeout)?? {
-        let events = parser.take(&chunk).map_err(Failure::Broken)?;
-        if let Some(position) = events.iter().find_map(|event| event.id.as_deref()?.parse().ok()) {
-            return Ok(position);
+        let events = parser.take(&chunk).map_err(|error| Failure::Broken(error.to_string()))?;
+        if let Some(cursor) = events.iter().find_map(|event| event.id.as_deref()?.parse().ok()) {
+            return Ok(cursor);
         }
     }
     Err(Failure::Broken("the stream ended before it began".into()))
 }
 
-async fn follow(frontend: &Frontend, cursor: &mut Cursor<'_>) -> Result<()> {
+async fn follow(frontend: &Frontend, reader: &mut Reader<'_>) -> Result<()> {
     let mut wait = WAIT_FIRST;
     let mut was_connected = false;
     loop {
-        let before = cursor.position.number;
-        let why = match one_stream(frontend, cursor, &mut was_connected).await {
+        let before = reader.cursor.number;
+        let why = match one_stream(frontend, reader, &mut was_connected).await {
             Ok(End::Done) => return Ok(()),
             Ok(End::Disconnected(why)) => why,
             Err(Problem::Request(failure)) if was_connected && is_retryable(&failure) => failure.to_string(),
             Err(Problem::Request(failure)) => return Err(explained(frontend, &failure)),
-            Err(Problem::Stream(text)) => bail!("{text}; verify the data with: bazaar check"),
+            Err(Problem::Stream(error)) => bail!("{error:#}; verify the data with: bazaar check"),
         };
-        wait = if cursor.position.number > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
+        wait = if reader.cursor.number > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
         print_note(&format!(
             "disconnected after {} {} ({why}); reconnecting in {} ms",
-            noun(cursor.args),
-            cursor.position.number,
+            noun(reader.args),
+            reader.cursor.number,
             wait.as_millis()
         ));
         sleep(wait).await;
@@ -106,13 +106,13 @@ async fn follow(frontend: &Frontend, cursor: &mut Cursor<'_>) -> Result<()> {
 enum Problem {
     Request(Failure),
     /// The server sent invalid events.
-    Stream(String),
+    Stream(anyhow::Error),
 }
 
 /// Reads one connection to its end.
-async fn one_stream(frontend: &Frontend, cursor: &mut Cursor<'_>, was_connected: &mut bool) -> Result<End, Problem> {
-    let items = format!("{}s", noun(cursor.args));
-    let response = frontend.stream(&items, Some(&cursor.position.to_string()), cursor.args.account.as_ref()).await;
+async fn one_stream(frontend: &Frontend, reader: &mut Reader<'_>, was_connected: &mut bool) -> Result<End, Problem> {
+    let items = format!("{}s", noun(reader.args));
+    let response = frontend.stream(&items, Some(&reader.cursor.to_string()), reader.args.account.as_ref()).await;
     let mut response = response.map_err(Problem::Request)?;
     *was_connected = true;
     let mut parser = Parser::default();
@@ -125,9 +125,9 @@ async fn one_stream(frontend: &Frontend, cursor: &mut Cursor<'_>, was_connected:
                 return Ok(End::Disconnected(format!("received nothing for {} s", SILENCE_MAX.as_secs())));
             }
         };
-        for event in parser.take(&chunk).map_err(Problem::Stream)? {
-            let is_new = cursor.take(&event).map_err(Problem::Stream)?;
-            if is_new {
+        for event in parser.take(&chunk).map_err(|error| Problem::Stream(error.into()))? {
+            let is_last = reader.take(&event).map_err(Problem::Stream)?;
+            if is_last {
                 return Ok(End::Done);
             }
         }
@@ -146,14 +146,14 @@ struct Followed<'a, T> {
     #[serde(flatten)]
     item: &'a T,
     /// The value for `--after` that continues after it.
-    position: String,
+    cursor: String,
 }
 
-struct Cursor<'a> {
+struct Reader<'a> {
     args: &'a OrdersArgs,
     printer: Printer,
     /// The last order in the stream, after which it is resumed.
-    position: ClusterNumber,
+    cursor: ClusterNumber,
     /// Whether the frontend leaves out the orders of other accounts.
     has_gaps: bool,
     is_output_closed: bool,
@@ -161,19 +161,18 @@ struct Cursor<'a> {
     count: u64,
 }
 
-impl Cursor<'_> {
+impl Reader<'_> {
     /// Prints the order of an event. Returns whether that was the last one to print.
-    fn take(&mut self, event: &SseMessage) -> Result<bool, String> {
+    fn take(&mut self, event: &SseMessage) -> Result<bool> {
         if let Some(Ok(ClusterNumber { cluster: Some(cluster), .. })) = event.id.as_deref().map(str::parse) {
-            self.position.cluster = Some(cluster);
+            self.cursor.cluster = Some(cluster);
         }
         if event.kind == "reset" {
-            let reset: Reset =
-                serde_json::from_str(&event.data).map_err(|error| format!("invalid reset event: {error}"))?;
+            let reset: Reset = serde_json::from_str(&event.data).context("invalid reset event")?;
             print_note(&format!("starting again from {} 1: {}", noun(self.args), reset.message));
-            self.position.number = 0;
+            self.cursor.number = 0;
         }
-        let invalid = |error| format!("invalid {} in the stream: {error}", noun(self.args));
+        let invalid = |error| anyhow!("invalid {} in the stream: {error}", noun(self.args));
         let stock = self.args.stock;
         match event.kind.as_str() {
             "start" | "reset" => Ok(false),
@@ -190,21 +189,16 @@ impl Cursor<'_> {
         }
     }
 
-    fn advance<T: Serialize>(
-        &mut self,
-        number: u64,
-        wanted: Option<&T>,
-        line: fn(&T) -> String,
-    ) -> Result<bool, String> {
-        let last = self.position.number;
+    fn advance<T: Serialize>(&mut self, number: u64, wanted: Option<&T>, line: fn(&T) -> String) -> Result<bool> {
+        let last = self.cursor.number;
         if number <= last || (!self.has_gaps && number != last + 1) {
             let noun = noun(self.args);
-            return Err(format!("the stream skipped from {noun} {last} to {noun} {number}"));
+            bail!("the stream skipped from {noun} {last} to {noun} {number}");
         }
-        self.position.number = number;
+        self.cursor.number = number;
         let Some(item) = wanted else { return Ok(false) };
         self.count += 1;
-        let followed = Followed { item, position: self.position.to_string() };
+        let followed = Followed { item, cursor: self.cursor.to_string() };
         self.is_output_closed = !print_line(self.printer.line(&followed, || line(item)));
         Ok(self.is_output_closed || Some(self.count) == self.args.limit)
     }

@@ -42,7 +42,7 @@ Examples:
   bazaar orders --events --stock GameStart   explain the quantity of a stock
 
 --follow reconnects after a lost connection, and never skips or repeats an order. To continue in a later run, pass the
-last position to --after. It has the form NUMBER@CLUSTER, so that a restore from a backup is noticed. --follow prints it
+last cursor to --after. It has the form NUMBER@CLUSTER, so that a restore from a backup is noticed. --follow prints it
 when it ends, or with JSON output in each order.";
 
 #[derive(Debug, Args)]
@@ -61,7 +61,7 @@ pub struct OrderArgs {
 #[command(after_help = EXAMPLES)]
 pub struct OrdersArgs {
     /// Show orders after this NUMBER or NUMBER@CLUSTER [default: the newest orders, or with --follow only new ones].
-    #[arg(long, value_name = "POSITION", allow_negative_numbers = true)]
+    #[arg(long, value_name = "CURSOR", allow_negative_numbers = true)]
     pub after: Option<ClusterNumber>,
     /// Maximum number of orders [default: 20, or unlimited with --follow].
     #[arg(long, value_name = "ORDERS", value_parser = clap::value_parser!(u64).range(1..=ORDERS_MAX))]

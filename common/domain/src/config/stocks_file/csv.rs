@@ -2,7 +2,7 @@
 
 use csv::{ReaderBuilder, StringRecord};
 
-use super::{Entry, FIELDS, Faults, Field, Purpose, is_comment, quoted};
+use super::{FIELDS, Faults, Field, Purpose, RawStock, is_comment, quoted};
 use crate::config::ConfigError;
 
 const DELIMITERS: [u8; 4] = *b"|\t;,";
@@ -15,7 +15,7 @@ pub(super) fn entries(
     renamed: &[(String, String)],
     purpose: Purpose,
     faults: &mut Faults,
-) -> Result<(Vec<Entry>, Vec<String>), ConfigError> {
+) -> Result<(Vec<RawStock>, Vec<String>), ConfigError> {
     if let Some(field) = FIELDS.iter().find(|field| renamed.iter().filter(|(of, _)| of == *field).count() > 1) {
         return Err(ConfigError(format!("--column names several columns for {field}; choose one")));
     }
@@ -89,7 +89,7 @@ pub(super) fn entries(
                 };
                 // An empty value is a missing one.
                 let fields = fields.iter().map(field).filter(|field| !field.value.is_empty()).collect();
-                entries.push(Entry { line: at, fields });
+                entries.push(RawStock { line: at, fields });
             }
         }
     }

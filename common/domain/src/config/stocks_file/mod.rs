@@ -191,7 +191,7 @@ impl Faults {
 }
 
 /// One stock, not yet validated.
-struct Entry {
+struct RawStock {
     line: usize,
     fields: Vec<Field>,
 }
@@ -202,7 +202,7 @@ struct Field {
     value: String,
 }
 
-impl Entry {
+impl RawStock {
     fn row(&self, purpose: Purpose, faults: &mut Faults) -> Option<Row> {
         for Field { line, name, .. } in self.fields.iter().filter(|field| !FIELDS.contains(&field.name.as_str())) {
             faults.add(*line, format!("unknown field {name:?}, expected one of {}", FIELDS.join(", ")));
@@ -263,7 +263,7 @@ fn amount(text: &str, min: u64) -> Result<u64, InvalidValue> {
     amount.ok_or_else(|| InvalidValue(format!("expected a whole number from {min} to {STOCK_QUANTITY_MAX}")))
 }
 
-fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<Entry>, ConfigError> {
+fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<RawStock>, ConfigError> {
     let document = DeTable::parse(text).map_err(|error| toml_error(text, error))?;
     let ends: Vec<usize> = text.match_indices('\n').map(|(end, _)| end).collect();
     let line = |position: usize| ends.partition_point(|end| *end < position) + 1;
@@ -284,7 +284,7 @@ fn toml_entries(text: &str, faults: &mut Faults) -> Result<Vec<Entry>, ConfigErr
                     _ => text[value.span()].to_owned(),
                 },
             });
-            entries.push(Entry { line: line(stock.span().start), fields: fields.collect() });
+            entries.push(RawStock { line: line(stock.span().start), fields: fields.collect() });
         }
     }
     Ok(entries)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Entry, Faults, Field, quoted};
+use super::{Faults, Field, RawStock, quoted};
 
 const CURRENCY_SIGNS: [char; 5] = ['$', '€', '£', '¥', '₹'];
 /// What can stand between thousands. The last two are no-break spaces.
@@ -10,7 +10,7 @@ const SEPARATORS: [char; 7] = [',', '.', '\'', '’', ' ', '\u{a0}', '\u{202f}']
 
 /// Rewrites prices and quantities as plain numbers, and returns notes for the user. Anything that is not a number stays
 /// as it is, and fails the validation later.
-pub(super) fn normalize(entries: &mut [Entry], faults: &mut Faults) -> Vec<String> {
+pub(super) fn normalize(entries: &mut [RawStock], faults: &mut Faults) -> Vec<String> {
     let mut marks = BTreeSet::new();
     let mut currencies = BTreeSet::new();
     let mut ambiguous = Vec::new();

@@ -18,7 +18,7 @@ use crate::{
     telemetry::metrics::AUTH_REFUSALS,
 };
 
-const MISSING_TOKEN: &str = "missing token; send the header 'Authorization: Bearer TOKEN' once";
+const MISSING_TOKEN: &str = "missing token (expected one header 'Authorization: Bearer TOKEN')";
 
 /// Who has sent a request. Cheap to clone.
 #[derive(Debug, Clone)]

@@ -93,12 +93,12 @@ pub struct Tokens(HashMap<blake3::Hash, Arc<Token>>);
 #[serde(deny_unknown_fields)]
 struct File {
     #[serde(default, rename = "token")]
-    tokens: Vec<Entry>,
+    tokens: Vec<TokenEntry>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Entry {
+struct TokenEntry {
     name: String,
     hash: String,
     scopes: Vec<Permission>,
@@ -187,7 +187,7 @@ fn check_account(accounts: &mut Accounts, Token { name, account, .. }: &Token) -
     Ok(())
 }
 
-fn token(entry: Entry) -> Result<Token> {
+fn token(entry: TokenEntry) -> Result<Token> {
     let name = KeyScope::new(&entry.name)?;
     ensure!(!entry.scopes.is_empty(), "token {name}: scopes: expected at least one of trade, read, manage and admin");
     ensure!(

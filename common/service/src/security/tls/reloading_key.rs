@@ -17,13 +17,13 @@ use crate::security::reload::Reloaded;
 /// Used by servers, and by clients of servers that request a certificate.
 #[derive(Debug)]
 pub(super) struct ReloadingKey {
-    files: Files,
+    files: KeyFiles,
     /// Parsed from the certificate and the key.
     pair: Reloaded<[Vec<u8>; 2], Arc<CertifiedKey>>,
 }
 
 #[derive(Debug)]
-struct Files {
+struct KeyFiles {
     certificate: String,
     key: String,
     /// The process that the certificate must name. `None` for the certificate of the public listener.
@@ -32,7 +32,7 @@ struct Files {
 
 impl ReloadingKey {
     pub(super) fn load(certificate: String, key: String, process: Option<Identity>) -> Result<Self> {
-        let files = Files { certificate, key, process };
+        let files = KeyFiles { certificate, key, process };
         let content = files.read()?;
         pem::warn_if_readable(&files.key);
         let pair = files.parse(&content)?;
@@ -66,7 +66,7 @@ impl ReloadingKey {
     }
 }
 
-impl Files {
+impl KeyFiles {
     fn read(&self) -> Result<[Vec<u8>; 2]> {
         Ok([pem::read(&self.certificate)?, pem::read(&self.key)?])
     }
