@@ -24,9 +24,11 @@ jobs:
       - name: Compare the tag with the versions
         run: |
           version=${GITHUB_REF_NAME#v}
-          grep -Fx "version = \"$version\"" Cargo.toml
-          grep -Fx "version = \"$version\"" client/python/pyproject.toml
-          grep -F "\"version\": \"$version\"" client/typescript/package.json
+          for file in Cargo.toml client/python/pyproject.toml client/typescript/package.json; do
+            grep -Fx -e "version = \"$version\"" -e "  \"version\": \"$version\"," "$file" ||
+              { echo "error: $file must have the version $version"; exit 1; }
+          done
+      - run: cp LICENSE-* client/python && cp LICENSE-* client/typescript
       - run: python3 -m pip wheel --no-deps --wheel-dir packages ./client/python
       - run: cd client/typescript && npm pack --pack-destination ../../packages
       - uses: actions/upload-artifact@v4
