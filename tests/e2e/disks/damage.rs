@@ -182,7 +182,7 @@ async fn a_replica_with_other_orders_stops_serving_until_it_is_replaced() -> Res
         cluster.wait_status("cannot lose another replica; replica 1 has different orders than the majority").await?;
     }
     ensure!(metrics(&cluster, 1).await?.contains("bazaar_order_diverged 1"));
-    ensure!(cluster.process(name)?.output().contains("ERROR replica 1 has different orders"));
+    cluster.wait_logged(name, "ERROR replica 1 has different orders").await?;
     ensure!(cluster.get(&format!("{}/orders/1", cluster.url_of(name))).await?.0 == 503);
     check_the_rest(&cluster, &records).await?;
     cluster.replace(1).await?;

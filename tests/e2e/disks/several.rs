@@ -174,8 +174,7 @@ async fn deleting_the_files_named_log_on_all_replicas_loses_nothing() -> Result<
         }
     }
     for name in REPLICAS.map(Name::Replica) {
-        let is_saved = || async { cluster.process(name).ok()?.output().contains("saved them again").then_some(()) };
-        wait_until("the replica has saved its log", is_saved).await?;
+        cluster.wait_logged(name, "saved them again").await?;
     }
     trade(&cluster, "20").await?;
     cluster.kill_all()?;

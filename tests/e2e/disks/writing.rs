@@ -69,6 +69,9 @@ async fn with_all_disks_full_only_new_writes_fail_until_there_is_room() -> Resul
     let first = cluster.trade("first", "S0", "buy", 1).await?;
     cluster.run_bazaar("hold", &["basket", "new", "buy", "S0", "2", "--hold-seconds", "600"]).await?;
     let ballast = disks.iter().map(SmallDisk::fill).collect::<Result<Vec<_>>>()?;
+    for id in REPLICAS {
+        cluster.wait_status(&format!("the disk of replica {id} is full")).await?;
+    }
     cluster.wait_status("too few replicas have space").await?;
     // A restart needs room too.
     let follower = Name::Replica(cluster.follower().await?);
@@ -78,7 +81,9 @@ async fn with_all_disks_full_only_new_writes_fail_until_there_is_room() -> Resul
     ensure!(status == 507 && body["error"]["kind"] == "no_space", "{status} {body}");
     ensure!(cluster.trade("first", "S0", "buy", 1).await? == first);
     ensure!(cluster.trade("first", "S0", "buy", 2).await?.0 == 422);
-    ensure!(cluster.get(&format!("{}/readyz", cluster.url())).await?.0 == 503);
+    let is_unready =
+        || async { (cluster.get(&format!("{}/readyz", cluster.url())).await.ok()?.0 == 503).then_some(()) };
+    wait_until("the frontend is not ready", is_unready).await?;
     cluster.run_bazaar("confirm", &["basket", "confirm", "1"]).await?;
     cluster.run_bazaar("read", &["order", "2"]).await?;
     cluster.run_bazaar("backup", &["backup", &cluster.folder().join("orders.backup").to_string_lossy()]).await?;
@@ -141,7 +146,7 @@ async fn snapshots_are_copied_if_hard_links_are_not_supported() -> Result<()> {
     let records = trade(&cluster, "200").await?;
     for id in REPLICAS {
         snapshot_beyond(&cluster, id, 0).await?;
-        let log = cluster.process(Name::Replica(id))?.output();
+        let log = cluster.wait_logged(Name::Replica(id), "has no hard links").await?;
         ensure!(log.matches("has no hard links").count() == 1, "{log}");
     }
     let backup = cluster.folder().join("orders.backup");

@@ -34,8 +34,7 @@ async fn a_leader_whose_clock_jumps_by_a_year_changes_no_deadline() -> Result<()
         cluster.kill(name);
         cluster.shim()?.set_clock(name, jump)?;
         cluster.restart(name).await?;
-        let warned = || async { cluster.process(name).ok()?.output().contains("check NTP").then_some(()) };
-        wait_until("the replica warns of its clock", warned).await?;
+        cluster.wait_logged(name, "check NTP").await?;
         cluster.transfer(wrong).await?;
         let during = hold(&cluster, 3_600).await?;
         wait_expired(&cluster, &hold(&cluster, 1).await?).await?;

@@ -486,6 +486,13 @@ impl Cluster {
         self.wait_probe(name, "livez").await
     }
 
+    /// Waits until the log of a process has this text, and returns the log. A line can appear later than its cause.
+    pub async fn wait_logged(&self, name: Name, text: &str) -> Result<String> {
+        let process = self.process(name)?;
+        let has_text = || async { Some(process.output()).filter(|log| log.contains(text)) };
+        crate::wait_until(&format!("{name} logs '{text}'"), has_text).await
+    }
+
     async fn wait_probe(&mut self, name: Name, probe: &str) -> Result<()> {
         let url = format!("{}/{probe}", self.url_of(name));
         let process = self.processes.get_mut(&name).with_context(|| format!("{name} was not started"))?;
