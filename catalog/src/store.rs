@@ -23,7 +23,7 @@ const STOCKS: &str = "stocks";
 /// The column family with the log position.
 const META: &str = "meta";
 /// The only key in [`META`].
-const POSITION: &[u8] = b"position";
+const ORIGIN_KEY: &[u8] = b"position";
 /// Greater than every name, because names are ASCII.
 const AFTER_ALL_NAMES: &[u8] = &[0xff];
 /// For each column family.
@@ -86,9 +86,9 @@ impl RocksStore {
     }
 
     fn load(&self) -> Result<Option<(String, InventoryCopy)>, StoreError> {
-        let position = self.db.get_cf(self.family(META), POSITION).map_err(|cause| self.failed("read", cause))?;
+        let position = self.db.get_cf(self.family(META), ORIGIN_KEY).map_err(|cause| self.failed("read", cause))?;
         let Some(position) = position else { return Ok(None) };
-        let position: CopyOrigin = codec::decode(&position).map_err(|cause| self.corrupt(POSITION, cause))?;
+        let position: CopyOrigin = codec::decode(&position).map_err(|cause| self.corrupt(ORIGIN_KEY, cause))?;
         let mut stocks = BTreeMap::new();
         for entry in self.db.iterator_cf(self.family(STOCKS), IteratorMode::Start) {
             let (key, record) = entry.map_err(|cause| self.failed("read", cause))?;
@@ -113,7 +113,7 @@ impl RocksStore {
         let family = self.family(STOCKS);
         let started = Instant::now();
         stocks.for_each(|stock| batch.put_cf(family, stock.name.as_bytes(), codec::encode(stock)));
-        batch.put_cf(self.family(META), POSITION, codec::encode(position));
+        batch.put_cf(self.family(META), ORIGIN_KEY, codec::encode(position));
         // A failed write has lost its changes. A later one would store a position that claims to include them.
         if failure.is_none() {
             *failure = self.db.write(batch).err();

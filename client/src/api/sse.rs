@@ -1,11 +1,9 @@
 //! Parser for server-sent events.
 
+use anyhow::{Result, bail};
+
 /// Longest accepted line. The largest event, which replaces all lines of the largest hold, takes about half of it.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
-
-#[derive(Debug, thiserror::Error)]
-#[error("the stream has a line of more than {LINE_BYTES_MAX} bytes")]
-pub(crate) struct LineTooLong;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct SseMessage {
@@ -25,7 +23,7 @@ pub(crate) struct Parser {
 
 impl Parser {
     /// Takes the next bytes of the stream. Returns the events that they complete.
-    pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<Vec<SseMessage>, LineTooLong> {
+    pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<Vec<SseMessage>> {
         let mut events = Vec::new();
         for byte in bytes {
             let is_second_of_crlf = *byte == b'\n' && self.after_return;
@@ -39,7 +37,7 @@ impl Parser {
                 self.line.push(*byte);
             }
             if self.line.len() > LINE_BYTES_MAX {
-                return Err(LineTooLong);
+                bail!("the stream has a line of more than {LINE_BYTES_MAX} bytes");
             }
         }
         Ok(events)

@@ -61,7 +61,7 @@ pub struct Plan {
 
 /// What all clients of a run share.
 #[derive(Debug)]
-struct Shared {
+struct LoadState {
     frontend: Frontend,
     plan: Plan,
     start: Instant,
@@ -69,7 +69,7 @@ struct Shared {
     report: Mutex<LoadReport>,
 }
 
-impl Shared {
+impl LoadState {
     fn now_ms(&self) -> UnixMs {
         self.start_ms + self.start.elapsed().as_secs_f64() * 1_000.0
     }
@@ -82,7 +82,7 @@ impl Shared {
 /// Running clients. Dropping this aborts them.
 #[derive(Debug)]
 pub(crate) struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     clients: JoinSet<()>,
     cluster_id: Option<String>,
 }
@@ -95,7 +95,7 @@ impl Load {
         let cluster_id = frontend.cluster_id().await;
         let start_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64() * 1_000.0;
         let report = Mutex::new(LoadReport { requests: plan.lookups, ..LoadReport::default() });
-        let shared = Arc::new(Shared { frontend: frontend.clone(), plan, start: Instant::now(), start_ms, report });
+        let shared = Arc::new(LoadState { frontend: frontend.clone(), plan, start: Instant::now(), start_ms, report });
         let clients = (0..shared.plan.clients).map(|client| Trader::new(Arc::clone(&shared), client).run()).collect();
         Ok(Self { shared, clients, cluster_id })
     }

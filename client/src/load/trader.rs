@@ -6,7 +6,7 @@ use bazaar_domain::{ErrorKind, IdempotencyKey, Quantity, Side, StockName, api::T
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::sleep;
 
-use super::{Plan, Shared, record::Record};
+use super::{LoadState, Plan, record::Record};
 use crate::api::{frontend::Receipt, retry::retrying};
 
 const TRADE_QUANTITY_MAX: u64 = 10;
@@ -14,7 +14,7 @@ const TRADE_QUANTITY_MAX: u64 = 10;
 const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 
 pub(super) struct Trader {
-    shared: Arc<Shared>,
+    shared: Arc<LoadState>,
     /// Counts from 0.
     client: u64,
     versions: VersionsSeen,
@@ -22,7 +22,7 @@ pub(super) struct Trader {
 }
 
 impl Trader {
-    pub(super) fn new(shared: Arc<Shared>, client: u64) -> Self {
+    pub(super) fn new(shared: Arc<LoadState>, client: u64) -> Self {
         Self { shared, client, versions: VersionsSeen::default(), acknowledged: Vec::new() }
     }
 
@@ -83,7 +83,7 @@ impl Trader {
     }
 
     async fn trade(&mut self, key: IdempotencyKey, body: &TradeBody) {
-        let Shared { frontend, plan, report, .. } = &*self.shared;
+        let LoadState { frontend, plan, report, .. } = &*self.shared;
         // The key is undecided from before it is sent, so that the user learns it even if this task is aborted.
         report.lock().undecided.insert(key.clone());
         let sent = retrying(plan.retry_budget, || frontend.trade(&key, body)).await;

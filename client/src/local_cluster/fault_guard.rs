@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use bazaar_domain::ReplicaId;
 use parking_lot::Mutex;
 
@@ -10,6 +10,10 @@ use crate::{
     local_cluster::{LocalCluster, Name, Verb, command_line},
     output::terminal::{interruptible, print_note},
 };
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot restore replica {0}")]
+struct NotRestored(ReplicaId);
 
 #[derive(Debug)]
 pub struct FaultGuard {
@@ -39,7 +43,7 @@ impl FaultGuard {
     pub async fn restore(&self, replica: ReplicaId) -> Result<String> {
         let remedy = self.faults.lock().get(&replica).copied();
         let Some(remedy) = remedy else { return Ok(String::new()) };
-        let output = self.cluster.act(remedy, Name::Replica(replica)).await?;
+        let output = self.cluster.act(remedy, Name::Replica(replica)).await.context(NotRestored(replica))?;
         self.faults.lock().remove(&replica);
         Ok(output)
     }
@@ -50,6 +54,8 @@ impl FaultGuard {
         match (result, self.restore_all().await) {
             (result, Ok(())) => result,
             (Ok(_), Err(error)) => Err(error),
+            // The work has failed for the same reason.
+            (Err(first), Err(error)) if first.is::<NotRestored>() => Err(error),
             (Err(first), Err(error)) => bail!("{first:#}; {error:#}"),
         }
     }
@@ -61,7 +67,7 @@ impl FaultGuard {
             print_note(&format!("restoring replica {replica}"));
             if let Err(error) = self.restore(replica).await {
                 let command = command_line(remedy, Name::Replica(replica));
-                failures.push(format!("cannot restore replica {replica}: {error:#}; try again with: {command}"));
+                failures.push(format!("{error:#}; try again with: {command}"));
             }
         }
         ensure!(failures.is_empty(), "{}", failures.join("; "));

@@ -1,4 +1,4 @@
-//! Creates the data directories of a new cluster from a backup. A recovery ends with the same steps ([`WorkDir`]).
+//! Creates the data directories of a new cluster from a backup. A recovery ends with the same steps ([`DraftDir`]).
 //!
 //! They are created in a subdirectory and moved into place at the end, so that the target can be a mounted disk.
 
@@ -32,7 +32,7 @@ use crate::{
     state_machine::{
         apply::AppliedState,
         snapshot::bootstrap_from,
-        store::{Faults, LogPosition, StateDb},
+        store::{Faults, LastApplied, StateDb},
     },
 };
 
@@ -46,7 +46,7 @@ pub fn restore(backup: &Path, data: &Path, config: &ClusterConfig) -> Result<Res
     let shown = backup.display();
     let input = open_backup(backup).with_context(|| format!("cannot read the backup {shown}"))?;
     let bytes = input.metadata().with_context(|| format!("cannot read the backup {shown}"))?.len();
-    let draft = WorkDir::begin(data)?;
+    let draft = DraftDir::begin(data)?;
     draft.require_room(bytes, config)?;
     let unpacked = draft.state();
     fs::create_dir(&unpacked.path).with_context(|| format!("cannot create {}", unpacked.path.display()))?;
@@ -118,14 +118,14 @@ fn make_replica(
 }
 
 /// The directory in which the restore works. It is deleted on drop, but remains after a crash.
-pub(super) struct WorkDir {
+pub(super) struct DraftDir {
     data: PathBuf,
     path: PathBuf,
     /// `data` did not exist before.
     is_new: bool,
 }
 
-impl WorkDir {
+impl DraftDir {
     pub(super) fn begin(data: &Path) -> Result<Self> {
         let shown = data.display();
         let path = data.join(DRAFT_FOLDER);
@@ -175,7 +175,7 @@ impl WorkDir {
         // with them. The time is beyond the ids of every earlier cluster, also of one from this same backup.
         let last_basket = last_basket.max(Timestamp::of(SystemTime::now()).millis() * BASKETS_PER_MS_MAX);
         db.bootstrap_at(
-            &LogPosition { last_applied: Some(last), membership: initial_membership(config, last) },
+            &LastApplied { last_applied: Some(last), membership: initial_membership(config, last) },
             last_basket,
         )?;
         drop(db);
@@ -222,7 +222,7 @@ impl WorkDir {
     }
 }
 
-impl Drop for WorkDir {
+impl Drop for DraftDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.path) {
             tracing::warn!(folder = %self.path.display(), %error, "cannot delete an unfinished restore");

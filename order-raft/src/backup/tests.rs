@@ -25,7 +25,7 @@ use crate::{
     state_machine::{
         ReplicatedState,
         apply::{AppliedState, Applier},
-        store::{Faults, LogPosition, Row, StateDb},
+        store::{Faults, LastApplied, Row, StateDb},
     },
 };
 
@@ -118,7 +118,7 @@ fn trade(db: &StateDb) {
         let mut applier = Applier::new(&mut state, db);
         applier.apply(index, &if index == 1 { listing.clone() } else { buy(index) }).unwrap();
         let changes = applier.changes;
-        let position = LogPosition { last_applied: Some(log_id(TERM, index)), ..LogPosition::default() };
+        let position = LastApplied { last_applied: Some(log_id(TERM, index)), ..LastApplied::default() };
         db.commit(&changes, &state, &position).unwrap();
     }
 }

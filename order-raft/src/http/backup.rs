@@ -35,7 +35,7 @@ use crate::{
     state_machine::{
         self,
         snapshot::TemporaryCheckpoint,
-        store::{LogPosition, StateDb},
+        store::{LastApplied, StateDb},
     },
 };
 
@@ -151,7 +151,7 @@ fn prepare(source: &Source) -> Result<Outgoing, ApiFailure> {
 /// Reads position and totals from the checkpoint, because the replica may have applied more entries since.
 fn manifest_of(source: &Source, checkpoint: &SnapshotDir) -> Result<Manifest> {
     let db = StateDb::open_read_only(&checkpoint.path)?;
-    let LogPosition { last_applied, .. } = db.position()?;
+    let LastApplied { last_applied, .. } = db.position()?;
     let totals = db.totals()?;
     drop(db);
     let last_applied = last_applied.context("the checkpoint names no log entry")?;

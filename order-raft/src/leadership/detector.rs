@@ -37,7 +37,7 @@ type Rank = (Option<LogId>, RaftId);
 
 /// What a follower does about a lost leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reaction {
+enum ElectionAction {
     /// Start an election.
     Campaign,
     /// Start an election after [`STATUS_WAIT`], unless a better candidate appears meanwhile.
@@ -50,22 +50,22 @@ enum Reaction {
 
 /// `others` are the other voters that have lost the same leader. `voters` counts all voters, including that leader. A wrong
 /// decision costs an election but never an entry, because Raft still checks each vote.
-fn next_action(own: Rank, others: &[Rank], voters: usize) -> Reaction {
+fn next_action(own: Rank, others: &[Rank], voters: usize) -> ElectionAction {
     assert!(others.iter().all(|(_, id)| *id != own.1), "a replica counts itself twice");
     if others.len() + 1 < voters / 2 + 1 {
         // Even with this replica, only a minority has lost the leader. The leader may be serving the others, and an
         // election would depose it for nothing (Raft dissertation, section 9.6).
-        Reaction::Wait
+        ElectionAction::Wait
     } else if others.iter().any(|other| *other > own) {
         // A voter with a newer log would refuse its vote (Raft paper, section 5.4.1). Between equal logs the id
         // decides, because two candidates at once could split the vote.
-        Reaction::Defer
+        ElectionAction::Defer
     } else if others.len() + 2 < voters {
         // Besides the leader, a voter is missing, which takes at least five voters. Its status may be on its way while it
         // starts an election itself, and the two candidates would split the vote.
-        Reaction::CampaignSoon
+        ElectionAction::CampaignSoon
     } else {
-        Reaction::Campaign
+        ElectionAction::Campaign
     }
 }
 
@@ -107,7 +107,7 @@ pub struct Detector {
     events: Arc<Events>,
     /// The lost leader that this replica has tried to replace. If that fails, Raft's own timer starts the next election.
     campaigned_against: Option<Vote>,
-    /// Since when every check has given [`Reaction::CampaignSoon`].
+    /// Since when every check has given [`ElectionAction::CampaignSoon`].
     waiting_since: Option<Instant>,
 }
 
@@ -195,12 +195,12 @@ impl Detector {
         let others: Vec<Rank> = leader.others.iter().filter_map(agrees).collect();
         let own = self.peers.own;
         let campaigns = match next_action((last_log_id, own), &others, leader.voters) {
-            Reaction::Campaign => true,
-            Reaction::CampaignSoon => {
+            ElectionAction::Campaign => true,
+            ElectionAction::CampaignSoon => {
                 self.waiting_since = Some(waiting_since);
                 waiting_since.elapsed() >= STATUS_WAIT
             }
-            Reaction::Defer | Reaction::Wait => false,
+            ElectionAction::Defer | ElectionAction::Wait => false,
         };
         if campaigns && self.campaigned_against != Some(vote) {
             self.campaigned_against = Some(vote);
@@ -217,7 +217,7 @@ impl Detector {
 
 #[cfg(test)]
 mod tests {
-    use super::{RaftId, Rank, Reaction, next_action};
+    use super::{ElectionAction, RaftId, Rank, next_action};
     use crate::raft::log_store::test_entries::log_id;
 
     fn voter(replica: u64, index: u64) -> Rank {
@@ -226,23 +226,23 @@ mod tests {
 
     #[test]
     fn no_election_starts_unless_a_majority_has_lost_the_leader() {
-        assert_eq!(next_action(voter(1, 9), &[], 2), Reaction::Wait);
-        assert_eq!(next_action(voter(1, 9), &[], 3), Reaction::Wait);
-        assert_eq!(next_action(voter(1, 9), &[voter(2, 5)], 5), Reaction::Wait);
+        assert_eq!(next_action(voter(1, 9), &[], 2), ElectionAction::Wait);
+        assert_eq!(next_action(voter(1, 9), &[], 3), ElectionAction::Wait);
+        assert_eq!(next_action(voter(1, 9), &[voter(2, 5)], 5), ElectionAction::Wait);
     }
 
     #[test]
     fn a_candidate_waits_briefly_for_a_voter_that_may_be_a_better_one() {
-        assert_eq!(next_action(voter(3, 9), &[voter(1, 9), voter(2, 9)], 5), Reaction::CampaignSoon);
-        assert_eq!(next_action(voter(3, 9), &[voter(1, 9), voter(2, 9), voter(4, 9)], 5), Reaction::Defer);
-        assert_eq!(next_action(voter(3, 9), &[voter(1, 9), voter(2, 9), voter(4, 8)], 5), Reaction::Campaign);
+        assert_eq!(next_action(voter(3, 9), &[voter(1, 9), voter(2, 9)], 5), ElectionAction::CampaignSoon);
+        assert_eq!(next_action(voter(3, 9), &[voter(1, 9), voter(2, 9), voter(4, 9)], 5), ElectionAction::Defer);
+        assert_eq!(next_action(voter(3, 9), &[voter(1, 9), voter(2, 9), voter(4, 8)], 5), ElectionAction::Campaign);
     }
 
     #[test]
     fn exactly_one_of_the_agreeing_voters_starts_the_election() {
-        assert_eq!(next_action(voter(1, 9), &[voter(2, 8)], 3), Reaction::Campaign);
-        assert_eq!(next_action(voter(2, 8), &[voter(1, 9)], 3), Reaction::Defer);
-        assert_eq!(next_action(voter(1, 9), &[voter(2, 9)], 3), Reaction::Defer, "the higher id goes first");
-        assert_eq!(next_action(voter(2, 9), &[voter(1, 9)], 3), Reaction::Campaign);
+        assert_eq!(next_action(voter(1, 9), &[voter(2, 8)], 3), ElectionAction::Campaign);
+        assert_eq!(next_action(voter(2, 8), &[voter(1, 9)], 3), ElectionAction::Defer);
+        assert_eq!(next_action(voter(1, 9), &[voter(2, 9)], 3), ElectionAction::Defer, "the higher id goes first");
+        assert_eq!(next_action(voter(2, 9), &[voter(1, 9)], 3), ElectionAction::Campaign);
     }
 }

@@ -33,7 +33,7 @@ use crate::{
         joining,
         repair::{Damaged, Stopper},
     },
-    state_machine::{ReplicatedState, index_of, store::LogPosition},
+    state_machine::{ReplicatedState, index_of, store::LastApplied},
 };
 
 /// A replica's bound listeners.
@@ -242,7 +242,7 @@ async fn open_state(
 }
 
 /// Whether a state from beyond the end of the log has another incarnation in the place of `id`.
-fn is_successor_in(state: &LogPosition, id: RaftId, config: &ClusterConfig, log: &LogStore) -> bool {
+fn is_successor_in(state: &LastApplied, id: RaftId, config: &ClusterConfig, log: &LogStore) -> bool {
     let end = log.bounds().last.or(log.bounds().purged);
     let address = config.replica(id.replica).ok().map(|replica| replica.peers.to_string());
     end.is_some_and(|end| end.index < index_of(state.last_applied))

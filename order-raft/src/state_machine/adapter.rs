@@ -50,7 +50,7 @@ impl StateMachine {
     }
 }
 
-fn snapshot(position: super::store::LogPosition, path: PathBuf) -> StateSnapshot {
+fn snapshot(position: super::store::LastApplied, path: PathBuf) -> StateSnapshot {
     let meta = SnapshotMeta { last_log_id: position.last_applied, last_membership: position.membership };
     Snapshot { meta, snapshot: SnapshotDir { path } }
 }

@@ -35,7 +35,7 @@ use self::{
     index::Index,
     recent::{RecentChanges, RecentEntry, RecentRange},
     snapshot::{Generations, TemporaryCheckpoint},
-    store::{Faults, LogPosition, StateDb},
+    store::{Faults, LastApplied, StateDb},
 };
 use crate::raft::fault::{Fault, FaultKind};
 use crate::{
@@ -56,7 +56,7 @@ const UNWRITTEN_ROWS_MAX: usize = 8_192;
 /// A replica's state at one log entry, in the form in which replicas compare it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    pub position: LogPosition,
+    pub position: LastApplied,
     pub totals: Totals,
 }
 
@@ -78,7 +78,7 @@ pub struct ReplicatedState {
 #[derive(Debug)]
 struct Inner {
     state: AppliedState,
-    position: LogPosition,
+    position: LastApplied,
     /// The changes by entries that were applied since the last write to the database.
     unwritten: Option<Changes>,
 }
@@ -410,7 +410,7 @@ impl ReplicatedState {
         Ok(())
     }
 
-    fn position(&self) -> LogPosition {
+    fn position(&self) -> LastApplied {
         self.inner().position.clone()
     }
 }
@@ -425,7 +425,7 @@ impl Drop for ReplicatedState {
 /// Applies one entry. Returns the decisions for its proposer, and the entry for the catalog.
 pub fn apply_entry(
     applier: &mut Applier<'_, impl Store>,
-    position: &mut LogPosition,
+    position: &mut LastApplied,
     entry: &Entry,
 ) -> Result<(Vec<Decision>, Option<RecentEntry>), Fault> {
     position.last_applied = Some(entry.log_id);

@@ -15,7 +15,7 @@ use bazaar_service::storage::data_dir::write_durably;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::store::{Faults, LogPosition, StateDb};
+use super::store::{Faults, LastApplied, StateDb};
 use crate::{
     raft::{data_dir::REPLACEMENT_FOLDER, fault::Fault, types::LogId},
     snapshot_dir::SnapshotDir,
@@ -34,7 +34,7 @@ pub struct Generations {
     /// Contains the checkpoints.
     snapshots: PathBuf,
     /// The newest checkpoint and its position.
-    newest: Mutex<Option<(LogPosition, PathBuf)>>,
+    newest: Mutex<Option<(LastApplied, PathBuf)>>,
     /// Held while a checkpoint is created, because building and installing a snapshot may overlap.
     creating: Mutex<()>,
     temporary: PathBuf,
@@ -101,7 +101,7 @@ impl Generations {
     /// Finds the newest checkpoint. Call this after opening the database: both share files through hard links, and
     /// damage to the database must be reported first.
     pub fn find_newest_checkpoint(&self) -> Result<()> {
-        let mut found: Vec<(LogPosition, PathBuf)> = Vec::new();
+        let mut found: Vec<(LastApplied, PathBuf)> = Vec::new();
         for folder in folders(&self.snapshots)? {
             // A crash interrupted its creation or its deletion. Raft does not rely on it in either case.
             if is_incomplete(&folder) {
@@ -157,7 +157,7 @@ impl Generations {
     }
 
     /// Creates a checkpoint of the database, and deletes old ones.
-    pub fn make_checkpoint(&self, db: &StateDb) -> Result<(LogPosition, PathBuf)> {
+    pub fn make_checkpoint(&self, db: &StateDb) -> Result<(LastApplied, PathBuf)> {
         self.create(db, false)
     }
 
@@ -167,7 +167,7 @@ impl Generations {
         self.create(db, true).map(drop)
     }
 
-    fn create(&self, db: &StateDb, is_newest_damaged: bool) -> Result<(LogPosition, PathBuf)> {
+    fn create(&self, db: &StateDb, is_newest_damaged: bool) -> Result<(LastApplied, PathBuf)> {
         let _guard = self.creating.lock();
         // A checkpoint gets its name only when it is complete, so a crash cannot leave a partial one that looks valid.
         let draft = self.snapshots.join("draft");
@@ -217,7 +217,7 @@ impl Generations {
         if self.temporary.exists() { remove(&self.temporary) } else { Ok(()) }
     }
 
-    pub fn newest_checkpoint(&self) -> Option<(LogPosition, PathBuf)> {
+    pub fn newest_checkpoint(&self) -> Option<(LastApplied, PathBuf)> {
         self.newest.lock().clone()
     }
 
@@ -299,7 +299,7 @@ pub fn current_generation(state: &Path) -> Result<PathBuf> {
     Ok(state.join(name))
 }
 
-fn checked_position(checkpoint: &Path) -> Result<LogPosition> {
+fn checked_position(checkpoint: &Path) -> Result<LastApplied> {
     let position = StateDb::position_in(checkpoint)?;
     // With a truncated manifest, a checkpoint opens as an earlier state.
     if !checkpoint.ends_with(checkpoint_name(position.last_applied)) {

@@ -50,7 +50,7 @@ pub const META: &str = "meta";
 /// Baskets, holds, positions, returns and the index: see [`rows`].
 pub const ROWS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 
-pub const POSITION_KEY: &[u8] = b"position";
+pub const LAST_APPLIED_KEY: &[u8] = b"position";
 pub const TOTALS_KEY: &[u8] = b"totals";
 pub const VERSION_KEY: &[u8] = b"cluster-version";
 pub const LAST_BASKET_KEY: &[u8] = b"last-basket";
@@ -67,7 +67,7 @@ pub type Row = (Vec<u8>, Vec<u8>);
 
 /// The last applied entry, and the membership at that entry.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogPosition {
+pub struct LastApplied {
     pub last_applied: Option<LogId>,
     pub membership: StoredMembership,
 }
@@ -114,11 +114,11 @@ impl StateDb {
     }
 
     /// Reads the position of a checkpoint without changing it.
-    pub fn position_in(path: &Path) -> Result<LogPosition> {
-        let position = || -> Result<LogPosition> {
+    pub fn position_in(path: &Path) -> Result<LastApplied> {
+        let position = || -> Result<LastApplied> {
             let db = open_to_read(path)?;
             let meta = db.cf_handle(META).context("it is not a state database")?;
-            let bytes = db.get_pinned_cf(meta, POSITION_KEY).map_err(Fault::from)?;
+            let bytes = db.get_pinned_cf(meta, LAST_APPLIED_KEY).map_err(Fault::from)?;
             Ok(bytes.map(|bytes| codec::decode(&bytes)).transpose()?.unwrap_or_default())
         };
         position().with_context(|| format!("cannot read the checkpoint {}", path.display()))
@@ -201,15 +201,15 @@ impl StateDb {
         fault
     }
 
-    pub fn position(&self) -> Result<LogPosition, Fault> {
-        Ok(self.read(META, POSITION_KEY)?.unwrap_or_default())
+    pub fn position(&self) -> Result<LastApplied, Fault> {
+        Ok(self.read(META, LAST_APPLIED_KEY)?.unwrap_or_default())
     }
 
     /// Durably sets the position and the last basket id, for a state with which a new cluster starts.
-    pub fn bootstrap_at(&self, position: &LogPosition, last_basket: u64) -> Result<(), Fault> {
+    pub fn bootstrap_at(&self, position: &LastApplied, last_basket: u64) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
         batch.put_cf(self.family(META), LAST_BASKET_KEY, codec::encode(&last_basket));
-        batch.put_cf(self.family(META), POSITION_KEY, codec::encode(position));
+        batch.put_cf(self.family(META), LAST_APPLIED_KEY, codec::encode(position));
         self.write(batch)?;
         self.save()
     }
@@ -279,7 +279,7 @@ impl StateDb {
 
     pub fn inventory(&self) -> Result<Inventory, Fault> {
         let snapshot = self.db().snapshot();
-        let position: LogPosition = self.read_in(&snapshot, META, POSITION_KEY)?.unwrap_or_default();
+        let position: LastApplied = self.read_in(&snapshot, META, LAST_APPLIED_KEY)?.unwrap_or_default();
         let totals: Totals = self.read_in(&snapshot, META, TOTALS_KEY)?.unwrap_or_default();
         let events = totals.orders + self.read_in::<u64>(&snapshot, META, OTHER_EVENTS_KEY)?.unwrap_or(0);
         let stocks = snapshot.iterator_cf(self.family(STOCKS), IteratorMode::Start).map(|row| {
@@ -294,7 +294,7 @@ impl StateDb {
     }
 
     /// Atomically writes the changes and the position after them.
-    pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &LogPosition) -> Result<(), Fault> {
+    pub fn commit(&self, changes: &Changes, state: &AppliedState, position: &LastApplied) -> Result<(), Fault> {
         let mut batch = WriteBatch::default();
         // The rows of a family come together, and finding it takes as long as adding a row.
         let (mut current, mut family) = (ROWS, self.family(ROWS));
@@ -515,7 +515,7 @@ impl Drop for StateDb {
 pub fn put_rows(
     changes: &Changes,
     state: &AppliedState,
-    position: &LogPosition,
+    position: &LastApplied,
     mut write: impl FnMut(&'static str, &[u8], Option<&[u8]>),
 ) {
     for (key, record) in sorted(&changes.rows) {
@@ -552,7 +552,7 @@ pub fn put_rows(
     if !changes.orders.is_empty() {
         put(META, TOTALS_KEY, &codec::encode(&state.totals));
     }
-    put(META, POSITION_KEY, &codec::encode(position));
+    put(META, LAST_APPLIED_KEY, &codec::encode(position));
 }
 
 pub fn digest_key(number: u64) -> Vec<u8> {

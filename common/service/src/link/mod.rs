@@ -152,11 +152,11 @@ pub struct Link<Out, In> {
 
 /// The sending half of a [`Link`], and what the link has measured. Cheap to clone.
 pub struct LinkSender<Out> {
-    shared: Arc<Shared>,
+    shared: Arc<LinkCore>,
     messages: PhantomData<fn(Out)>,
 }
 
-struct Shared {
+struct LinkCore {
     /// The cluster of the process that has accepted the link.
     cluster: Arc<str>,
     /// The address from which this host has dialed.
@@ -186,7 +186,7 @@ impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
         let (outgoing, to_write) = mpsc::channel(QUEUED_FRAMES_MAX);
         let (received, incoming) = mpsc::channel(QUEUED_FRAMES_MAX);
         let opened_at = Instant::now();
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(LinkCore {
             cluster,
             local_ip,
             outgoing,
@@ -339,7 +339,7 @@ impl<Out> std::fmt::Debug for LinkSender<Out> {
     }
 }
 
-impl Shared {
+impl LinkCore {
     fn send(&self, frame: &Frame<impl Serialize>) {
         // Nothing may follow a frame that was dropped, or the receiver would see a gap.
         if self.closed.is_cancelled() {

@@ -69,10 +69,10 @@ impl Client {
 /// for small ones, and seven eighths for single units. So others find room, and so do its own smaller requests. Clients
 /// that all want more of the same size end up with equal shares.
 #[derive(Debug, Clone)]
-pub struct Pool(Arc<Shared>);
+pub struct Pool(Arc<PoolState>);
 
 #[derive(Debug)]
-struct Shared {
+struct PoolState {
     size: usize,
     state: Mutex<PoolUsage>,
     released: Notify,
@@ -100,7 +100,7 @@ struct Queue {
 impl Pool {
     pub fn new(size: usize) -> Self {
         let state = PoolUsage { free: size, held: HashMap::new(), queues: HashMap::new() };
-        Self(Arc::new(Shared { size, state: Mutex::new(state), released: Notify::new() }))
+        Self(Arc::new(PoolState { size, state: Mutex::new(state), released: Notify::new() }))
     }
 
     pub fn size(&self) -> usize {

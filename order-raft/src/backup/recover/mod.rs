@@ -21,7 +21,7 @@ use bazaar_service::{
     storage::data_dir::{DataDir, has_marker},
 };
 
-use super::restore::WorkDir;
+use super::restore::DraftDir;
 use crate::{
     membership::{identity::Identity, is_quorum},
     raft::{
@@ -36,7 +36,7 @@ use crate::{
         ReplicatedState,
         salvage::assemble,
         snapshot::{Generations, stored_states},
-        store::{Faults, LogPosition, StateDb},
+        store::{Faults, LastApplied, StateDb},
     },
 };
 
@@ -120,7 +120,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let existing = std::path::absolute(data)?.ancestors().find_map(|path| path.canonicalize().ok());
     let is_inside = existing.is_some_and(|path| named.iter().any(|source| path.starts_with(source)));
     ensure!(!is_inside, "{} is inside a directory to recover from; choose another --data", data.display());
-    let draft = WorkDir::begin(data)?;
+    let draft = DraftDir::begin(data)?;
 
     let mut skipped = unnamed_subfolders(&named);
     let states = find_states(&sources, &mut skipped);
@@ -140,7 +140,7 @@ pub fn recover(directories: &[PathBuf], data: &Path, config: &ClusterConfig) -> 
     let committed_orders = replay(&state, &logs, committed, &mut skipped)?;
 
     let db = state.flush_db()?;
-    let LogPosition { last_applied, membership } = db.position()?;
+    let LastApplied { last_applied, membership } = db.position()?;
     if last_applied.is_none() {
         let damage = sources.iter().filter_map(|source| source.damage.clone());
         let reasons: String = damage.chain(skipped).map(|reason| reason + "; ").collect();

@@ -99,11 +99,11 @@ impl SyncMark {
 
 /// The open file. Dropping it ends the thread that syncs it.
 pub(super) struct SyncMarkFile {
-    shared: Arc<Shared>,
+    shared: Arc<MarkFile>,
     _keeps_syncing: mpsc::Sender<()>,
 }
 
-struct Shared {
+struct MarkFile {
     file: File,
     log: PathBuf,
     /// The content of the file. Locked during a write.
@@ -123,7 +123,7 @@ impl SyncMarkFile {
         let file = file.map_err(|error| Fault::from(error).during(format_args!("cannot write {}", path.display())))?;
         let written = Mutex::new(mark);
         let synced_at = Mutex::new(Instant::now());
-        let shared = Arc::new(Shared { file, log: log.to_owned(), written, synced_at, sync_times: Mutex::default() });
+        let shared = Arc::new(MarkFile { file, log: log.to_owned(), written, synced_at, sync_times: Mutex::default() });
         let (keeps_syncing, dropped) = mpsc::channel();
         let in_thread = Arc::clone(&shared);
         thread::Builder::new().name("sync-mark".into()).spawn(move || {
@@ -160,7 +160,7 @@ impl SyncMarkFile {
     }
 }
 
-impl Shared {
+impl MarkFile {
     /// Syncs the file until the sender of `dropped` is dropped.
     fn keep_synced(
         &self,

@@ -19,8 +19,8 @@ use bazaar_order_raft::{
         recent::RecentChanges,
         rows::HOLD,
         store::{
-            LAST_BASKET_KEY, LogPosition, META, ORDERS, OTHER_EVENTS_KEY, OUTCOMES, POSITION_KEY, ROWS, Row, STOCKS,
-            TIME_PEAK_KEY, TOTALS_KEY, VERSION_KEY, digest_key, put_rows,
+            LAST_APPLIED_KEY, LAST_BASKET_KEY, LastApplied, META, ORDERS, OTHER_EVENTS_KEY, OUTCOMES, ROWS, Row,
+            STOCKS, TIME_PEAK_KEY, TOTALS_KEY, VERSION_KEY, digest_key, put_rows,
         },
     },
 };
@@ -62,13 +62,13 @@ impl Store for Rows {
 pub(super) struct InMemory {
     rows: Rows,
     state: AppliedState,
-    position: LogPosition,
+    position: LastApplied,
     recent: RecentChanges,
 }
 
 impl InMemory {
     fn load(rows: Rows) -> Self {
-        let position: LogPosition = rows.read(META, POSITION_KEY).unwrap_or_default();
+        let position: LastApplied = rows.read(META, LAST_APPLIED_KEY).unwrap_or_default();
         let totals = rows.read(META, TOTALS_KEY).unwrap_or_default();
         let records: Vec<Stock> = rows.of_family(STOCKS);
         let checksum = StocksChecksum::of(&records);

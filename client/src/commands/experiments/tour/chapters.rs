@@ -112,17 +112,22 @@ impl Tour<'_> {
         let mut load = clients.stop().await?;
         self.bazaar(&["status"]).await?;
         let succeeded = load.accepted;
-        let failed = load.trade.failed;
+        let unknown = load.undecided.len() as u64;
+        let failed = load.trade.failed.saturating_sub(unknown);
+        let others = match unknown {
+            0 => format!("{failed} failed"),
+            _ => format!("{failed} failed; the outcome of {unknown} is unknown"),
+        };
         let pause_ms = load.longest_pause(..).map_or(0.0, |(begin, end)| end - begin);
         let reason = load.complaints.first().map(|failure| format!(" ({failure})")).unwrap_or_default();
         self.promise(
             "trades do not fail when the leader crashes",
             load.complaint().is_none(),
-            format!("{succeeded} trades succeeded, {failed} failed{reason}"),
+            format!("{succeeded} trades succeeded, {others}{reason}"),
         );
         self.acknowledged.append(&mut load.orders);
         self.console.text(&format!(
-            "{succeeded} trades succeeded, and {failed} failed. Trades were interrupted for {pause_ms:.0} ms."
+            "{succeeded} trades succeeded, and {others}. Trades were interrupted for {pause_ms:.0} ms."
         ));
         Ok(leader)
     }

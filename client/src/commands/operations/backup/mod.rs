@@ -22,7 +22,7 @@ use serde::Serialize;
 use time::OffsetDateTime;
 use tokio::task::spawn_blocking;
 
-use self::take::{UnfinishedBackup, take, to_standard_output};
+use self::take::{DraftFile, take, to_standard_output};
 use crate::{
     api::admin::Replica,
     context::Context,
@@ -139,12 +139,12 @@ async fn save(
     keep: Option<NonZeroUsize>,
 ) -> Result<(PathBuf, Verified)> {
     let Some(keep) = keep else {
-        let draft = UnfinishedBackup::begin(path)?;
+        let draft = DraftFile::begin(path)?;
         return Ok((path.to_owned(), take(context, replica, |input| draft.fill(input)).await?));
     };
     make_private(path).with_context(|| format!("cannot create the directory {}", path.display()))?;
     let file = path.join(series::name_at(OffsetDateTime::now_utc()));
-    let draft = UnfinishedBackup::begin_as(&file, path.join(series::PARTIAL))?;
+    let draft = DraftFile::begin_as(&file, path.join(series::PARTIAL))?;
     let folder = path.to_owned();
     let verified = take(context, replica, |input| draft.fill(series::WhileRoom::new(input, folder))).await?;
     // Only now, so that backups that fail never cost the good ones.

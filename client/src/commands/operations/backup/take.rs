@@ -185,14 +185,14 @@ pub(super) fn to_standard_output(input: ChunkReader) -> Result<Verified> {
 
 /// The unfinished backup. Removed when dropped, unless it was renamed to its final name.
 #[derive(Debug)]
-pub(super) struct UnfinishedBackup {
+pub(super) struct DraftFile {
     partial: PathBuf,
     file: PathBuf,
     output: File,
     is_kept: bool,
 }
 
-impl UnfinishedBackup {
+impl DraftFile {
     pub(super) fn begin(file: &Path) -> Result<Self> {
         must_not_exist(file)?;
         let Some(name) = file.file_name() else { bail!("{} is not a file name", file.display()) };
@@ -242,7 +242,7 @@ impl UnfinishedBackup {
     }
 }
 
-impl Drop for UnfinishedBackup {
+impl Drop for DraftFile {
     fn drop(&mut self) {
         if !self.is_kept {
             // The error that was returned matters more than this one.
@@ -326,7 +326,7 @@ mod tests {
         let file = folder.path().join("backup");
         let archive = archive();
         let write = || {
-            let draft = UnfinishedBackup::begin(&file).unwrap();
+            let draft = DraftFile::begin(&file).unwrap();
             move |input: ChunkReader| draft.fill(input)
         };
         let half = Bytes::copy_from_slice(&archive[..archive.len() / 2]);
@@ -392,12 +392,12 @@ mod tests {
     fn an_incomplete_backup_leaves_no_file_and_existing_files_are_kept() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("backup");
-        let draft = UnfinishedBackup::begin(&file).unwrap();
-        assert!(UnfinishedBackup::begin(&file).unwrap_err().to_string().contains("another backup is being written"));
+        let draft = DraftFile::begin(&file).unwrap();
+        assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("another backup is being written"));
         draft.fill(&b"BAZAARBK\0\0\0\x01"[..]).unwrap_err();
         assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
         fs::write(&file, "letters").unwrap();
-        assert!(UnfinishedBackup::begin(&file).unwrap_err().to_string().contains("already exists"));
+        assert!(DraftFile::begin(&file).unwrap_err().to_string().contains("already exists"));
         assert_eq!(fs::read(&file).unwrap(), b"letters");
     }
 }

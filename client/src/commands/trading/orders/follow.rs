@@ -54,11 +54,12 @@ pub(super) async fn run(context: &Context, args: &OrdersArgs) -> Result<()> {
     let sees_all = frontend.sees_all_orders().await.map_err(|failure| explained(frontend, &failure))?;
     let has_gaps = !sees_all || args.account.is_some();
     print_hint(&format!("waiting for {}s after {}; press Ctrl-C to stop", noun(args), cursor.number));
-    let mut reader = Reader { args, printer: context.printer, cursor, has_gaps, count: 0, is_output_closed: false };
-    let result = until_interrupted(follow(frontend, &mut reader)).await;
-    // If the output is closed, nobody knows which order was the last one that its reader has seen.
-    if result.is_ok() && context.printer.format == Format::Table && !reader.is_output_closed {
-        print_note(&format!("continue with --after {}", reader.cursor));
+    let mut stream =
+        StreamPrinter { args, printer: context.printer, cursor, has_gaps, count: 0, is_output_closed: false };
+    let result = until_interrupted(follow(frontend, &mut stream)).await;
+    // If the output is closed, nobody knows which order was the last one that its stream has seen.
+    if result.is_ok() && context.printer.format == Format::Table && !stream.is_output_closed {
+        print_note(&format!("continue with --after {}", stream.cursor));
     }
     result
 }
@@ -80,23 +81,23 @@ async fn end_of_feed(frontend: &Frontend) -> Result<ClusterNumber, Failure> {
     Err(Failure::Broken("the stream ended before it began".into()))
 }
 
-async fn follow(frontend: &Frontend, reader: &mut Reader<'_>) -> Result<()> {
+async fn follow(frontend: &Frontend, stream: &mut StreamPrinter<'_>) -> Result<()> {
     let mut wait = WAIT_FIRST;
     let mut was_connected = false;
     loop {
-        let before = reader.cursor.number;
-        let why = match one_stream(frontend, reader, &mut was_connected).await {
+        let before = stream.cursor.number;
+        let why = match one_stream(frontend, stream, &mut was_connected).await {
             Ok(End::Done) => return Ok(()),
             Ok(End::Disconnected(why)) => why,
             Err(Problem::Request(failure)) if was_connected && is_retryable(&failure) => failure.to_string(),
             Err(Problem::Request(failure)) => return Err(explained(frontend, &failure)),
             Err(Problem::Stream(error)) => bail!("{error:#}; verify the data with: bazaar check"),
         };
-        wait = if reader.cursor.number > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
+        wait = if stream.cursor.number > before { WAIT_FIRST } else { (wait * 2).min(WAIT_MAX) };
         print_note(&format!(
             "disconnected after {} {} ({why}); reconnecting in {} ms",
-            noun(reader.args),
-            reader.cursor.number,
+            noun(stream.args),
+            stream.cursor.number,
             wait.as_millis()
         ));
         sleep(wait).await;
@@ -110,9 +111,13 @@ enum Problem {
 }
 
 /// Reads one connection to its end.
-async fn one_stream(frontend: &Frontend, reader: &mut Reader<'_>, was_connected: &mut bool) -> Result<End, Problem> {
-    let items = format!("{}s", noun(reader.args));
-    let response = frontend.stream(&items, Some(&reader.cursor.to_string()), reader.args.account.as_ref()).await;
+async fn one_stream(
+    frontend: &Frontend,
+    stream: &mut StreamPrinter<'_>,
+    was_connected: &mut bool,
+) -> Result<End, Problem> {
+    let items = format!("{}s", noun(stream.args));
+    let response = frontend.stream(&items, Some(&stream.cursor.to_string()), stream.args.account.as_ref()).await;
     let mut response = response.map_err(Problem::Request)?;
     *was_connected = true;
     let mut parser = Parser::default();
@@ -125,8 +130,8 @@ async fn one_stream(frontend: &Frontend, reader: &mut Reader<'_>, was_connected:
                 return Ok(End::Disconnected(format!("received nothing for {} s", SILENCE_MAX.as_secs())));
             }
         };
-        for event in parser.take(&chunk).map_err(|error| Problem::Stream(error.into()))? {
-            let is_last = reader.take(&event).map_err(Problem::Stream)?;
+        for event in parser.take(&chunk).map_err(Problem::Stream)? {
+            let is_last = stream.take(&event).map_err(Problem::Stream)?;
             if is_last {
                 return Ok(End::Done);
             }
@@ -149,7 +154,7 @@ struct Followed<'a, T> {
     cursor: String,
 }
 
-struct Reader<'a> {
+struct StreamPrinter<'a> {
     args: &'a OrdersArgs,
     printer: Printer,
     /// The last order in the stream, after which it is resumed.
@@ -161,7 +166,7 @@ struct Reader<'a> {
     count: u64,
 }
 
-impl Reader<'_> {
+impl StreamPrinter<'_> {
     /// Prints the order of an event. Returns whether that was the last one to print.
     fn take(&mut self, event: &SseMessage) -> Result<bool> {
         if let Some(Ok(ClusterNumber { cluster: Some(cluster), .. })) = event.id.as_deref().map(str::parse) {

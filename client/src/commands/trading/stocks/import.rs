@@ -24,7 +24,7 @@ use clap::Args;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
 
-use super::{Recipient, shortfall_text};
+use super::{ChangeTarget, shortfall_text};
 use crate::{
     api::{
         admin::{change_stock, stocks_at},
@@ -173,7 +173,7 @@ pub(super) async fn run(context: &Context, args: &ImportArgs) -> Result<()> {
     stocks.sort_unstable_by_key(|row| row.name);
 
     let caller = context.frontend.caller();
-    let target = Recipient::find(context).await?;
+    let target = ChangeTarget::find(context).await?;
     let existing =
         context.printer.wait_for("the stocks", stocks_at(caller, &target.url, ReadConsistency::Strong)).await;
     let (existing, cluster) =
@@ -257,7 +257,7 @@ impl ImportReport {
     async fn apply(
         &mut self,
         caller: &Caller,
-        target: &Recipient,
+        target: &ChangeTarget,
         cluster: Option<&str>,
         changes: Vec<Listing>,
         purpose: Purpose,

@@ -289,7 +289,7 @@ pub async fn run(context: &Context, args: StocksArgs) -> Result<()> {
     };
     let keyed = Change::new(key);
     let listing = Listing { key: keyed.key.clone(), name, change, reference };
-    let Recipient { url, explain } = Recipient::find(context).await?;
+    let ChangeTarget { url, explain } = ChangeTarget::find(context).await?;
     let request = change_stock(context.frontend.caller(), &url, &listing, cluster.as_deref());
     let changed = keyed.send(context.printer, &mut Signals::handle()?, &url, request, explain).await?;
     let done = match listing.change {
@@ -331,13 +331,13 @@ async fn read_stocks(frontend: &Frontend, prefix: Option<String>) -> Result<Vec<
 }
 
 /// The process that gets the changes. A key means the same request to both.
-struct Recipient {
+struct ChangeTarget {
     url: String,
     /// Describes a failure of the process at a URL.
     explain: fn(&str, &Failure) -> String,
 }
 
-impl Recipient {
+impl ChangeTarget {
     /// The frontend if the token has the scope `manage`, and otherwise the catalog.
     async fn find(context: &Context) -> Result<Self> {
         context.must_name_cluster()?;
