@@ -2,8 +2,9 @@
 name: stock-bazaar
 
 x-process: &process
+  # The service 'folders' builds it. Several builds of one name can collide.
   image: stock-bazaar
-  build: .
+  pull_policy: never
   restart: unless-stopped
   # Enough to finish open requests and hand over the leadership.
   stop_grace_period: 20s
