@@ -93,6 +93,27 @@ async fn with_all_disks_full_only_new_writes_fail_until_there_is_room() -> Resul
     cluster.check(None).await.map(drop)
 }
 
+/// They would destroy objects of RocksDB that other threads still use.
+#[tokio::test]
+async fn a_replica_whose_disk_fails_runs_no_exit_handlers() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?;
+    cluster.load_shim()?;
+    cluster.launch_all().await?;
+    let id = cluster.follower().await?;
+    let name = Name::Replica(id);
+    cluster.stop(name).await?;
+    // The GNU loader then writes down when it runs constructors and destructors.
+    let report = cluster.folder().join("loader").display().to_string();
+    cluster.launch_wrapped(&["env", "LD_DEBUG=libs", &format!("LD_DEBUG_OUTPUT={report}")], name, false)?;
+    cluster.wait_ready(name).await?;
+    let report = format!("{report}.{}", cluster.process(name)?.id());
+    cluster.shim()?.fail_syncs(name, true)?;
+    trade_until_exit(&mut cluster, id, &[70]).await?;
+    let report = std::fs::read_to_string(report)?;
+    ensure!(report.contains("calling init") && !report.contains("calling fini"), "{report}");
+    Ok(())
+}
+
 async fn fail_syncs(leads: bool) -> Result<()> {
     let mut cluster = Cluster::prepare("")?;
     cluster.load_shim()?;

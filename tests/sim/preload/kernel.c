@@ -24,7 +24,7 @@ static void send_all(const char *bytes, size_t length) {
     while (length > 0) {
         ssize_t sent = sendto(STDIN_FILENO, bytes, length, MSG_NOSIGNAL, NULL, 0);
         /* The kernel has ended. */
-        if (sent < 0) _exit(1);
+        if (sent < 0) _Exit(1);
         bytes += sent;
         length -= sent;
     }
@@ -59,7 +59,7 @@ void end_turn(int64_t deadline) {
     size_t length = 0;
     while (length < sizeof machine || length < sizeof machine + machine.length) {
         ssize_t received = read(STDIN_FILENO, inbox + length, sizeof inbox - length);
-        if (received <= 0) _exit(1);
+        if (received <= 0) _Exit(1);
         length += received;
         memcpy(&machine, inbox, sizeof machine);
     }
@@ -85,6 +85,12 @@ __attribute__((constructor)) static void begin(int count, char **arguments) {
 }
 
 __attribute__((destructor)) static void end(void) { flush(); }
+
+/* The servers end without destructors. */
+void _exit(int code) {
+    flush();
+    _Exit(code);
+}
 
 int execvp(const char *program, char *const arguments[]) {
     flush();

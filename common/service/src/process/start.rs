@@ -168,7 +168,7 @@ pub(super) fn warn_if_loopback(address: &Address, resolved: IpAddr, what: &str) 
 
 /// Runs a process whose tasks share this many threads (ADR 0009). SIGTERM and SIGINT cancel the token that `run` receives. An
 /// error is printed on one line, and the exit code is 1.
-pub fn main_with<F, Fut>(common: &CommonArgs, threads: NonZeroUsize, run: F) -> ExitCode
+pub fn main_with<F, Fut>(common: &CommonArgs, threads: NonZeroUsize, run: F) -> !
 where
     F: FnOnce(CancellationToken) -> Fut,
     Fut: Future<Output = Result<()>>,
@@ -208,7 +208,7 @@ where
         let failure = restart_now();
         tracing::error!(%failure, "cannot restart");
     }
-    exit_code(result)
+    end_process(if exit_code(result) == ExitCode::SUCCESS { 0 } else { 1 })
 }
 
 /// Prints the error, if there is one.
@@ -225,8 +225,14 @@ pub fn exit_code(result: Result<()>) -> ExitCode {
 /// Prints the error and exits immediately, from any thread.
 pub fn exit_now(error: &anyhow::Error, code: i32) -> ! {
     print_error(error);
+    end_process(code)
+}
+
+/// Ends a server with `_exit`. The usual exit destroys the static objects of RocksDB, and a thread that still uses them
+/// would crash the process. Such threads remain after [`exit_now`], and after blocking work outlasts [`BLOCKED_MAX`].
+fn end_process(code: i32) -> ! {
     LOGS.flush();
-    std::process::exit(code)
+    signal_hook::low_level::exit(code)
 }
 
 /// Starts the program again with the same arguments and process id, from any thread. Returns only if that fails.
