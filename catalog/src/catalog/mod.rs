@@ -196,8 +196,10 @@ impl Catalog {
         let work = async move {
             let _permit = permit;
             tokio::select! {
-                reply = change => reply,
+                // A shutdown does drop a change halfway. So it comes first: the next change must not begin any more.
+                biased;
                 () = shutdown.cancelled() => Err(stopping()),
+                reply = change => reply,
             }
         };
         let task = match RequestContext::current() {
@@ -362,6 +364,22 @@ mod tests {
 
         fn flush(&self) -> Result<(), StoreError> {
             Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn no_change_begins_after_the_shutdown() {
+        let clock = Clock::start();
+        let ledger = Ledger::new(LeaseConfig::default(), InventoryCopy::default(), clock.now());
+        let shutdown = CancellationToken::new();
+        shutdown.cancel();
+        let (fatal, _failure) = mpsc::channel(1);
+        let catalog =
+            Arc::new(Catalog::new(ledger, clock, LeaseConfig::default(), Arc::new(FullDisk), shutdown, fatal));
+        // Many times, because `select!` chooses at random unless it is biased.
+        for _ in 0..50 {
+            let batch = PublishBatch { previous: 0, through: 1, changes: Vec::new() };
+            assert_eq!(catalog.publish("c1".into(), batch, Duration::ZERO).await.unwrap_err(), stopping());
         }
     }
 
