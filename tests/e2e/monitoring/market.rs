@@ -89,7 +89,9 @@ async fn an_account_finds_holds_confirms_and_returns_a_ticket() -> Result<()> {
     page.eval("[Date, performance].forEach((clock) => { const real = clock.now.bind(clock); clock.now = () => real() + 864e5 })").await?;
     page.replace_text("#quantity", "2").await?;
     for (action, result) in [("cancel", "has no positions"), ("confirm", "WW 2 0")] {
-        page.click("[data-action=add]").await?;
+        // Each list is renewed by itself, which can move the button. A click could then miss it, but a key cannot.
+        page.wait_for_text("#stocks", "5.00 9").await?;
+        page.send_keys("[data-action=add]", "\u{e007}").await?;
         page.click("[data-action=hold]").await?;
         let counts = "/^[89]:[0-5][0-9]$/.test(document.querySelector('[role=timer]').innerText)";
         page.wait_for("the hold counts down, although the browser is a day ahead", counts).await?;
