@@ -89,12 +89,10 @@ async fn a_suspended_follower_returns_without_an_election() -> Result<()> {
     // It stays away until its election timer has run out, which takes at most twice `raft.election_max_ms`.
     let (status, body) = cluster.trade("meanwhile", "S1", "buy", 1).await?;
     ensure!(status == 200, "{status} {body}");
-    let traded = std::time::Instant::now();
     wait_until("the leader knows that it lags", || async {
         let followers = cluster.raft(leader).await.ok()?.followers;
         let follower = followers.into_iter().find(|follower| follower.id == away)?;
-        // A leader does not know the age of an entry that it got in the first moment of its term.
-        (follower.lag_ms.map_or(traded.elapsed().as_millis(), u128::from) > 3_000).then_some(())
+        (follower.lag_ms > Some(3_000)).then_some(())
     })
     .await?;
     cluster.signal(Name::Replica(away), "CONT")?;

@@ -40,13 +40,8 @@ fn check_repairs(faults: &Faults<'_>, node: Node) -> Result<()> {
         let folder = entry?.path();
         let Ok(reason) = fs::read_to_string(folder.join("DAMAGED")) else { continue };
         let is_of_log = folder.join("raft").exists();
-        // The state has an empty write-ahead file. Deleting it does no harm, except while a checkpoint copies it.
-        let has_lost_empty_file = reason.starts_with("cannot create the checkpoint")
-            && reason.contains(".log: No such file")
-            && faults.periods.borrow().iter().any(|period| period.fault == Fault::DeletedLogs);
-        let is_state_harmed = harm.states.contains(&node) || has_lost_empty_file;
         // Without its log or its identity, a replica may be unable to use its state too.
-        let is_explained = harm.logs.contains(&node) || (!is_of_log && is_state_harmed);
+        let is_explained = harm.logs.contains(&node) || (!is_of_log && harm.states.contains(&node));
         ensure!(is_explained, "{node} has repaired damage that no fault explains: {}", reason.trim_end());
     }
     Ok(())

@@ -185,9 +185,6 @@ impl<'a> Cluster<'a> {
             match exit {
                 Exit::Killed => {}
                 Exit::Code(0) if supervised.is_stopping.get() => {}
-                // A replica that finds damage while it stops does not restart itself. Its next start repairs the damage,
-                // and that repair needs a cause like any other.
-                Exit::Code(DISK_FAILED) if supervised.is_stopping.get() && has_recorded_damage(node) => {}
                 Exit::Code(1 | DISK_FAILED) if self.context.now() < supervised.may_exit_until.get() => {
                     self.context.tell(format_args!("{node} {exit}"));
                     sleep(RESTART_PAUSE).await;
@@ -354,8 +351,4 @@ pub(super) async fn command(context: &Context, program: &str, arguments: &str) -
 pub(super) async fn bazaar(context: &Context, arguments: &str) -> Result<(i32, String)> {
     let config = if arguments == "check" { CONFIG } else { FULL_CONFIG };
     command(context, "bazaar", &format!("--config {config} {arguments}")).await
-}
-
-fn has_recorded_damage(node: Node) -> bool {
-    ["DAMAGED", "DAMAGED_STATE"].iter().any(|file| Path::new(&node.data()).join(file).exists())
 }
