@@ -75,7 +75,7 @@ struct Args {
     #[arg(long, env = "BAZAAR_FRONTEND_UI", value_name = "true|false")]
     ui: Option<bool>,
     /// Data directory of a local cluster whose processes can be killed and restarted from the dashboard. Set by 'bazaar
-    /// cluster start --playground'.
+    /// cluster start'. It has no effect unless the public listener is on a loopback address.
     #[arg(long, env = "BAZAAR_PLAYGROUND", value_name = "DIR", requires = "playground_script")]
     playground: Option<PathBuf>,
     /// Path of the program `bazaar`, which executes the dashboard's commands.
@@ -111,11 +111,9 @@ pub fn main() -> ExitCode {
 fn playground(args: &Args, config: &ClusterConfig) -> Result<Option<Playground>> {
     let Some(data) = &args.playground else { return Ok(None) };
     let Some(script) = &args.playground_script else { return Ok(None) };
-    let public = config.frontend.public;
-    anyhow::ensure!(
-        public.ip().is_loopback(),
-        "--playground needs a public listener on a loopback address, not {public}"
-    );
+    if !config.frontend.public.ip().is_loopback() {
+        return Ok(None);
+    }
     Playground::open(script, data, &args.common.config).map(Some)
 }
 

@@ -2,10 +2,11 @@
 
 use std::{num::NonZeroUsize, path::PathBuf, process::ExitCode, sync::Arc};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use bazaar_domain::Address;
 use bazaar_service::{
     CommonArgs, bind, check,
+    link::isolation,
     process::{
         output,
         start::{exit_code, main_with, read_cluster_config},
@@ -51,6 +52,9 @@ struct Args {
     /// a replica with an empty data directory waits until it is added to a cluster.
     #[arg(long, env = "BAZAAR_ORDER_BOOTSTRAP", value_name = "CLUSTER")]
     bootstrap: Option<String>,
+    /// Let SIGUSR1 cut this replica off from the others, and SIGUSR2 end that. Only `bazaar cluster` sets this.
+    #[arg(long, hide = true)]
+    allow_isolation: bool,
 }
 
 /// Jobs of the command `bazaar`, which does not contain the database. They print JSON.
@@ -110,6 +114,9 @@ pub fn main() -> ExitCode {
                 DataDir::check(&data, DATA_KIND, DATA_FORMAT)?;
             }
             return check(Identity::Replica(id), &config, &[("service", service), ("peers", peers), ("admin", admin)]);
+        }
+        if args.allow_isolation {
+            isolation::enable().context("cannot install the handlers for SIGUSR1 and SIGUSR2")?;
         }
         let listeners = Listeners {
             service: bind(&service, &format!("replica {id}'s service listener"), &config).await?,

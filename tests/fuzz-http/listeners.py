@@ -146,7 +146,7 @@ class Admin(Listener):
     weight = 0.5
     # It accepts bodies of up to 64 KiB.
     skips = ("a body over the size limit",)
-    paths = ("/livez", "/health", "/admin/raft", "/admin/members", "/admin/log?limit=1&brief=true", "/admin/digest")
+    paths = ("/livez", "/health", "/admin/raft", "/admin/members", "/admin/log?limit=1", "/admin/digest")
 
     def post(self, random, request_id, key):
         return Request("POST", "/admin/transfer", request_id, [JSON], as_json({"to": 99}), statuses=(400, 421))

@@ -59,3 +59,15 @@ fn every_link_has_a_target_and_the_index_has_every_page() -> Result<()> {
     ensure!(wrong.is_empty(), "{wrong:#?}");
     Ok(())
 }
+
+/// By default, zsh passes a pasted `#` to the command, or runs it as one.
+#[test]
+fn no_block_of_commands_has_a_comment() -> Result<()> {
+    for (page, text) in pages()? {
+        let blocks = text.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+        for line in blocks.flat_map(str::lines) {
+            ensure!(!line.split_whitespace().any(|word| word == "#"), "{} has a comment in: {line}", page.display());
+        }
+    }
+    Ok(())
+}

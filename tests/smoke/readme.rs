@@ -18,6 +18,9 @@ fn the_commands_of_the_readme_work() -> Result<()> {
     let output = Checkout::new()?.run(&commands)?;
     for shown in [
         "the cluster is ready, replica 3 leads",
+        "an entry without a majority is overwritten",
+        "killed replica-",
+        "mismatches: 0",
         "\"membership\":",
         "\"key\":\"my-first-trade\"",
         "\"state\":\"confirmed\"",

@@ -80,6 +80,21 @@ impl Replica {
         self.data(&self.service, "/health", LOOK_TIMEOUT).await
     }
 
+    /// Waits until the replica has applied the log up to an index.
+    pub async fn wait_applied(&self, index: u64) -> Result<()> {
+        let deadline = Instant::now() + HEALTHY_TIMEOUT;
+        while self.health().await?.applied < Some(index) {
+            if Instant::now() >= deadline {
+                bail!(CliError::new(
+                    Exit::Unavailable,
+                    format!("replica {} does not catch up; see 'bazaar status'", self.id)
+                ));
+            }
+            tokio::time::sleep(HEALTHY_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// `GET /readyz`; an error says why the replica is not ready.
     pub async fn ready(&self) -> Result<(), Failure> {
         ready(&self.caller, &self.caller.url(&self.service, "")).await
@@ -232,7 +247,12 @@ pub async fn catalog_frontends(caller: &Caller, catalog: &Address) -> Result<Vec
 
 /// Waits until one replica leads and all others follow it closely. Returns the leader.
 pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
-    must_be_permitted(&join_all(replicas.iter().map(Replica::health)).await)?;
+    let healths = join_all(replicas.iter().map(Replica::health)).await;
+    must_be_permitted(&healths)?;
+    if let Some(Health { id, .. }) = healths.iter().flatten().find(|health| health.isolated) {
+        let message = format!("replica {id} is isolated; reconnect it with: bazaar cluster heal");
+        bail!(CliError::new(Exit::Unavailable, message));
+    }
     let deadline = Instant::now() + HEALTHY_TIMEOUT;
     loop {
         match healthy_leader(replicas).await {

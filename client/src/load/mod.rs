@@ -23,6 +23,7 @@ use tokio::{signal::unix::SignalKind, task::JoinSet};
 use crate::{
     api::frontend::Frontend,
     output::{
+        Printer,
         exit::{CliError, Exit},
         terminal::{Signals, print_note},
     },
@@ -57,6 +58,8 @@ pub struct Plan {
     pub records: Option<RecordFile>,
     /// Advances with each lookup.
     pub progress: Option<ProgressBar>,
+    /// Prints the response to each lookup and trade.
+    pub responses: Option<Printer>,
 }
 
 /// What all clients of a run share.

@@ -7,7 +7,10 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::sleep;
 
 use super::{LoadState, Plan, record::Record};
-use crate::api::{frontend::Receipt, retry::retrying};
+use crate::api::{
+    frontend::Receipt,
+    retry::{Attempted, retrying},
+};
 
 const TRADE_QUANTITY_MAX: u64 = 10;
 /// Wait after a failed lookup, so that clients do not busy-loop while the frontend is down.
@@ -61,6 +64,7 @@ impl Trader {
     /// Returns the quantity of the stock, or `None` after an error.
     async fn look_up(&mut self, name: StockName) -> Option<u64> {
         let sent = retrying(self.shared.plan.retry_budget, || self.shared.frontend.lookup(name)).await;
+        self.show(&sent, |lookup| format!("{name} costs {}, {} left", lookup.stock.price, lookup.stock.quantity));
         let mut report = self.shared.report.lock();
         report.iterations += 1;
         report.lookup.add(&sent, self.shared.start.elapsed());
@@ -87,6 +91,10 @@ impl Trader {
         // The key is undecided from before it is sent, so that the user learns it even if this task is aborted.
         report.lock().undecided.insert(key.clone());
         let sent = retrying(plan.retry_budget, || frontend.trade(&key, body)).await;
+        self.show(&sent, |receipt| {
+            let verb = if body.side == Side::Buy { "bought" } else { "sold" };
+            format!("order {}: {verb} {} {}", receipt.data.number, body.quantity, body.name)
+        });
         let mut report = report.lock();
         report.trade.add(&sent, self.shared.start.elapsed());
         if !sent.result.as_ref().is_err_and(|failure| failure.leaves_trade_unknown(sent.retries > 0)) {
@@ -122,6 +130,15 @@ impl Trader {
                 }
             },
         }
+    }
+
+    /// Prints a response, if the plan asks for that.
+    fn show<T>(&self, sent: &Attempted<T>, describe: impl FnOnce(&T) -> String) {
+        let Some(printer) = self.shared.plan.responses else { return };
+        let response = sent.result.as_ref().map_or_else(|failure| format!("failed: {failure}"), describe);
+        let at_s = self.shared.start.elapsed().as_secs_f64();
+        let took_ms = sent.elapsed.as_secs_f64() * 1_000.0;
+        printer.narrate(&format!("{at_s:5.1} s  client {}  {response} ({took_ms:.1} ms)", self.client + 1));
     }
 
     /// Reads all orders again, and counts those that are missing, changed or unreadable. This also finds a number that

@@ -1,4 +1,4 @@
-//! Stops and pauses replicas for a command, and restores them however the command ends.
+//! Stops, pauses and isolates replicas for a command, and restores them however the command ends.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ struct NotRestored(ReplicaId);
 #[derive(Debug)]
 pub struct FaultGuard {
     cluster: LocalCluster,
-    /// The replicas that are stopped or paused, each with the command that restores it.
+    /// The replicas that have a fault, each with the command that restores it.
     faults: Mutex<BTreeMap<ReplicaId, Verb>>,
 }
 
@@ -31,15 +31,19 @@ impl FaultGuard {
         &self.cluster
     }
 
-    /// Kills, stops or pauses a replica. Returns the output of the command.
+    /// Kills, stops, pauses or isolates a replica. Returns the output of the command.
     pub async fn inject(&self, replica: ReplicaId, fault: Verb) -> Result<String> {
-        let remedy = if fault == Verb::Pause { Verb::Resume } else { Verb::Restart };
+        let remedy = match fault {
+            Verb::Pause => Verb::Resume,
+            Verb::Isolate => Verb::Heal,
+            _ => Verb::Restart,
+        };
         // Recorded first, in case the command is interrupted while this runs.
         self.faults.lock().insert(replica, remedy);
         self.cluster.act(fault, Name::Replica(replica)).await
     }
 
-    /// Restarts or resumes a replica, if it has a fault. Returns the output of the command.
+    /// Ends the fault of a replica, if it has one. Returns the output of the command.
     pub async fn restore(&self, replica: ReplicaId) -> Result<String> {
         let remedy = self.faults.lock().get(&replica).copied();
         let Some(remedy) = remedy else { return Ok(String::new()) };

@@ -287,26 +287,18 @@ impl Folder {
         self.write(&file, &format!("bazaar-{:016x}\n", rand::random::<u64>()))
     }
 
-    /// The token of the dashboard, if the cluster was started with `--playground`.
+    /// The secret that unlocks the buttons of the dashboard.
     pub(crate) fn token(&self) -> Option<String> {
         fs::read_to_string(self.path.join(TOKEN_FILE)).ok()
     }
 
-    /// Applies `--playground`, or its absence. That cannot change a frontend that runs.
-    pub(crate) fn set_playground(&self, is_wanted: bool, has_frontend: bool) -> Result<()> {
-        let file = self.path.join(TOKEN_FILE);
-        if is_wanted && !file.exists() {
-            ensure!(
-                !has_frontend,
-                "the frontend already runs without --playground; stop it first with: bazaar cluster stop"
-            );
-            let token = [(); 3].map(|()| format!("{:016x}", rand::random::<u64>()));
-            return self.write(&file, &token.concat());
+    /// Creates that secret, unless it exists. It stays the same, so that the address of the dashboard does.
+    pub(crate) fn choose_token(&self) -> Result<()> {
+        if self.token().is_some() {
+            return Ok(());
         }
-        if !is_wanted && !has_frontend && file.exists() {
-            fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))?;
-        }
-        Ok(())
+        let token = [(); 2].map(|()| format!("{:016x}", rand::random::<u64>()));
+        self.write(&self.path.join(TOKEN_FILE), &token.concat())
     }
 
     /// The arguments of a process that depend on this directory.
@@ -324,8 +316,12 @@ impl Folder {
             ]);
         }
         let mut arguments = vec!["--data".into(), self.data_of(name).into()];
+        if name == Name::Catalog {
+            return Ok(arguments);
+        }
+        arguments.push("--allow-isolation".into());
         // Only the very first start creates a cluster. Later, a replica with an empty directory must not vote.
-        if matches!(name, Name::Replica(_)) && !self.is_bootstrapped() {
+        if !self.is_bootstrapped() {
             let file = self.path.join(CLUSTER_ID_FILE);
             let id = fs::read_to_string(&file).map_err(|error| not_owner(&file, "read", &error))?;
             arguments.extend(["--bootstrap".into(), id.trim().into()]);

@@ -3,6 +3,7 @@
 pub(crate) mod credentials;
 pub mod fault_guard;
 mod folder;
+mod isolation;
 mod names;
 mod process;
 pub(crate) mod programs;
@@ -62,6 +63,9 @@ pub enum Verb {
     Resume,
     Stop,
     Restart,
+    Isolate,
+    /// Acts on all replicas.
+    Heal,
 }
 
 impl fmt::Display for Verb {
@@ -72,6 +76,8 @@ impl fmt::Display for Verb {
             Self::Resume => "resume",
             Self::Stop => "stop",
             Self::Restart => "restart",
+            Self::Isolate => "isolate",
+            Self::Heal => "heal",
         })
     }
 }
@@ -215,6 +221,9 @@ impl LocalCluster {
         if let Target::Process(name) = target {
             return Ok(name);
         }
+        if verb == Verb::Isolate {
+            return self.resolve(target).await;
+        }
         if matches!(verb, Verb::Kill | Verb::Pause | Verb::Stop) {
             let name = self.resolve(target).await?;
             self.folder.note_leader(name);
@@ -246,22 +255,21 @@ impl LocalCluster {
         self.resolve(target).await
     }
 
-    /// Waits for a leader and returns it. Asks only the processes of this cluster, at the addresses with which they were
-    /// started: those in the configuration may belong to another one.
+    /// Waits for a leader among the processes of this cluster, and returns it.
     pub(crate) async fn leader(&self) -> Result<ReplicaId> {
-        let mut replicas = Vec::new();
-        for (name, process) in self.folder.all_running()? {
-            if let Name::Replica(id) = name {
-                let config = ClusterConfig::parse(&process.label.config_text)?;
-                replicas.push(Replica::new(config.replica(id)?, self.context.frontend.caller()));
-            }
-        }
+        let running = self.folder.all_running()?;
+        let replicas: Vec<Replica> = running.values().filter_map(|process| self.client_of(process)).collect();
         let deadline = Instant::now() + LEADER_TIMEOUT;
         while !replicas.is_empty() && Instant::now() < deadline {
             // All at once, because a paused replica answers only with a timeout.
             let requests = replicas.iter().map(|replica| {
                 Box::pin(async move {
-                    replica.health().await.ok().filter(|health| health.role == Role::Leader && health.ready).ok_or(())
+                    replica
+                        .health()
+                        .await
+                        .ok()
+                        .filter(|health| health.role == Role::Leader && health.ready && !health.isolated)
+                        .ok_or(())
                 })
             });
             if let Ok((leader, _)) = select_ok(requests).await {
@@ -270,6 +278,14 @@ impl LocalCluster {
             sleep(PAUSE).await;
         }
         bail!(CliError::new(Exit::Unavailable, "there is no leader; see: bazaar cluster status"))
+    }
+
+    /// A client for a process, if it is a replica. It uses the addresses with which the process was started, because those
+    /// in the configuration may belong to another cluster by now.
+    fn client_of(&self, process: &Running) -> Option<Replica> {
+        let Name::Replica(id) = process.label.name else { return None };
+        let config = ClusterConfig::parse(&process.label.config_text).ok()?;
+        Some(Replica::new(config.replica(id).ok()?, self.context.frontend.caller()))
     }
 
     /// Acts on a process. Returns a message for the user.
@@ -281,13 +297,18 @@ impl LocalCluster {
             must_be_configured(name, &self.context.cluster()?, self.folder.frontends())?;
         }
         match (verb, process) {
+            (Verb::Isolate, _) if !matches!(name, Name::Replica(_)) => {
+                bail!(CliError::new(Exit::Usage, "only a replica can be isolated; name its number, or leader"))
+            }
+            (Verb::Isolate, Some(process)) => self.connected()?.isolate(&process).await,
+            (Verb::Heal, _) => self.connected()?.heal().await,
             (Verb::Restart, _) => {
                 self.connected()?.restart(name).await?;
                 Ok(format!("restarted {name}"))
             }
             (Verb::Stop, None) => Ok(format!("{name} is not running; nothing changed")),
             // Whoever causes or ends a fault must learn that it has not happened.
-            (Verb::Kill | Verb::Pause | Verb::Resume, None) => {
+            (Verb::Kill | Verb::Pause | Verb::Resume | Verb::Isolate, None) => {
                 let restart = command_line(Verb::Restart, name);
                 bail!("{name} is not running in {}; start it with: {restart}", self.data().display())
             }
@@ -432,9 +453,18 @@ impl LocalCluster {
         }
         // Only a process that answers has started. Without a majority of the replicas, it cannot become ready.
         if matches!(failure, Failure::Api(_)) {
-            let missing = self.not_running(config.replicas.iter().map(|replica| replica.id))?;
+            let isolated = self.isolated().await?;
+            let advice = |id| format!("replica-{id} is isolated; reconnect it with: bazaar cluster heal");
+            if let Name::Replica(id) = name
+                && isolated.contains(&id)
+            {
+                print_note(&advice(id));
+                return Ok(None);
+            }
+            let mut missing = self.not_running(config.replicas.iter().map(|replica| replica.id))?;
+            missing.extend(isolated.into_iter().map(advice));
             if missing.len() * 2 >= config.replicas.len() {
-                print_note(&format!("{name} is running, but most replicas are not: {}", missing[0]));
+                print_note(&format!("{name} is running, but most replicas are missing: {}", missing[0]));
                 return Ok(None);
             }
         }
@@ -482,6 +512,7 @@ async fn health(context: &Context, config: &ClusterConfig, id: ReplicaId) -> Opt
 /// The command line that does this to a process.
 pub fn command_line(verb: Verb, name: Name) -> String {
     match name {
+        _ if verb == Verb::Heal => advice::command("cluster heal"),
         Name::Replica(id) => advice::command(&format!("cluster {verb} {id}")),
         _ => advice::command(&format!("cluster {verb} {name}")),
     }

@@ -104,6 +104,16 @@ impl Running {
         self.change(Signal::CONT, ProcessState::Running).await
     }
 
+    /// Tells a replica to cut its links to the other replicas.
+    pub(super) fn isolate(&self) -> Result<()> {
+        self.signal(Signal::USR1).map(drop)
+    }
+
+    /// Tells a replica to end that cut.
+    pub(super) fn heal(&self) -> Result<()> {
+        self.signal(Signal::USR2).map(drop)
+    }
+
     /// Sends a signal and waits for its effect, so that the next command sees it.
     async fn change(&self, signal: Signal, state: ProcessState) -> Result<()> {
         if !self.signal(signal)? {

@@ -57,6 +57,16 @@ impl Printer {
         }
     }
 
+    /// Prints text that leads up to a report. With JSON output, only the report goes to standard output.
+    pub fn narrate(&self, text: &str) {
+        match self.format {
+            Format::Table => {
+                terminal::print_line(text);
+            }
+            Format::Json => terminal::print_note(text),
+        }
+    }
+
     /// Prints a report on standard output. If that fails, the error is reported when the program ends.
     pub fn print(&self, report: &impl Report) {
         match self.format {

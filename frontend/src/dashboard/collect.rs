@@ -7,7 +7,7 @@ use std::{
 
 use bazaar_domain::{
     Address, MonotonicTime, ReplicaId,
-    api::{Data, DigestView, Health, MemberView, leases::FrontendStatus},
+    api::{Data, DigestView, Health, MemberView, Role, leases::FrontendStatus},
     config::ClusterConfig,
     status::{
         frontends,
@@ -16,14 +16,13 @@ use bazaar_domain::{
     },
 };
 use bazaar_service::{CallError, Caller, Clock, RequestId, telemetry::metrics::metrics_handle};
-use futures::future::{join_all, join3, join4};
+use futures::future::{join, join_all, join4};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::{
     history::{self, ObservedOutage, Orders},
-    lanes::LANE_ENTRIES,
-    model::{EntrySummary, ReplicaState, View, newest_leader, votes},
+    model::{ReplicaState, View, newest_leader, votes},
     traffic::{Counters, Meter},
 };
 use crate::{
@@ -33,7 +32,7 @@ use crate::{
 
 /// Short, so that a paused process does not delay the update.
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(400);
-/// Timeout of requests for the Raft state, the log and the digest.
+/// Timeout of requests for the Raft state and the digest.
 const DETAILS_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Number of events kept per replica: enough for the failovers that are shown.
@@ -52,13 +51,6 @@ impl ReplicaAddresses {
     }
 }
 
-/// The last known state of a replica. The dashboard shows it while the replica is unreachable.
-#[derive(Debug, Clone, Default)]
-struct LastKnown {
-    raft: Option<RaftView>,
-    entries: BTreeMap<u64, EntrySummary>,
-}
-
 pub(crate) struct Collector {
     gateway: Gateway,
     catalog: CatalogClient,
@@ -67,7 +59,8 @@ pub(crate) struct Collector {
     clock: Clock,
     caller: Caller,
     addresses: BTreeMap<ReplicaId, ReplicaAddresses>,
-    last_known: BTreeMap<ReplicaId, LastKnown>,
+    /// The dashboard shows these while a replica is unreachable.
+    last_known: BTreeMap<ReplicaId, RaftView>,
     meter: Meter,
 }
 
@@ -113,7 +106,14 @@ impl Collector {
         let voters = healths.iter().filter_map(|(_, health, _)| health.as_ref().ok()).filter(|health| votes(health));
         // Digests are comparable only at the same order number, so use the newest order that every voter has.
         let digest_number = voters.map(|health| health.orders).min().unwrap_or(0);
-        let replicas = join_all(healths.into_iter().map(|health| self.fetch_details(health, digest_number))).await;
+        // Under load, a log grows between two responses. The leader is asked last, so that no follower seems to be ahead.
+        let (leaders, followers): (Vec<_>, Vec<_>) =
+            healths.into_iter().partition(|(_, health, _)| health.as_ref().is_ok_and(|it| it.role == Role::Leader));
+        let mut replicas = Vec::new();
+        for group in [followers, leaders] {
+            replicas.extend(join_all(group.into_iter().map(|health| self.fetch_details(health, digest_number))).await);
+        }
+        replicas.sort_by_key(|replica| replica.id);
         self.remember(&replicas);
         let at_unix_ms = unix_ms();
         let events = history::events(&replicas);
@@ -175,32 +175,20 @@ impl Collector {
         (id, health, round_trip): (ReplicaId, Result<Health, String>, Duration),
         number: u64,
     ) -> ReplicaState {
-        let known = self.last_known.get(&id).cloned().unwrap_or_default();
         let mut replica =
-            ReplicaState { id, health, round_trip, raft: known.raft, digest: None, entries: known.entries };
-        let Ok(health) = &replica.health else { return replica };
+            ReplicaState { id, health, round_trip, raft: self.last_known.get(&id).cloned(), digest: None };
+        if !replica.is_reachable() {
+            return replica;
+        }
         let admin = self.caller.url(&self.addresses[&id].admin, "/admin");
-        let after = entries_after(health.last_log_index.unwrap_or(0), &replica);
-        let urls = [
-            format!("{admin}/raft"),
-            format!(
-                "{admin}/log?{}limit={LANE_ENTRIES}&brief=true",
-                after.map(|after| format!("after={after}&")).unwrap_or_default()
-            ),
-            format!("{admin}/digest?number={number}"),
-        ];
-        let (raft, entries, digest) = join3(
-            self.get::<RaftView>(&urls[0], DETAILS_TIMEOUT),
-            self.get::<Vec<EntrySummary>>(&urls[1], DETAILS_TIMEOUT),
-            self.get::<DigestView>(&urls[2], DETAILS_TIMEOUT),
+        let (raft, digest) = join(
+            self.get::<RaftView>(&format!("{admin}/raft"), DETAILS_TIMEOUT),
+            self.get::<DigestView>(&format!("{admin}/digest?number={number}"), DETAILS_TIMEOUT),
         )
         .await;
         if let Ok(mut raft) = raft {
             raft.events.drain(..raft.events.len().saturating_sub(EVENTS_KEPT_MAX));
             replica.raft = Some(raft);
-        }
-        if let Ok(entries) = entries {
-            replace_entries(&mut replica.entries, after, entries);
         }
         replica.digest = digest.ok().filter(|digest| digest.number == number).map(|digest| digest.digest);
         replica
@@ -226,8 +214,7 @@ impl Collector {
             for member in members {
                 self.addresses.entry(member.id).or_insert_with(|| ReplicaAddresses::of(member));
             }
-            let last_known = LastKnown { raft: replica.raft.clone(), entries: replica.entries.clone() };
-            self.last_known.insert(replica.id, last_known);
+            self.last_known.extend(replica.raft.clone().map(|raft| (replica.id, raft)));
         }
         // The data of other replicas can be outdated, so only the leader can change a known address.
         let known = newest_leader(replicas).and_then(|leader| leader.raft.as_ref());
@@ -259,23 +246,6 @@ fn observed(outage: &Outage, wall: impl Fn(MonotonicTime) -> f64) -> ObservedOut
     }
 }
 
-/// The index after which entries are requested. Committed entries are known and never change. `None` requests the log
-/// from its start.
-fn entries_after(last: u64, known: &ReplicaState) -> Option<u64> {
-    let committed = known.raft.as_ref().and_then(|raft| Some(raft.log.committed?.index)).unwrap_or(0);
-    let settled = known.entries.keys().next_back().map(|newest| committed.min(*newest).min(last));
-    last.checked_sub(LANE_ENTRIES).max(settled)
-}
-
-/// Replaces the known entries after an index.
-fn replace_entries(known: &mut BTreeMap<u64, EntrySummary>, after: Option<u64>, entries: Vec<EntrySummary>) {
-    known.retain(|index, _| after.is_some_and(|after| *index <= after));
-    known.extend(entries.into_iter().map(|entry| (entry.index, entry)));
-    while known.len() as u64 > LANE_ENTRIES {
-        known.pop_first();
-    }
-}
-
 /// The number of orders on the leader, and whether all reachable voters agree on them.
 fn orders(replicas: &[ReplicaState], number: u64) -> Orders {
     let leader = newest_leader(replicas);
@@ -296,32 +266,8 @@ pub(crate) fn unix_ms() -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::{api::Role, status::raft_view::LogPosition};
-
     use super::*;
-    use crate::dashboard::fixtures::{entries, replica};
-
-    #[test]
-    fn only_entries_that_can_have_changed_are_requested_again() {
-        let mut known = replica(1);
-        known.entries = entries(11..=40, 7);
-        known.raft.as_mut().unwrap().log.committed = Some(LogPosition { term: 7, index: 38 });
-        assert_eq!(entries_after(42, &known), Some(38));
-        // It was unreachable for long, or it lost its log.
-        assert_eq!(entries_after(500, &known), Some(480));
-        assert_eq!(entries_after(3, &known), Some(3));
-        // The first entry of a new log has index 0.
-        known.entries.clear();
-        assert_eq!((entries_after(12, &known), entries_after(42, &known)), (None, Some(22)));
-    }
-
-    #[test]
-    fn a_replaced_entry_is_forgotten() {
-        let mut known = entries(1..=40, 7);
-        replace_entries(&mut known, Some(38), entries(39..=39, 8).into_values().collect());
-        assert_eq!(known.len() as u64, LANE_ENTRIES);
-        assert_eq!(known.last_key_value().map(|(index, entry)| (*index, entry.term)), Some((39, 8)));
-    }
+    use crate::dashboard::fixtures::replica;
 
     #[test]
     fn replicas_agree_if_all_voters_have_the_same_digest() {

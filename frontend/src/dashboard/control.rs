@@ -1,5 +1,5 @@
-//! `POST /ui/control`: kills, pauses and restarts replicas and the catalog of a local cluster. The route exists only
-//! after `bazaar cluster start --playground`.
+//! `POST /ui/control`: kills, pauses, isolates and restarts the processes of a local cluster. The route exists only in a
+//! *playground*: a frontend that `bazaar cluster` has started on a loopback address.
 
 use std::{
     fs,
@@ -62,7 +62,10 @@ impl Playground {
 
     fn command(&self, body: &ControlBody) -> Command {
         let mut command = Command::new(&self.program);
-        command.args(["cluster", body.verb.as_str(), &body.name]);
+        command.args(["cluster", body.verb.as_str()]);
+        if body.verb != Verb::Heal {
+            command.arg(&body.name);
+        }
         command.arg("--data").arg(&self.data).arg("--config").arg(&self.config);
         command.stdin(Stdio::null());
         command
@@ -84,6 +87,8 @@ pub(crate) enum Verb {
     Pause,
     Resume,
     Restart,
+    Isolate,
+    Heal,
 }
 
 impl Verb {
@@ -93,6 +98,8 @@ impl Verb {
             Self::Pause => "pause",
             Self::Resume => "resume",
             Self::Restart => "restart",
+            Self::Isolate => "isolate",
+            Self::Heal => "heal",
         }
     }
 }
@@ -115,7 +122,9 @@ pub(super) async fn control(
     headers: HeaderMap,
     body: Result<Json<ControlBody, CONTROL_BODY_BYTES_MAX>, ApiFailure>,
 ) -> Response {
-    let Some(control) = &ui.control else { return forbidden("this cluster was not started with --playground") };
+    let Some(control) = &ui.control else {
+        return forbidden("only a cluster that 'bazaar cluster' has started has buttons");
+    };
     if let Err(reason) = authorize(&headers, &control.playground.token) {
         return forbidden(reason);
     }
@@ -160,7 +169,7 @@ impl Control {
         Self { playground, running: Arc::default() }
     }
 
-    /// The commands that can work on `replica-2` or `catalog` now. This asks the operating system, because over the
+    /// The commands for the process `replica-2` or `catalog` that can work now. This asks the operating system, because over the
     /// network a paused process looks like a slow one.
     pub(crate) fn verbs(&self, process: &str) -> &'static [Verb] {
         let status = || {

@@ -1,6 +1,6 @@
 //! Example data for tests.
 
-use std::{collections::BTreeMap, ops::RangeInclusive, time::Duration};
+use std::time::Duration;
 
 use bazaar_domain::{
     ReplicaId,
@@ -13,16 +13,11 @@ use bazaar_domain::{
 };
 
 use super::{
-    model::{EntrySummary, ReplicaState, View},
+    model::{ReplicaState, View},
     traffic::Traffic,
 };
 
-/// Trades at these indexes.
-pub(crate) fn entries(indexes: RangeInclusive<u64>, term: u64) -> BTreeMap<u64, EntrySummary> {
-    indexes.map(|index| (index, EntrySummary { index, term, kind: "trades".into(), count: 1 })).collect()
-}
-
-/// A replica of a cluster that replica 3 leads in term 7, with 40 entries.
+/// A replica of a cluster that replica 3 leads in term 7, with 40 entries. That term began at index 11.
 pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
     let health = Health {
         leader: Some(3),
@@ -43,7 +38,14 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         term: 7,
         vote: VoteView { term: 7, candidate: 3, committed: true },
         leader: Some(3),
-        log: LogView { first: Some(0), last: Some(40), committed: last, applied: last, purged: None },
+        log: LogView {
+            first: Some(0),
+            last: Some(40),
+            committed: last,
+            applied: last,
+            purged: None,
+            terms: vec![LogPosition { term: 6, index: 0 }, LogPosition { term: 7, index: 11 }],
+        },
         snapshot: None,
         snapshot_problem: None,
         membership: MembershipView { set_at: None, members: Vec::new() },
@@ -61,7 +63,6 @@ pub(crate) fn replica(id: ReplicaId) -> ReplicaState {
         round_trip: Duration::from_micros(420),
         raft: Some(raft),
         digest: Some("d1g3st".into()),
-        entries: entries(11..=40, 7),
     }
 }
 

@@ -14,6 +14,10 @@ use super::model::ReplicaState;
 pub(crate) const FAILOVERS_MAX: usize = 5;
 /// Number of events shown.
 pub(crate) const EVENTS_MAX: usize = 30;
+/// Number of votes, and of repairs, shown per failover.
+const STEPS_OF_A_KIND_MAX: usize = 10;
+/// A leader that is cut off from the others still answers this frontend, until the frontend hears of the new one.
+const CONTACT_AFTER_ELECTION_MS: f64 = 1_000.0;
 /// An older event cannot be the cause of an election.
 const CAUSE_BEFORE_MS: f64 = 60_000.0;
 
@@ -45,6 +49,10 @@ pub(crate) struct Failover {
     /// When the new leader started the election.
     pub(crate) voted: Option<UnixMs>,
     pub(crate) elected: UnixMs,
+    /// The answers of the other replicas to candidates, oldest first.
+    pub(crate) votes: Vec<(UnixMs, String)>,
+    /// The entries that replicas have lost in the new term, and the snapshots that they have installed, oldest first.
+    pub(crate) repairs: Vec<(UnixMs, String)>,
     /// When the first entry of the new term was applied.
     pub(crate) first_commit: Option<UnixMs>,
     /// `None` if this frontend was not running or did not use the old leader.
@@ -121,24 +129,46 @@ fn failover(
         let found = events.iter().find(|(id, event)| *id == leader && event.term == election.term && is_wanted(event));
         found.map(|(_, event)| event.unix_ms as UnixMs)
     };
-    let outage = outages.iter().rfind(|outage| is_during(outage, elected)).copied();
+    let steps = |is_step: &dyn Fn(&RaftEvent) -> bool| {
+        let found = events.iter().rev().filter(|(_, event)| is_step(event)).take(STEPS_OF_A_KIND_MAX);
+        found.map(|(id, event)| (event.unix_ms as UnixMs, format!("replica {id} {}", event.what))).collect()
+    };
+    // Elections that have failed since the last leader belong to this failover.
+    let earlier_terms = events.iter().filter(|(_, event)| event.is_election()).map(|(_, event)| event.term);
+    let previous_term = earlier_terms.filter(|term| *term < election.term).max().unwrap_or(0);
+    let is_vote = |event: &RaftEvent| match event.details {
+        EventDetails::Voted { term, .. } | EventDetails::VoteRefused { term, .. } => {
+            (previous_term + 1..=election.term).contains(&term)
+                && (elected - event.unix_ms as UnixMs).abs() <= CAUSE_BEFORE_MS
+        }
+        _ => false,
+    };
+    let granted = EventDetails::Voted { candidate: leader, term: election.term, is_pre_vote: false };
+    let first_vote = events.iter().rfind(|(_, event)| event.details == granted).map(|(_, it)| it.unix_ms as UnixMs);
+    let is_repair = |event: &RaftEvent| {
+        event.term == election.term
+            && matches!(event.details, EventDetails::Truncated { .. } | EventDetails::SnapshotInstalled { .. })
+    };
+    let outage = outages.iter().find(|outage| is_during(outage, elected)).copied();
     Failover {
         term: election.term,
         leader,
         cause: cause.map(|(_, event)| event.what.clone()),
         suspected: cause.map(|(_, event)| event.unix_ms as UnixMs),
-        voted: first_of_leader(RaftEvent::is_candidacy),
+        // A candidate notes its candidacy when its disk has stored it, perhaps after the first vote.
+        voted: first_of_leader(RaftEvent::is_candidacy).map(|at| first_vote.map_or(at, |vote| at.min(vote))),
         elected,
+        votes: steps(&is_vote),
+        repairs: steps(&is_repair),
         first_commit: first_of_leader(RaftEvent::is_readiness),
         outage,
         lost: outage.and_then(|outage| lost(outage.newest_order, orders)),
     }
 }
 
-/// Whether an election happened between the last response of the old leader and the discovery of the new one. Event times
-/// are rounded down to milliseconds.
+/// Whether an election happened between the loss of the old leader and the discovery of the new one.
 fn is_during(outage: &ObservedOutage, elected: UnixMs) -> bool {
-    elected >= outage.last_contact - 1.0 && outage.found.is_none_or(|found| elected <= found)
+    elected >= outage.last_contact - CONTACT_AFTER_ELECTION_MS && outage.found.is_none_or(|found| elected <= found)
 }
 
 /// The number is certain because order numbers have no gaps. `None` while the replicas do not agree on all orders that were
@@ -214,6 +244,17 @@ mod tests {
     }
 
     #[test]
+    fn a_failover_has_its_votes_and_the_entries_that_it_overwrote() {
+        let mut events = story();
+        events.insert(0, event(3, 9_000, 8, EventDetails::Truncated { first: 41, last: 41 }));
+        events.insert(4, event(1, 1_039, 8, EventDetails::Voted { candidate: 2, term: 8, is_pre_vote: false }));
+        let found = failovers(&events, &[], AGREED);
+        assert_eq!(found[0].votes, [(1_039.0, "replica 1 voted for replica 2 in term 8".into())]);
+        assert!(found[0].repairs[0].1.starts_with("replica 3 removed entry 41"), "{found:?}");
+        assert!(found[1].votes.is_empty() && found[1].repairs.is_empty(), "{found:?}");
+    }
+
+    #[test]
     fn the_first_election_of_a_new_cluster_is_not_a_failover() {
         let mut events = story();
         events.truncate(7);
@@ -245,8 +286,14 @@ mod tests {
     }
 
     #[test]
+    fn an_isolated_leader_can_answer_the_frontend_after_the_election() {
+        let isolated = ObservedOutage { last_contact: 1_045.0, ..outage() };
+        assert_eq!(failovers(&story(), &[isolated], AGREED)[0].outage, Some(isolated));
+    }
+
+    #[test]
     fn an_election_after_the_next_leader_was_found_belongs_to_another_failover() {
-        let later = ObservedOutage { last_contact: 1_200.0, found: Some(1_300.0), ..outage() };
+        let later = ObservedOutage { last_contact: 2_200.0, found: Some(2_300.0), ..outage() };
         assert_eq!(failovers(&story(), &[later], AGREED)[0].outage, None);
     }
 }

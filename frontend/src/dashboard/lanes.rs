@@ -1,77 +1,158 @@
-//! Aligns the newest log entries of all replicas by index.
+//! Aligns the logs of all replicas by index, and finds the state of each entry.
+//!
+//! A replica describes its whole log by the first entry of each term ([`LogView`]). So any part of it can be drawn without
+//! reading an entry.
 
-use bazaar_domain::ReplicaId;
+use std::ops::RangeInclusive;
 
-use super::model::{EntrySummary, ReplicaState};
+use bazaar_domain::status::raft_view::{EntryState, LogView};
 
-/// Number of entries shown per replica.
-pub(crate) const LANE_ENTRIES: u64 = 20;
+use super::model::ReplicaState;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Cell {
-    pub(crate) entry: EntrySummary,
-    /// Whether the replica knows that a majority has stored the entry.
-    pub(crate) is_committed: bool,
+/// Number of indexes in a window.
+pub(crate) const WINDOW_ENTRIES: u64 = 10;
+/// How many of them come before the first entry of the newest term.
+const BEFORE_TERM_ENTRIES: u64 = 4;
+
+/// One index in the log of one replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cell {
+    /// The log ends before this index.
+    Missing,
+    /// A snapshot has replaced the entry.
+    Purged,
+    Entry {
+        term: u64,
+        state: EntryState,
+        /// Whether the replica itself knows that the entry is committed.
+        is_known: bool,
+    },
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Lane {
-    pub(crate) replica: ReplicaId,
-    /// False if the replica does not answer. The lane then shows its last known log.
-    pub(crate) is_current: bool,
-    /// The same indexes for all replicas. `None` if the replica does not have the entry.
-    pub(crate) cells: Vec<Option<Cell>>,
+/// The log of one replica. If that is unreachable, the last one that it reported.
+#[derive(Debug)]
+pub(crate) struct Lane<'a> {
+    pub(crate) replica: &'a ReplicaState,
+    pub(crate) log: Option<LogView>,
 }
 
-/// The lanes end with the last entry of any replica.
-pub(crate) fn align(replicas: &[ReplicaState]) -> Vec<Lane> {
-    let last = replicas.iter().filter_map(|replica| replica.entries.keys().next_back()).max().copied().unwrap_or(0);
-    let first = (last + 1).saturating_sub(LANE_ENTRIES);
-    replicas.iter().map(|replica| lane(replica, first, last)).collect()
+#[derive(Debug)]
+pub(crate) struct Lanes<'a>(pub(crate) Vec<Lane<'a>>);
+
+impl<'a> Lanes<'a> {
+    pub(crate) fn of(replicas: &'a [ReplicaState]) -> Self {
+        Self(replicas.iter().map(|replica| Lane { replica, log: newest_log(replica, replicas) }).collect())
+    }
+
+    fn logs(&self) -> impl Iterator<Item = &LogView> {
+        self.0.iter().filter_map(|lane| lane.log.as_ref())
+    }
+
+    /// The highest index that any replica knows to be committed.
+    pub(crate) fn committed(&self) -> Option<u64> {
+        self.logs().filter_map(|log| log.committed).map(|entry| entry.index).max()
+    }
+
+    /// The highest term in any log, and the indexes around its first entry.
+    pub(crate) fn around_newest_term(&self) -> Option<(u64, RangeInclusive<u64>)> {
+        // A log that has purged the first entries of the term names a later one.
+        let starts = self.logs().filter_map(|log| log.terms.last());
+        let first = starts.max_by_key(|first| (first.term, std::cmp::Reverse(first.index)))?;
+        Some((first.term, window(first.index.saturating_sub(BEFORE_TERM_ENTRIES))))
+    }
+
+    /// The indexes up to the last entry of any replica.
+    pub(crate) fn newest(&self) -> RangeInclusive<u64> {
+        let last = self.logs().filter_map(|log| log.last).max().unwrap_or(0);
+        window(last.saturating_sub(WINDOW_ENTRIES - 1))
+    }
+
+    pub(crate) fn cell(&self, lane: &Lane<'_>, index: u64) -> Cell {
+        let Some(log) = &lane.log else { return Cell::Missing };
+        match log.entry(index) {
+            Some(entry) => {
+                let state = EntryState::of(entry, self.logs());
+                Cell::Entry { term: entry.term, state, is_known: log.is_committed(index) }
+            }
+            None if log.purged.is_some_and(|purged| index <= purged.index) => Cell::Purged,
+            None => Cell::Missing,
+        }
+    }
 }
 
-fn lane(replica: &ReplicaState, first: u64, last: u64) -> Lane {
-    let committed = replica.raft.as_ref().and_then(|raft| Some(raft.log.committed?.index));
-    let cell = |index: u64| {
-        let entry = replica.entries.get(&index)?.clone();
-        Some(Cell { entry, is_committed: committed.is_some_and(|committed| index <= committed) })
-    };
-    Lane { replica: replica.id, is_current: replica.is_reachable(), cells: (first..=last).map(cell).collect() }
+fn window(first: u64) -> RangeInclusive<u64> {
+    first..=first + WINDOW_ENTRIES - 1
+}
+
+/// The log that a replica has reported, with the entries that it has acknowledged to its leader since. Without them, a
+/// follower of a busy leader would seem to lack all the newest entries, only because it was asked a moment earlier.
+fn newest_log(replica: &ReplicaState, all: &[ReplicaState]) -> Option<LogView> {
+    let own = replica.raft.as_ref()?;
+    let mut log = own.log.clone();
+    for leader in all.iter().filter_map(|other| other.raft.as_ref()).filter(|other| other.term == own.term) {
+        let matched = leader.followers.iter().rfind(|follower| follower.id == own.id).and_then(|it| it.matched);
+        let end = log.last.and_then(|last| log.entry(last));
+        // Only a log that already continues with the leader's term can be extended without knowing what was truncated.
+        if matched > log.last && end.is_some_and(|end| end.term == leader.term) {
+            log.last = matched;
+        }
+    }
+    Some(log)
 }
 
 #[cfg(test)]
 mod tests {
-    use bazaar_domain::status::raft_view::LogPosition;
+    use bazaar_domain::status::raft_view::{FollowerView, LogPosition};
 
     use super::*;
-    use crate::dashboard::fixtures::{entries, replica};
+    use crate::dashboard::fixtures::replica;
 
-    #[test]
-    fn lanes_are_aligned_by_index() {
-        let mut behind = replica(1);
-        behind.entries = entries(1..=38, 7);
-        let mut ahead = replica(3);
-        ahead.entries = entries(1..=40, 7);
-        let lanes = align(&[behind, ahead]);
-        assert!(lanes.iter().all(|lane| lane.cells.len() == 20));
-        let indexes = |lane: usize| lanes[lane].cells.iter().flatten().map(|cell| cell.entry.index);
-        assert_eq!((indexes(0).next(), indexes(0).next_back()), (Some(21), Some(38)));
-        assert_eq!((indexes(1).next(), indexes(1).next_back()), (Some(21), Some(40)));
+    fn log(replica: &mut ReplicaState) -> &mut LogView {
+        &mut replica.raft.as_mut().unwrap().log
     }
 
     #[test]
-    fn entries_are_committed_up_to_the_replicas_commit_index() {
-        let mut replica = replica(3);
-        replica.entries = entries(1..=8, 7);
-        replica.raft.as_mut().unwrap().log.committed = Some(LogPosition { term: 7, index: 6 });
-        let lane = align(&[replica]).remove(0);
-        let committed: Vec<u64> =
-            lane.cells.iter().flatten().filter(|cell| cell.is_committed).map(|cell| cell.entry.index).collect();
-        assert_eq!(committed, [1, 2, 3, 4, 5, 6]);
+    fn one_window_has_the_last_change_of_term_and_one_the_newest_entries() {
+        let replicas = [replica(1), replica(3)];
+        let lanes = Lanes::of(&replicas);
+        assert_eq!(lanes.around_newest_term(), Some((7, 7..=16)));
+        assert_eq!(lanes.newest(), 31..=40);
+        assert_eq!(Lanes::of(&[]).around_newest_term(), None);
     }
 
     #[test]
-    fn without_replicas_there_are_no_lanes() {
-        assert_eq!(align(&[]), []);
+    fn an_entry_is_committed_before_a_follower_knows_it() {
+        let mut replicas = [replica(1), replica(3)];
+        log(&mut replicas[0]).committed = Some(LogPosition { term: 7, index: 35 });
+        let lanes = Lanes::of(&replicas);
+        let committed = |is_known| Cell::Entry { term: 7, state: EntryState::Committed, is_known };
+        assert_eq!(
+            [35, 36, 41].map(|index| lanes.cell(&lanes.0[0], index)),
+            [committed(true), committed(false), Cell::Missing]
+        );
+    }
+
+    #[test]
+    fn the_last_entry_of_a_deposed_leader_is_conflicting() {
+        let mut replicas = [replica(1), replica(3)];
+        let old = log(&mut replicas[0]);
+        old.terms.pop();
+        old.last = Some(11);
+        old.committed = Some(LogPosition { term: 6, index: 10 });
+        let lanes = Lanes::of(&replicas);
+        assert_eq!(
+            lanes.cell(&lanes.0[0], 11),
+            Cell::Entry { term: 6, state: EntryState::Conflicting, is_known: false }
+        );
+    }
+
+    #[test]
+    fn a_follower_has_what_it_has_acknowledged_to_the_leader() {
+        let mut replicas = [replica(1), replica(3)];
+        log(&mut replicas[0]).last = Some(20);
+        let follower =
+            FollowerView { id: 1, incarnation: 0, matched: Some(38), lag: None, lag_ms: None, problem: None };
+        replicas[1].raft.as_mut().unwrap().followers.push(follower);
+        assert_eq!(Lanes::of(&replicas).0[0].log.as_ref().unwrap().last, Some(38));
     }
 }

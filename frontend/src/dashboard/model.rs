@@ -1,6 +1,6 @@
 //! The state of the cluster at one update of the dashboard.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use bazaar_domain::{
     ReplicaId,
@@ -11,7 +11,6 @@ use bazaar_domain::{
         raft_view::RaftView,
     },
 };
-use serde::Deserialize;
 
 use super::{history::Failover, traffic::Traffic};
 
@@ -65,13 +64,16 @@ pub(crate) struct ReplicaState {
     pub(crate) raft: Option<RaftView>,
     /// The digest of the orders up to [`View::digest_number`].
     pub(crate) digest: Option<String>,
-    /// The newest log entries by index, or the last known ones if the replica is unreachable.
-    pub(crate) entries: BTreeMap<u64, EntrySummary>,
 }
 
 impl ReplicaState {
     pub(crate) fn is_reachable(&self) -> bool {
         self.health.is_ok()
+    }
+
+    /// Whether `bazaar cluster isolate` has cut it off from the others.
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.health.as_ref().is_ok_and(|health| health.isolated)
     }
 
     /// Whether this replica is the leader and accepts trades.
@@ -118,15 +120,4 @@ impl ReplicaState {
 /// Whether a replica has a vote.
 pub(crate) fn votes(health: &Health) -> bool {
     !matches!(health.role, Role::Learner | Role::Joining)
-}
-
-/// A log entry without its items.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(crate) struct EntrySummary {
-    pub(crate) index: u64,
-    pub(crate) term: u64,
-    /// As in `bazaar log`, such as `trades` or `membership`.
-    pub(crate) kind: String,
-    /// The number of items.
-    pub(crate) count: u64,
 }

@@ -22,7 +22,7 @@ use serde::{
     Deserialize, Deserializer, Serialize,
     de::{self, IgnoredAny},
 };
-use serde_json::json as json_value;
+use serde_json::{Value, json as json_value};
 
 use super::{
     App, Timer, json_bytes, mark_if_stale,
@@ -49,7 +49,7 @@ pub(crate) async fn flat_stock(
     headers: &HeaderMap,
 ) -> Result<Response, ApiFailure> {
     // Legacy clients expect 404 for an invalid name, too.
-    let Ok(name) = StockName::new(name) else { return Ok(flat_not_found()) };
+    let Ok(name) = StockName::new(name) else { return Ok(not_found("Stock not found")) };
     match look_up(app, name, consistency).await {
         Ok(found) => {
             let stock = &found.response.stock;
@@ -63,7 +63,7 @@ pub(crate) async fn flat_stock(
             Ok(stock_response(&found, headers, body))
         }
         Err(error) if error.kind == ErrorKind::StockNotFound => {
-            let mut response = flat_not_found();
+            let mut response = not_found("Stock not found");
             mark_if_stale(&mut response, consistency == Consistency::Stale);
             Ok(response)
         }
@@ -76,8 +76,8 @@ fn exact<T: Serialize>(status: StatusCode, body: &T) -> Response {
     json_bytes(status, serde_json::to_vec(body).expect("every response can be serialized"))
 }
 
-fn flat_not_found() -> Response {
-    exact(StatusCode::NOT_FOUND, &json_value!({"error": {"code": 404, "message": "Stock not found"}}))
+fn not_found(message: &str) -> Response {
+    exact(StatusCode::NOT_FOUND, &json_value!({"error": {"code": 404, "message": message}}))
 }
 
 #[derive(Debug, Deserialize)]
@@ -102,8 +102,18 @@ pub(crate) async fn lookup(
 struct LegacyTradeBody {
     stock_name: StockName,
     trade_type: SpelledSide,
+    #[serde(deserialize_with = "quantity_with_or_without_quotes")]
     quantity: Quantity,
     account: Option<AccountId>,
+}
+
+/// Some existing clients send what their user has typed, as a string.
+fn quantity_with_or_without_quotes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Quantity, D::Error> {
+    let sent = match Value::deserialize(deserializer)? {
+        Value::String(text) => text.parse::<u64>().map_or(Value::String(text), Value::from),
+        other => other,
+    };
+    Quantity::deserialize(sent).map_err(de::Error::custom)
 }
 
 /// Existing clients write `Buy` and `Sell`, and compare that with what they read back.
@@ -164,7 +174,12 @@ pub(super) async fn trade_json(app: &App, head: &WriteHead, body: Result<LegacyT
 
 fn trade_failure(error: &ApiError) -> Response {
     let status = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = exact(status, &json_value!({"order_no": -1, "message": error.message}));
+    let message = match error.kind {
+        ErrorKind::StockNotFound => "Stock not found!",
+        ErrorKind::InsufficientQuantity => "Trade failed!",
+        _ => &error.message,
+    };
+    let mut response = exact(status, &json_value!({"order_no": -1, "message": message}));
     if let Some(seconds) = error.kind.retry_after_secs() {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));
     }
@@ -213,7 +228,10 @@ struct LegacyOrder {
 
 /// `GET /orders?order_no=7`
 pub(crate) async fn flat_order(reader: Reader<'_>, number: &str) -> Result<Response, ApiFailure> {
-    let order = reader.order(number).await?;
+    let order = match reader.order(number).await {
+        Err(ApiFailure(error)) if error.kind == ErrorKind::OrderNotFound => return Ok(not_found("order not found")),
+        order => order?,
+    };
     let order = LegacyOrder {
         order_no: order.number,
         stock_name: order.name,

@@ -1,6 +1,10 @@
 //! Who may use the public listener, and the metrics of its responses.
 
-use axum::{extract::Request, http::Method, response::Response};
+use axum::{
+    extract::Request,
+    http::{Method, Uri},
+    response::Response,
+};
 use bazaar_domain::{ApiError, ErrorKind};
 use bazaar_service::{
     Auth,
@@ -11,6 +15,9 @@ use metrics::Counter;
 
 use super::origin_policy::OriginPolicy;
 use crate::metrics::{FAILURES, RESPONSES};
+
+/// Below these paths, a slash at the end has a meaning: it names a folder, or belongs to a key.
+const FREE_PATHS: [&str; 2] = ["/docs/", "/orders/by-key/"];
 
 pub(super) struct Policy {
     origins: OriginPolicy,
@@ -26,6 +33,20 @@ impl Policy {
 }
 
 impl PublicPolicy for Policy {
+    /// Makes `/orders/` mean `/orders`. A redirect would not do, because many clients follow it with a `GET`.
+    fn normalize(&self, request: &mut Request) {
+        let Some(path) = request.uri().path().strip_suffix('/').filter(|path| !path.is_empty()) else { return };
+        if FREE_PATHS.iter().any(|start| request.uri().path().starts_with(start)) {
+            return;
+        }
+        let shorter = request.uri().query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
+        let mut parts = request.uri().clone().into_parts();
+        parts.path_and_query = shorter.parse().ok();
+        if let Ok(uri) = Uri::from_parts(parts) {
+            *request.uri_mut() = uri;
+        }
+    }
+
     fn admit(&self, request: &Request) -> Result<Sender, ApiError> {
         if let Err(reason) = self.origins.check(request.method(), request.uri().path(), request.headers()) {
             return Err(ApiError::new(ErrorKind::Forbidden, reason));

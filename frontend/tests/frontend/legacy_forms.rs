@@ -72,9 +72,9 @@ async fn a_failed_trade_with_the_legacy_fields() {
         |name: &str, quantity: &str| format!(r#"{{"stock_name":"{name}","trade_type":"buy","quantity":{quantity}}}"#);
     let missing = bazaar.post("/orders", trade("Nobody", "1")).await;
     let text: serde_json::Value = missing.json();
-    assert_eq!((missing.status, text), (404, serde_json::json!({"order_no": -1, "message": "stock not found"})));
+    assert_eq!((missing.status, text), (404, serde_json::json!({"order_no": -1, "message": "Stock not found!"})));
     let poor = bazaar.post("/orders", trade("MenhirCo", "1")).await;
-    assert_eq!((poor.status, poor.json()["order_no"].as_i64()), (409, Some(-1)));
+    assert_eq!((poor.status, poor.json()), (409, serde_json::json!({"order_no": -1, "message": "Trade failed!"})));
     let malformed = bazaar.post("/orders", trade("GameStart", "0")).await;
     assert_eq!((malformed.status, malformed.json()["order_no"].as_i64()), (400, Some(-1)));
     let impatient = bazaar.impatient_frontend().await;
@@ -82,6 +82,31 @@ async fn a_failed_trade_with_the_legacy_fields() {
     let late = impatient.post("/orders", trade("GameStart", "1")).await;
     assert_eq!((late.status, late.header("retry-after")), (503, "1"));
     assert_eq!(late.json()["order_no"], -1);
+}
+
+#[tokio::test]
+async fn only_the_legacy_form_takes_a_quantity_in_quotes() {
+    let bazaar = bazaar().await;
+    let legacy = |quantity| format!(r#"{{"stock_name":"GameStart","trade_type":"buy","quantity":"{quantity}"}}"#);
+    assert_eq!(plain(&bazaar.post("/orders", legacy("3")).await), (200, r#"{"order_no":1}"#));
+    assert_eq!(bazaar.get("/orders?order_no=1").await.json()["data"]["quantity"], 3);
+    for quantity in ["", "0", "-1", "1.5", "three", "1000000001"] {
+        let answer = bazaar.post("/orders", legacy(quantity)).await;
+        assert_eq!((answer.status, answer.json()["order_no"].as_i64()), (400, Some(-1)), "{quantity}");
+    }
+    let current = bazaar.post("/orders", r#"{"name":"GameStart","type":"buy","quantity":"3"}"#).await;
+    assert_eq!((current.status, current.kind().as_str()), (400, "invalid_request"));
+}
+
+#[tokio::test]
+async fn a_slash_at_the_end_of_a_path_is_ignored_unless_it_belongs_to_a_key() {
+    let bazaar = bazaar().await;
+    let request = bazaar.post_to("/orders/").header("Idempotency-Key", "k/");
+    let answer = send(request.body(r#"{"stock_name":"GameStart","trade_type":"buy","quantity":3}"#)).await;
+    assert_eq!(plain(&answer), (200, r#"{"order_no":1}"#));
+    for path in ["/orders/1/", "/orders/?order_no=1", "/stocks/GameStart/", "/orders/by-key/k/", "/docs/"] {
+        assert_eq!(bazaar.get(path).await.status, 200, "{path}");
+    }
 }
 
 async fn form(bazaar: &Bazaar, body: &'static str) -> Answer {
@@ -114,7 +139,7 @@ async fn an_order_by_the_legacy_parameters() {
     let expected = r#"{"data":{"order_no":1,"stock_name":"GameStart","trade_type":"buy","quantity":3}}"#;
     assert_eq!(plain(&legacy), (200, expected));
     let missing = bazaar.get("/orders?order_no=2").await;
-    assert_eq!((missing.status, missing.json()["error"]["message"].as_str()), (404, Some("order not found")));
+    assert_eq!(plain(&missing), (404, r#"{"error":{"code":404,"message":"order not found"}}"#));
     let other = bazaar.get("/order?order_number=1").await;
     assert_eq!(plain(&other), plain(&bazaar.get("/orders/1").await));
     assert_eq!(bazaar.get("/order?order_number=x").await.status, 400);

@@ -15,7 +15,7 @@ use bazaar_domain::{
         admin::{Finding, Inventory, InventoryStock, Transfer},
     },
     internal::{JoinReply, JoinRequest, RejoinReply, RejoinRequest},
-    status::raft_view::{DiskView, EntryView, FollowerView, LogView, MembershipView, RaftView, VoteView},
+    status::raft_view::{DiskView, EntryView, FollowerView, MembershipView, RaftView, VoteView},
 };
 use bazaar_service::{
     ApiFailure, Auth, Json, JsonResponse, Query, Routes, Tls, offload, openapi,
@@ -39,7 +39,7 @@ use crate::{
         events::Events,
         log_store::{
             LogStore,
-            view::{EntryBrief, entry_view, position},
+            view::{entry_view, log_view, position},
         },
     },
     state_machine,
@@ -149,13 +149,7 @@ async fn raft(State(admin): Shared) -> Result<Outline<Data<RaftView>>, ApiFailur
             committed: metrics.vote.committed,
         },
         leader: admin.node.present_leader(&status),
-        log: LogView {
-            first: admin.log.bounds().first,
-            last,
-            committed: metrics.local_committed.map(position),
-            applied: metrics.last_applied.map(position),
-            purged: metrics.purged.map(position),
-        },
+        log: log_view(&metrics),
         snapshot: metrics.snapshot.map(position),
         snapshot_problem: admin.state.snapshot_problem(),
         followers: followers.collect(),
@@ -189,17 +183,6 @@ struct LogQuery {
     /// The maximum number of entries (default: 100).
     #[param(minimum = 1, maximum = 1000)]
     limit: Option<usize>,
-    /// Return the number of items instead of the items.
-    #[serde(default)]
-    brief: bool,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(untagged)]
-#[expect(dead_code, reason = "only a schema")]
-enum LogEntry {
-    Full(EntryView),
-    Brief(EntryBrief),
 }
 
 /// Decoded log entries
@@ -208,7 +191,7 @@ enum LogEntry {
 #[utoipa::path(
     get, path = "/admin/log", operation_id = "list_entries", tag = "raft",
     params(LogQuery),
-    responses((status = 200, description = "The entries.", body = Data<Vec<LogEntry>>)),
+    responses((status = 200, description = "The entries.", body = Data<Vec<EntryView>>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
 async fn log(State(admin): Shared, Query(query): Query<LogQuery>) -> Result<Response, ApiFailure> {
@@ -217,12 +200,11 @@ async fn log(State(admin): Shared, Query(query): Query<LogQuery>) -> Result<Resp
         return Err(ApiFailure::invalid(format!("limit must be 1 to {LOG_ENTRIES_MAX}")));
     }
     let log = admin.log.clone();
+    let committed = admin.node.status().committed;
     let response = offload(move || -> io::Result<Response> {
-        if query.brief {
-            return Ok(JsonResponse(Data { data: EntryBrief::list(&log, query.after, limit)? }).into_response());
-        }
         let entries = log.entries(query.after, limit)?;
-        let data = entries.iter().map(entry_view).collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
+        let views = entries.iter().map(|entry| entry_view(entry, committed));
+        let data = views.collect::<Result<Vec<_>, _>>().map_err(io::Error::other)?;
         Ok(JsonResponse(Data { data }).into_response())
     });
     response.await.map_err(|error| ApiFailure::new(ErrorKind::Internal, error.to_string()))

@@ -31,14 +31,16 @@ use serde::de::DeserializeOwned;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    OnSnapshot,
     append::{self, AppendItem, Follower},
     messages::{LinkKind, PeerHello, PeerReply, ToPeer},
     peers::{DialFailure, Peer, Peers},
     snapshot_send,
 };
 use crate::{
-    raft::types::{Member, RaftId, TypeConfig, Vote},
+    raft::{
+        events::OnEvent,
+        types::{Member, RaftId, TypeConfig, Vote},
+    },
     snapshot_dir::SnapshotDir,
 };
 
@@ -93,7 +95,7 @@ pub struct PeerNetwork {
     peers: Arc<Peers>,
     connector: Connector,
     check: SnapshotCheck,
-    on_snapshot: OnSnapshot,
+    on_event: OnEvent,
     pub(super) rejected_snapshot_pause: Duration,
     connections: Arc<Mutex<BTreeMap<RaftId, Weak<PeerLinks>>>>,
 }
@@ -105,12 +107,12 @@ pub struct PeerLinks {
 }
 
 impl PeerNetwork {
-    pub fn new(peers: Arc<Peers>, connector: Connector, check: SnapshotCheck, on_snapshot: OnSnapshot) -> Self {
+    pub fn new(peers: Arc<Peers>, connector: Connector, check: SnapshotCheck, on_event: OnEvent) -> Self {
         Self {
             peers,
             connector,
             check,
-            on_snapshot,
+            on_event,
             rejected_snapshot_pause: REJECTED_SNAPSHOT_PAUSE,
             connections: Arc::default(),
         }
@@ -292,7 +294,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let PeerNetwork { peers, check, on_snapshot, .. } = &self.network;
+        let PeerNetwork { peers, check, on_event, .. } = &self.network;
         let to = self.target;
         // Connect before the check: it reads the whole snapshot, and Raft retries several times per second while the
         // peer is down.
@@ -324,7 +326,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let problem = format!("cannot send a snapshot to replica {}: {why}", to.replica);
             let is_new = peers.refusals.note(to, &problem);
             if is_new {
-                on_snapshot(vote.leader_id.term, EventDetails::SnapshotRefused { by: to.replica, reason: problem });
+                on_event(vote.leader_id.term, EventDetails::SnapshotRefused { by: to.replica, reason: problem });
             }
             tokio::select! {
                 closed = cancel => return Err(closed.into()),
@@ -335,7 +337,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         self.peer.state().installed_at = Some(Instant::now());
         peers.refusals.end(&to);
         let took_ms = began.elapsed().as_millis() as u64;
-        on_snapshot(vote.leader_id.term, EventDetails::SnapshotSent { to: to.replica, index, took_ms });
+        on_event(vote.leader_id.term, EventDetails::SnapshotSent { to: to.replica, index, took_ms });
         Ok(response)
     }
 

@@ -21,10 +21,6 @@
 //! [`PeerNetwork`] is the dialing side and implements openraft's network. [`serve_peers`] is the accepting side. Both
 //! record what they learn in [`Peers`], which the rest of the replica reads.
 
-use std::sync::Arc;
-
-use bazaar_domain::status::events::EventDetails;
-
 pub mod append;
 mod client;
 pub mod messages;
@@ -35,9 +31,7 @@ pub mod snapshot_receive;
 mod snapshot_send;
 #[cfg(test)]
 mod tests;
-
-/// Called with the term and the event when a snapshot was sent, rejected or installed.
-pub type OnSnapshot = Arc<dyn Fn(u64, EventDetails) + Send + Sync>;
+mod votes;
 
 pub use self::{
     client::{PeerClient, PeerLinks, PeerNetwork},

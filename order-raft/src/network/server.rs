@@ -33,17 +33,20 @@ use openraft::{
     },
     storage::RaftStateMachine,
 };
+use parking_lot::Mutex;
 use serde::Serialize;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use super::{
-    OnSnapshot, Peers,
+    Peers,
     messages::{Appended, LinkKind, PeerHello, PeerReply, PeerStatus, ToPeer},
     snapshot_receive::{IncomingRoot, IncomingSnapshot},
+    votes::RecentAnswers,
 };
 use crate::raft::fault::Fault;
 use crate::{
     raft::{
+        events::OnEvent,
         problems::Problems,
         types::{LogId, RaftId, SnapshotMeta, TypeConfig, Vote},
     },
@@ -132,7 +135,7 @@ pub struct PeerServerConfig<P> {
     pub on_forgotten: Box<dyn Fn(Fault) + Send + Sync>,
     /// The folder for received snapshots. It must be on the file system of the state that they replace.
     pub incoming: PathBuf,
-    pub on_snapshot: OnSnapshot,
+    pub on_event: OnEvent,
 }
 
 /// Shared by all links.
@@ -143,16 +146,17 @@ struct Server<P> {
     on_offer: Box<dyn Fn(RaftId) + Send + Sync>,
     on_forgotten: Box<dyn Fn(Fault) + Send + Sync>,
     incoming: IncomingRoot,
-    on_snapshot: OnSnapshot,
+    on_event: OnEvent,
     /// Why this replica rejects the snapshots of a peer.
     refusals: Problems<RaftId>,
+    answers: Mutex<RecentAnswers>,
     links: TaskTracker,
     shutdown: CancellationToken,
 }
 
 /// Serves the other replicas until `shutdown`.
 pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConfig<P>, shutdown: CancellationToken) {
-    let PeerServerConfig { peer, peers, audit, on_offer, on_forgotten, incoming, on_snapshot } = config;
+    let PeerServerConfig { peer, peers, audit, on_offer, on_forgotten, incoming, on_event } = config;
     let incoming = IncomingRoot::new(incoming);
     clear(incoming.clone()).await;
     let links = TaskTracker::new();
@@ -163,8 +167,9 @@ pub async fn serve_peers<P: RaftPeer>(listener: Listener, config: PeerServerConf
         on_offer,
         on_forgotten,
         incoming,
-        on_snapshot,
+        on_event,
         refusals: Problems::default(),
+        answers: Mutex::default(),
         links: links.clone(),
         shutdown: shutdown.clone(),
     };
@@ -258,10 +263,10 @@ impl<P: RaftPeer> Server<P> {
     async fn execute(&self, message: ToPeer, link: &LinkSender<PeerStatus>, from: RaftId) {
         match message {
             ToPeer::Append { request, lease, caller } => reply(link, caller, self.append(request, lease, from).await),
-            ToPeer::Vote(request, caller) => reply(link, caller, self.peer.vote(request).await),
+            ToPeer::Vote(request, caller) => reply(link, caller, self.vote(request, false).await),
             // A pre-vote changes no term, so a replica that was cut off cannot depose a working leader when it returns
             // (Raft dissertation, section 9.6).
-            ToPeer::PreVote(request, caller) => reply(link, caller, self.peer.pre_vote(request).await),
+            ToPeer::PreVote(request, caller) => reply(link, caller, self.vote(request, true).await),
             ToPeer::TransferLeader(request, caller) => reply(link, caller, self.peer.transfer_leader(request).await),
             ToPeer::OfferToLead => (self.on_offer)(from),
             ToPeer::Forgotten(entry) => self.forgotten(entry, from),
@@ -270,6 +275,16 @@ impl<P: RaftPeer> Server<P> {
                 unreachable!("the steps of a snapshot do not run concurrently")
             }
         }
+    }
+
+    async fn vote(&self, request: VoteRequest<TypeConfig>, is_pre_vote: bool) -> Result<VoteResponse<TypeConfig>> {
+        let asked = request.clone();
+        let response = if is_pre_vote { self.peer.pre_vote(asked).await? } else { self.peer.vote(asked).await? };
+        let event = self.answers.lock().note(&request, &response, is_pre_vote, Instant::now());
+        if let Some(event) = event {
+            (self.on_event)(response.vote.leader_id.term, event);
+        }
+        Ok(response)
     }
 
     async fn append(
@@ -362,7 +377,9 @@ impl<P: RaftPeer> Server<P> {
         // this replica has committed.
         let response = received.install(self.peer.clone()).await?;
         self.refusals.end(&from);
-        (self.on_snapshot)(term, event);
+        if response.vote.leader_id.term == term {
+            (self.on_event)(term, event);
+        }
         Ok(response)
     }
 

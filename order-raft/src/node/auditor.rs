@@ -174,6 +174,9 @@ impl Node {
         let own = self.id();
         let mut problems = Vec::new();
         let mut add = |id, problem| problems.push(ReplicaProblem { id, problem });
+        if bazaar_service::link::isolation::is_isolated() {
+            add(own, format!("replica {own} is isolated from the other replicas"));
+        }
         if self.is_damaged() {
             let obstacle = self.audit.repair_obstacle.get(&()).map(|why| format!(": {why}")).unwrap_or_default();
             add(own, format!("replica {own} has damaged data, and votes until it is repaired{obstacle}"));

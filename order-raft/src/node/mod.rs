@@ -30,7 +30,7 @@ use bazaar_domain::{
     status::events::EventDetails,
     version,
 };
-use bazaar_service::{Caller, RequestContext};
+use bazaar_service::{Caller, RequestContext, link::isolation};
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, mpsc::error::TrySendError, oneshot, watch};
@@ -418,6 +418,7 @@ impl Node {
             problems: self.problems(),
             warnings: self.warnings(),
             no_space: status.role == Role::Leader && self.lacks_space(),
+            isolated: isolation::is_isolated(),
             round_trips_ms: self.round_trips_ms(),
             damaged_copies: data_dir::copies(&self.data),
         }

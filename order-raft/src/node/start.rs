@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use bazaar_domain::{config::ClusterConfig, status::events::EventDetails};
-use bazaar_service::{Clock, Tls, storage::data_dir::CLUSTER_ID_FILE};
+use bazaar_service::{Clock, Tls, link::isolation, storage::data_dir::CLUSTER_ID_FILE};
 use openraft::{Config, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::{
@@ -20,9 +20,12 @@ use crate::{
     leadership::{detector::Detector, frontends::Frontends},
     membership::witnesses::Witnesses,
     membership::{bootstrap, identity::Identity},
-    network::{OnSnapshot, PeerNetwork, PeerServerConfig, Peers, serve_peers},
+    network::{PeerNetwork, PeerServerConfig, Peers, serve_peers},
     proposer,
-    raft::{events::Events, log_store::LogStore},
+    raft::{
+        events::{Events, OnEvent},
+        log_store::LogStore,
+    },
     state_machine::{
         ReplicatedState,
         adapter::{OrderRaft, StateMachine},
@@ -67,15 +70,17 @@ pub(crate) async fn start(
     let raft_id = identity.raft_id();
     let is_new = bootstrap::begin_log(&mut log, &identity, &config).await.context("cannot bootstrap the cluster")?;
     let events = Arc::new(Events::open(data));
-    let on_snapshot = note_snapshots(Arc::clone(&events));
+    let noted = Arc::clone(&events);
+    let on_event: OnEvent = Arc::new(move |term, event| noted.note(term, event));
     let peers = Peers::new(raft_id, cluster_id.clone(), &config, clock);
     let checked = Arc::clone(&state);
     let check = Arc::new(move |path: &Path| Ok(checked.check_checkpoint(path)?));
-    let network = PeerNetwork::new(Arc::clone(&peers), tls.connector(), check, Arc::clone(&on_snapshot));
+    let network = PeerNetwork::new(Arc::clone(&peers), tls.connector(), check, Arc::clone(&on_event));
     // In a new cluster, the election timer stays off until `rejoin_or_elect` has given the highest id its chance.
     let raft_config = Arc::new(Config { enable_elect: !is_new, ..raft_config(&config, &cluster_id) }.validate()?);
+    let raft_log = log.reporting_to(Arc::clone(&on_event));
     let raft =
-        openraft::Raft::new(raft_id, raft_config, network.clone(), log.clone(), StateMachine::new(Arc::clone(&state)))
+        openraft::Raft::new(raft_id, raft_config, network.clone(), raft_log, StateMachine::new(Arc::clone(&state)))
             .await
             .context("cannot start Raft")?;
     // Not earlier: after a crash, Raft first applies the newest entries again, and the members may be in one of them.
@@ -137,8 +142,9 @@ pub(crate) async fn start(
     tasks.spawn(monitor::run(Arc::clone(&node), network, work.clone()));
     tasks.spawn(auditor::run(Arc::clone(&node), work.clone()));
     tasks.spawn(repair::run(Arc::clone(&node), work.clone()));
-    // Not among the tasks, because it ends while the replica runs.
+    // Not among the tasks, because these two can end while the replica runs.
     tokio::spawn(work.clone().run_until_cancelled_owned(rejoin_or_elect(Arc::clone(&node), is_new)));
+    tokio::spawn(work.clone().run_until_cancelled_owned(note_isolation(Arc::clone(&node))));
     tasks.spawn(publish.run(links, work.clone()));
     let log = node.log.clone();
     let peer_server = PeerServerConfig {
@@ -148,7 +154,7 @@ pub(crate) async fn start(
         on_offer: Box::new(move |from| frontends.offered(from)),
         on_forgotten: Box::new(move |fault| log.fail(fault)),
         incoming: data.join("incoming"),
-        on_snapshot,
+        on_event,
     };
     tasks.spawn(Detector::new(raft, peers, events).run(work.clone()));
     tasks.spawn(serve_peers(tls.internal(listener), peer_server, work.clone()));
@@ -173,8 +179,13 @@ async fn rejoin_or_elect(node: Arc<Node>, is_new: bool) {
     }
 }
 
-fn note_snapshots(events: Arc<Events>) -> OnSnapshot {
-    Arc::new(move |term, event| events.note(term, event))
+/// Records the cuts of `bazaar cluster isolate`. They are only for people: Raft must notice a cut by the silence.
+async fn note_isolation(node: Arc<Node>) {
+    let Some(mut state) = isolation::watch() else { return };
+    while state.changed().await.is_ok() {
+        let event = if *state.borrow_and_update() { EventDetails::Isolated } else { EventDetails::Healed };
+        node.events.note(node.status().term, event);
+    }
 }
 
 /// Checks that at least one member, if any is known yet, is in the configuration. Otherwise the directory belongs to

@@ -7,7 +7,10 @@ use std::{
     io,
     io::{BufRead, BufReader, Write},
     path::{Path, PathBuf},
-    sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel},
+    sync::{
+        Arc,
+        mpsc::{Receiver, Sender, SyncSender, channel, sync_channel},
+    },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -28,6 +31,9 @@ const FILE_LINES_MAX: usize = 2 * EVENTS_MAX;
 const UNWRITTEN_MAX: usize = 256;
 /// How long shutdown waits for the last events to be written.
 const LAST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Records an event with the replica's term, for the parts that run without a data directory in tests.
+pub type OnEvent = Arc<dyn Fn(u64, EventDetails) + Send + Sync>;
 
 /// The newest events. If the file cannot be read or written, only the events of earlier starts are lost.
 #[derive(Debug)]
@@ -174,6 +180,10 @@ fn role_change(before: &ReplicaStatus, after: &ReplicaStatus) -> Option<EventDet
             (_, Role::Follower) => EventDetails::LeaderChanged { leader },
             (_, Role::Learner | Role::Joining) => EventDetails::BecameLearner,
         });
+    }
+    if after.role == Role::Candidate && before.term != after.term {
+        // Its last election has failed.
+        return Some(EventDetails::StoodForElection);
     }
     if before.leader != leader && after.role != Role::Leader {
         return Some(EventDetails::LeaderChanged { leader });

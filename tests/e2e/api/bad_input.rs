@@ -232,12 +232,10 @@ async fn all_descriptions_have_valid_examples_and_references() -> Result<()> {
 #[tokio::test]
 async fn an_empty_page_of_the_log_matches_the_api_description() -> Result<()> {
     let cluster = Cluster::start().await?;
-    for brief in [false, true] {
-        let url = format!("{}/admin/log?after={}&brief={brief}", cluster.admin_url(1), u64::MAX);
-        // `get` compares the response with the description.
-        let (status, page) = cluster.get(&url).await?;
-        ensure!(status == 200 && page["data"].as_array().is_some_and(Vec::is_empty), "{status} {page}");
-    }
+    let url = format!("{}/admin/log?after={}", cluster.admin_url(1), u64::MAX);
+    // `get` compares the response with the description.
+    let (status, page) = cluster.get(&url).await?;
+    ensure!(status == 200 && page["data"].as_array().is_some_and(Vec::is_empty), "{status} {page}");
     Ok(())
 }
 

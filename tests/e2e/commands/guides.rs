@@ -41,10 +41,13 @@ fn the_shop_guide_prints_what_it_shows() -> Result<()> {
     program("jq").context("jq not found (Debian: jq)")?;
     let text = fs::read_to_string(project().join("docs/guides/shop.md"))?;
     let commands: String = sections(&text)?.into_iter().map(|(_, commands)| commands).collect();
-    // The guide shows a rejection, so curl must accept any status. The comments have the expected responses.
+    // The guide shows a rejection, so curl must accept any status. The blocks of text have the expected responses.
     let output = Checkout::new()?.run(&format!("rm .curlrc\n{commands}"))?;
     let mut printed = output.lines();
-    for shown in commands.lines().filter_map(|line| line.strip_prefix("# ")) {
+    let blocks = text.split("```text\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let responses: Vec<&str> = blocks.flat_map(str::lines).collect();
+    ensure!(!responses.is_empty(), "the guide shows no response");
+    for shown in responses {
         ensure!(printed.any(|line| line == shown), "{shown} is missing in:\n{output}");
     }
     Ok(())
@@ -59,8 +62,8 @@ fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
     for (old, new) in [
         // The configuration of a checkout already ends with the table that the lab appends.
         (r"[raft]\n", ""),
-        // The lab's workload can end before the crash on a fast machine, and miss its time limit on a busy one.
-        ("--requests 10000 ", "--requests 100000000 "),
+        // On a busy machine, the lab's workload can end before the crash.
+        ("--duration-s 5 ", "--duration-s 600 "),
         ("sleep 1; crash 3;", "trade_more; crash 3; trade_more; kill $!;"),
     ] {
         ensure!(written.contains(old), "the lab does not contain '{old}'");
@@ -72,7 +75,7 @@ fn the_lab_shows_hits_misses_and_both_ways_to_catch_up() -> Result<()> {
         until [ $(wc -l <data/lab/acknowledged) -ge $wanted ]; do sleep 0.1; done
     }";
     // A background job in place of each terminal.
-    let commands = Regex::new(r"(?m)^(bazaar-.*?) +# terminal \d$")?.replace_all(&written, "$1 >>terminals.log 2>&1 &");
+    let commands = Regex::new(r"(?m)^(bazaar-.*)$")?.replace_all(&written, "$1 >>terminals.log 2>&1 &");
     // Each of the loops in the lab sleeps, so this ends them all, and no process is left.
     let bounded = "trap 'kill -9 $(jobs -p) || :' EXIT; sleep() { [ $SECONDS -lt 240 ] && command sleep $1; }";
     let output = Checkout::new()?.run(&format!("{bounded}\n{trade_more}\n{commands}"))?;

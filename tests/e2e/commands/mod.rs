@@ -5,6 +5,7 @@ mod baskets;
 mod cluster_table;
 mod follow;
 mod guides;
+mod isolation;
 mod laptop;
 pub(crate) mod local_cluster;
 mod stocks;

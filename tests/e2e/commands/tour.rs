@@ -45,11 +45,15 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
     ensure!(status.success(), "{status}\n{progress}\n{out}");
     let report: Value = serde_json::from_str(&out)?;
     let promises = report["promises"].as_array().context("no promises in the report")?;
-    ensure!(report["ok"] == true && promises.len() == 8, "{report}");
+    ensure!(report["ok"] == true && promises.len() == 9, "{report}");
     ensure!(promises.iter().all(|promise| promise["passed"] == true), "{report}");
     for expected in [
-        "1 of 6",
-        "6 of 6",
+        "1 of 7",
+        "7 of 7",
+        "voted for replica",
+        "isolated replica-",
+        "conflicting",
+        "from its log; the leader overwrites it",
         "killed replica-",
         "restarted replica-",
         "$ bazaar buy",
@@ -67,7 +71,7 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
 async fn in_another_kind_of_cluster_the_user_kills_and_starts_the_replicas() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let skipped = cluster.run_bazaar("skipped", &["tour", "--yes"]).await?;
-    ensure!(skipped.contains("== 3 to 5 of 6: skipped") && !skipped.contains("FAIL"), "{skipped}");
+    ensure!(skipped.contains("== 3 to 6 of 7: skipped") && !skipped.contains("FAIL"), "{skipped}");
 
     let program = binary("bazaar");
     let config = cluster.config();
@@ -76,7 +80,7 @@ async fn in_another_kind_of_cluster_the_user_kills_and_starts_the_replicas() -> 
     script.args(["--quiet", "--return", "--flush", "--command", &line, "/dev/null"]).current_dir(cluster.folder());
     let mut tour = Running::start_with(&mut script, Stdio::piped())?;
     let mut terminal = tour.child.stdin.take().context("the tour has no standard input")?;
-    // Enter, before each of the six chapters.
+    // Enter, before each chapter except the one that needs a local cluster.
     terminal.write_all(&[b'\n'; 6])?;
     let mut done = 0;
     while tour.child.try_wait()?.is_none() {

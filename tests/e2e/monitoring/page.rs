@@ -13,8 +13,9 @@ use crate::{browser::Browser, commands::local_cluster::Local};
 /// If set, screenshots of both views are saved in this folder.
 const SCREENSHOTS: &str = "BAZAAR_SCREENSHOTS";
 pub(super) const CLUSTER_VIEW: &str = "#views a[href$=cluster]";
-pub(super) const WIDE: u64 = 1_280;
+pub(super) const WIDE: u64 = 1_366;
 pub(super) const NARROW: u64 = 400;
+const ENTER: &str = "\u{e007}";
 const PARTS: [&str; 7] = [
     "#banner .sentence",
     "#events p",
@@ -40,7 +41,7 @@ impl Fixture {
     pub(super) async fn open(cluster: Cluster) -> Result<Self> {
         let browser = Browser::open(cluster.folder()).await?;
         browser.set_appearance(WIDE, "light").await?;
-        browser.go(&format!("{}/ui", cluster.url())).await?;
+        browser.go(&format!("{}/ui#/market", cluster.url())).await?;
         Ok(Self { cluster, browser })
     }
 
@@ -74,8 +75,14 @@ impl Fixture {
         let old = format!("document.querySelector('.lane[data-replica=\"{lost}\"]').classList.contains('stale')");
         page.wait_for("the log of the replica is marked as outdated", &old).await?;
         let first = "document.querySelector('#failovers .failover').innerText";
-        for part in ["interrupted for", "failover started", "was elected", "first commit", "answered by the new leader"]
-        {
+        for part in [
+            "interrupted for",
+            "failover started",
+            "voted for",
+            "was elected",
+            "first commit",
+            "answered by the new leader",
+        ] {
             page.wait_for(&format!("the failover shows '{part}'"), &format!("{first}.includes('{part}')")).await?;
         }
         let cause = format!("{first}.includes('replica {lost}, has exited')");
@@ -121,7 +128,7 @@ async fn the_page_shows_a_failover_and_survives_a_restart_of_the_frontend() -> R
     // Detects a reload: the page must keep working without one.
     fixture.browser.eval("window.isTheSame = true").await?;
 
-    // The page shows the last 20 entries of each log.
+    // The page shows two windows of 10 entries of each log.
     for number in 0..20 {
         buy(&fixture.cluster, &format!("before-{number}")).await?;
     }
@@ -164,20 +171,24 @@ async fn log_entries_are_decoded_by_keyboard_and_mouse() -> Result<()> {
     ensure!(status == 200, "{status} {body}");
     let page = &fixture.browser;
     fixture.browser.click(CLUSTER_VIEW).await?;
-    page.wait_for_text("#log", "T trades").await?;
-    let arrived = "document.querySelectorAll('#log .lane a.cell.trades.committed').length === 3";
-    page.wait_for("the trade is in the logs of all three replicas", arrived).await?;
-    let lane = format!(".lane[data-replica=\"{}\"]", REPLICAS[0]);
-    page.send_keys(&format!("{lane} a.cell.trades"), "\u{e007}").await?;
-    page.wait_for("the Enter key decodes the entry", "document.querySelector('#entry').innerText.includes('buy 3 S1')")
-        .await?;
-    page.send_keys(&format!("{lane} a.cell.trades"), "\u{e012}").await?;
-    let before =
-        "document.activeElement.classList.contains('cell') && !document.activeElement.classList.contains('trades')";
-    page.wait_for("the arrow key selects the previous entry", before).await?;
-    page.click(".lane[data-replica=\"2\"] a.cell.membership").await?;
-    page.wait_for("a click decodes another entry", "document.querySelector('#entry').innerText.includes('membership')")
-        .await?;
+    let index = fixture
+        .cluster
+        .get(&format!("{}/admin/raft", fixture.cluster.admin_url(fixture.cluster.leader().await?)))
+        .await?
+        .1;
+    let index = index["data"]["log"]["last"].as_u64().context("the log is empty")?;
+    let cell = |replica: u64, index: u64| format!(".newest a[href='/ui/log/{replica}/{index}']");
+    for replica in REPLICAS {
+        let arrived = format!("document.querySelector({:?}).classList.contains('committed')", cell(replica, index));
+        page.wait_for("the trade is in the logs of all three replicas", &arrived).await?;
+    }
+    page.send_keys(&cell(1, index), ENTER).await?;
+    page.wait_for_text("#entry", "buy 3 S1").await?;
+    page.send_keys(&cell(1, index), "\u{e012}").await?;
+    let before = format!("document.activeElement.matches({:?})", cell(1, index - 1));
+    page.wait_for("the arrow key selects the previous entry", &before).await?;
+    page.click(&cell(2, 0)).await?;
+    page.wait_for_text("#entry", "membership").await?;
     let path = page.eval("location.pathname").await?;
     ensure!(path == "/ui", "the browser left the page for {path}");
     fixture.check_console().await
@@ -257,7 +268,10 @@ async fn the_page_shows_what_the_token_permits() -> Result<()> {
     let sold = "document.querySelector('#trade-result').innerText === 'order 1: sold 1 S1 at 15.99'";
     page.wait_for("the trade carries the token", sold).await?;
     let kept = page.eval("[document.cookie, localStorage.length, location.href]").await?;
-    ensure!(kept == serde_json::json!(["", 0, format!("{}/ui", fixture.cluster.url())]), "the token is in {kept}");
+    ensure!(
+        kept == serde_json::json!(["", 0, format!("{}/ui#/market", fixture.cluster.url())]),
+        "the token is in {kept}"
+    );
     fixture.check_console().await
 }
 
@@ -276,13 +290,14 @@ async fn the_page_keeps_the_key_of_an_undecided_trade() -> Result<()> {
     let cluster = Cluster::start_with_tls(1, &tokens_file(&folder)?).await?;
     let mut fixture = Fixture::open(cluster).await?;
     let page = &fixture.browser;
-    let url = format!("{}/ui", fixture.cluster.url());
+    let url = format!("{}/ui#/market", fixture.cluster.url());
     let says = async |text: &str| {
         page.wait_for(text, &format!("document.querySelector('#trade-result').innerText.includes('{text}')")).await
     };
     // As in a new tab, only the local storage is left.
     let reopen = async |token: &str| {
         page.eval("sessionStorage.clear()").await?;
+        page.go("about:blank").await?;
         page.go(&url).await?;
         page.wait_for("the page asks for a token", "!document.querySelector('#sign-in').hidden").await?;
         page.send_keys("#token", &format!("{token}\u{e007}")).await?;
@@ -322,7 +337,7 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
     let local = Local::prepare()?;
     fs::copy(project().join("config/stocks.toml"), local.prepared.folder().join("stocks.toml"))?;
     let page = Browser::open(local.prepared.folder()).await?;
-    let started = local.succeeds(&["start", "--playground"])?;
+    let started = local.succeeds(&["start"])?;
     let url = started.lines().find_map(|line| line.trim().strip_prefix("dashboard:")).context("no dashboard")?;
     page.set_appearance(WIDE, "light").await?;
     page.go(url.trim()).await?;
@@ -335,7 +350,7 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
         page.click(CLUSTER_VIEW).await?;
     }
     let mut workload = Command::new(binary("bazaar"));
-    workload.args(["workload", "--requests", "1000000", "--clients", "4", "--prob", "0.5", "--url"]);
+    workload.args(["workload", "--requests", "1000000", "--clients", "4", "--prob", "1", "--url"]);
     let _workload = Running::start(workload.arg(local.prepared.url()))?;
     let seconds = if screenshots.is_some() { 50 } else { 1 };
     let points =
@@ -348,25 +363,39 @@ async fn replicas_are_killed_and_restarted_in_the_diagram_of_a_playground() -> R
         let buttons = format!("[...document.querySelectorAll('#part-cluster:not([aria-disabled]) {node} button')]");
         page.wait_for(verbs, &format!("{buttons}.map((button) => button.dataset.verb).join(' ') === '{verbs}'")).await
     };
-    page.click(&format!("{node} [data-verb=kill]")).await?;
+    page.send_keys(&format!("{node} [data-verb=isolate]"), ENTER).await?;
+    offers(&node, "kill pause restart heal").await?;
+    page.wait_for("the old leader's entry conflicts", "!!document.querySelector('#log .cell.conflicting')").await?;
+    page.wait_for_text("#failovers", "Orders lost: 0").await?;
+    if let Some(folder) = &screenshots {
+        page.screenshot(WIDE, &folder.join("cluster.png")).await?;
+    }
+    page.click("#hold").await?;
+    page.send_keys(&format!("{node} [data-verb=heal]"), ENTER).await?;
+    page.wait_for_text("#failovers", "from its log").await?;
+    ensure!(page.eval("!!document.querySelector('#log .cell.conflicting')").await? == true, "the logs have moved");
+    page.click("#hold").await?;
+    page.wait_for("the entry is overwritten", "!document.querySelector('#log .cell.conflicting')").await?;
+
+    let id = page.eval("document.querySelector('.node.leader').id").await?;
+    let node = format!("#{}", id.as_str().context("the leader has no id")?);
+    offers(&node, "kill pause restart isolate").await?;
+    page.send_keys(&format!("{node} [data-verb=kill]"), ENTER).await?;
     page.wait_for("the replica is down", &format!("document.querySelector('{node}').classList.contains('down')"))
         .await?;
     page.wait_for("another replica leads", "!!document.querySelector('.node.leader')").await?;
     let lost = "document.querySelector('#failovers').innerText.includes('Orders lost: 0')";
     page.wait_for("the failover is shown", lost).await?;
     offers(&node, "restart").await?;
-    if let Some(folder) = &screenshots {
-        page.screenshot(WIDE, &folder.join("cluster.png")).await?;
-    }
     page.click(&format!("{node} [data-verb=restart]")).await?;
     page.wait_for("the replica is back", &format!("document.querySelector('{node}').classList.contains('follower')"))
         .await?;
-    for node in [&node, "#node-catalog"] {
-        offers(node, "kill pause restart").await?;
+    for (node, running) in [(node.as_str(), "kill pause restart isolate"), ("#node-catalog", "kill pause restart")] {
+        offers(node, running).await?;
         page.click(&format!("{node} [data-verb=pause]")).await?;
         offers(node, "kill resume restart").await?;
         page.click(&format!("{node} [data-verb=resume]")).await?;
-        offers(node, "kill pause restart").await?;
+        offers(node, running).await?;
     }
     let errors = page.console_errors().await?;
     ensure!(errors.is_empty(), "the browser's console has errors: {errors:?}");

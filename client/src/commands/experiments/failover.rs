@@ -61,6 +61,8 @@ pub enum How {
     Kill,
     /// Pause the replica (SIGSTOP), then resume it.
     Pause,
+    /// Cut the replica off from the other replicas, then reconnect it.
+    Isolate,
     /// Stop the replica in an orderly way (SIGTERM), then restart it.
     Stop,
     /// Transfer the leadership to another replica.
@@ -294,6 +296,7 @@ impl Experiment<'_> {
         let fault = match self.args.how {
             How::Kill => Verb::Kill,
             How::Pause => Verb::Pause,
+            How::Isolate => Verb::Isolate,
             How::Stop => Verb::Stop,
             How::Transfer => {
                 let others = self.replicas.iter().map(|replica| replica.id).filter(|id| *id != victim.id);

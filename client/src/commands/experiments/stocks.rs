@@ -24,8 +24,9 @@ use crate::{
     },
 };
 
-/// The start of the names of own stocks. A random part follows, so that concurrent experiments do not share any.
-const PREFIX: &str = "experiment-";
+/// The start of the names of own stocks. Random digits follow, so that concurrent experiments do not share any.
+const PREFIX: &str = "demo-";
+const RANDOM_DIGITS: usize = 6;
 /// Experiments buy about as much as they sell, so this never runs out.
 const QUANTITY: u64 = 1_000_000_000;
 /// How long to retry adding or removing a stock. Longer than a failover.
@@ -113,7 +114,7 @@ impl StockArgs {
             }
         }
         // The stocks of a concurrent experiment would disappear during this one.
-        existing.retain(|name| !name.as_str().starts_with(PREFIX));
+        existing.retain(|name| !is_own_stock(name));
         ensure!(!existing.is_empty(), "there are no stocks; add one with 'bazaar stocks add'");
         existing.retain(|name| !restricted.contains(name));
         ensure!(!existing.is_empty(), "all stocks restrict sellers or accounts; use --own-stocks");
@@ -122,6 +123,12 @@ impl StockArgs {
         }
         experiment(existing).await
     }
+}
+
+/// Whether a name looks like one that an experiment has chosen.
+fn is_own_stock(name: &StockName) -> bool {
+    let digits = name.as_str().strip_prefix(PREFIX).unwrap_or_default();
+    digits.len() == RANDOM_DIGITS && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Whether the catalog failed for another reason than a missing permission. A moment's outage must not send an experiment
@@ -177,10 +184,10 @@ impl<'a> OwnStocks<'a> {
     }
 
     async fn list(&mut self, count: usize) -> Result<()> {
-        let run = rand::random::<u32>();
         let mut signals = Signals::handle()?;
-        for number in 0..count {
-            let name = StockName::new(&format!("{PREFIX}{run:08x}-{number}"))?;
+        for _ in 0..count {
+            let number = rand::random_range(0..1_u32 << (4 * RANDOM_DIGITS));
+            let name = StockName::new(&format!("{PREFIX}{number:0RANDOM_DIGITS$x}"))?;
             let change = ListingChange::list(Cents::new(100)?, QUANTITY);
             let result = self.change(name, change).await.result;
             // A request with an unknown outcome may have added the stock, so it must be removed too.

@@ -19,11 +19,14 @@ use crate::{
 
 /// Each client has its own connection.
 const CLIENTS_MAX: u64 = 10_000;
+/// A client notices the end of the run only after its pause.
+const PAUSE_MS_MAX: u64 = 10_000;
 
 const EXAMPLES: &str = "\
 Examples:
   bazaar workload
   bazaar workload --requests 2000 --clients 8 --prob 0.5 --seed 1
+  bazaar workload --duration-s 60 --clients 1 --pause-ms 500 --verbose
   bazaar workload --own-stocks --records acknowledged
 
 Each client looks up a random stock, and then buys or sells some of it with the given probability. At the end, the
@@ -40,6 +43,15 @@ pub struct WorkloadArgs {
     /// Total number of lookups. Each can be followed by a trade.
     #[arg(long, default_value_t = 1_000)]
     pub requests: u64,
+    /// Run for this many seconds, instead of for a number of requests.
+    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["requests", "deadline_s"], value_parser = clap::value_parser!(u64).range(1..=WAIT_S_MAX))]
+    pub duration_s: Option<u64>,
+    /// How long each client pauses before its next lookup, in milliseconds.
+    #[arg(long, default_value_t = 0, value_name = "MS", value_parser = clap::value_parser!(u64).range(..=PAUSE_MS_MAX))]
+    pub pause_ms: u64,
+    /// Print the response to each lookup and trade, and how long it took. With --output json, to standard error.
+    #[arg(long, short)]
+    pub verbose: bool,
     /// Number of clients that run at the same time.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=CLIENTS_MAX))]
     pub clients: u64,
@@ -71,19 +83,21 @@ fn parse_probability(text: &str) -> Result<f64, String> {
 
 pub async fn run(context: &Context, args: WorkloadArgs) -> Result<()> {
     let retry_budget = Duration::from_secs(args.retry_s);
+    let lookups = if args.duration_s.is_some() { None } else { Some(args.requests) };
     let workload = async |stocks| {
         let mut signals = Signals::handle()?;
         let plan = Plan {
             stocks,
             clients: args.clients,
-            lookups: Some(args.requests),
+            lookups,
             probability: args.prob,
             seed: args.seed,
-            pause: Duration::ZERO,
-            time_limit: Some(Duration::from_secs(args.deadline_s)),
+            pause: Duration::from_millis(args.pause_ms),
+            time_limit: Some(Duration::from_secs(args.duration_s.unwrap_or(args.deadline_s))),
             retry_budget,
             records: args.records.as_deref().map(RecordFile::open).transpose()?,
-            progress: Some(progress_bar(context.printer.format, args.requests)),
+            progress: lookups.filter(|_| !args.verbose).map(|steps| progress_bar(context.printer.format, steps)),
+            responses: if args.verbose { Some(context.printer) } else { None },
         };
         Load::start(&context.frontend, plan).await?.finish(&mut signals).await
     };

@@ -74,6 +74,9 @@ pub struct Health {
     /// On the leader: whether it refuses new writes because disks are nearly full.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_space: bool,
+    /// Whether `bazaar cluster isolate` has cut this replica off from the others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub isolated: bool,
     /// The number of folders with the files of earlier repairs, which an operator should look at and delete.
     pub damaged_copies: usize,
     /// The measured round trip to each other replica, by its id, in milliseconds.
@@ -110,6 +113,7 @@ impl Health {
             problems: Vec::new(),
             warnings: BTreeMap::new(),
             no_space: false,
+            isolated: false,
             damaged_copies: 0,
             round_trips_ms: BTreeMap::new(),
             uptime_ms: 0,

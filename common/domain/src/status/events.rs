@@ -1,9 +1,11 @@
-//! The events that a replica records: elections, handovers, snapshots, changes of membership.
+//! The events that a replica records: elections, votes, overwritten entries, snapshots, changes of membership.
 
 use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+
+use super::raft_view::LogPosition;
 
 /// An event in a replica's `GET /admin/raft`, and a line in its event file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -13,8 +15,8 @@ pub struct RaftEvent {
     pub unix_ms: u64,
     /// The replica's term at that time.
     pub term: u64,
-    /// The category: `process`, `election`, `step_down`, `leader`, `transfer`, `snapshot`, `membership`, `catch_up` or
-    /// `contact`.
+    /// The category: `process`, `election`, `vote`, `step_down`, `leader`, `transfer`, `log`, `snapshot`, `membership`,
+    /// `catch_up` or `contact`.
     pub kind: String,
     /// The event as a sentence for people. Its wording can change: programs read `details`.
     pub what: String,
@@ -35,7 +37,7 @@ pub enum EventDetails {
     SetAside { folder: String, reason: String },
     /// The replica is shutting down.
     Stopping,
-    /// An election timeout passed, and the replica stood for election.
+    /// The replica began a new term as a candidate, and voted for itself.
     StoodForElection,
     /// The replica found the leader lost, and stood for election.
     LeaderLost {
@@ -43,6 +45,10 @@ pub enum EventDetails {
         /// Whether the leader's process is gone; otherwise the leader does not respond.
         exited: bool,
     },
+    /// The replica gave a candidate its vote for `term`. A pre-vote only says that it would.
+    Voted { candidate: u64, term: u64, is_pre_vote: bool },
+    /// The replica refused a candidate its vote or pre-vote for `term`.
+    VoteRefused { candidate: u64, term: u64, is_pre_vote: bool, refusal: Refusal },
     /// The replica became the leader.
     Elected,
     /// The new leader has applied an entry of its own term, and accepts trades.
@@ -57,6 +63,8 @@ pub enum EventDetails {
     Transferring { to: u64, reason: String },
     /// The transfer failed.
     TransferFailed { reason: String },
+    /// The replica removed the entries `first` to `last` from its log, so that the leader can overwrite them.
+    Truncated { first: u64, last: u64 },
     /// The replica has a new snapshot, which covers the log up to `index`.
     Snapshot { index: u64 },
     /// The leader sent a snapshot to a follower.
@@ -81,10 +89,41 @@ pub enum EventDetails {
     FollowerLost { replica: u64, reason: String },
     /// A follower responds again.
     FollowerBack { replica: u64, silent_ms: u64 },
+    /// `bazaar cluster isolate` has cut the replica off from the other replicas.
+    Isolated,
+    /// `bazaar cluster heal` has ended that.
+    Healed,
     /// An event of another version, which only its sentence describes.
     #[default]
     #[serde(other)]
     Other,
+}
+
+/// Why a replica does not vote for a candidate (Raft paper, figure 2; dissertation, section 4.2.3).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "reason", rename_all = "snake_case")]
+pub enum Refusal {
+    /// The voter is already in a later term.
+    LaterTerm { term: u64 },
+    /// The voter supports another replica in the candidate's term.
+    AlreadyVoted { candidate: u64 },
+    /// The voter's log ends with this entry, which is newer than the candidate's last one.
+    NewerLog { last: LogPosition },
+    /// The voter has recently heard from its leader, or is that leader.
+    HasLeader { leader: u64 },
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::LaterTerm { term } => write!(f, "term {term} has already begun"),
+            Self::AlreadyVoted { candidate } => write!(f, "its vote in that term belongs to replica {candidate}"),
+            Self::NewerLog { last } => {
+                write!(f, "the candidate lacks entry {} of term {}", last.index, last.term)
+            }
+            Self::HasLeader { leader } => write!(f, "replica {leader} still leads"),
+        }
+    }
 }
 
 impl RaftEvent {
@@ -117,6 +156,8 @@ impl EventDetails {
         match self {
             Self::Started { .. } | Self::SetAside { .. } | Self::Stopping => "process",
             Self::StoodForElection | Self::LeaderLost { .. } | Self::Elected | Self::Ready => "election",
+            Self::Voted { .. } | Self::VoteRefused { .. } => "vote",
+            Self::Truncated { .. } => "log",
             Self::SteppedDown { .. } => "step_down",
             Self::LeaderChanged { .. } | Self::NoLeader { .. } => "leader",
             Self::Transferring { .. } | Self::TransferFailed { .. } => "transfer",
@@ -130,7 +171,7 @@ impl EventDetails {
             | Self::Promoting { .. }
             | Self::Removing { .. } => "membership",
             Self::CaughtUp { .. } => "catch_up",
-            Self::FollowerLost { .. } | Self::FollowerBack { .. } => "contact",
+            Self::FollowerLost { .. } | Self::FollowerBack { .. } | Self::Isolated | Self::Healed => "contact",
             Self::Other => "other",
         }
     }
@@ -146,13 +187,31 @@ impl fmt::Display for EventDetails {
                 write!(f, "moved its damaged files to {folder}: {reason}")
             }
             Self::Stopping => write!(f, "stopping"),
-            Self::StoodForElection => write!(f, "stands for election"),
+            Self::StoodForElection => write!(f, "stands for election, and votes for itself"),
             Self::LeaderLost { leader, exited: true } => {
                 write!(f, "the leader, replica {leader}, has exited; standing for election")
             }
             Self::LeaderLost { leader, exited: false } => {
                 write!(f, "the leader, replica {leader}, does not respond; standing for election")
             }
+            Self::Voted { candidate, term, is_pre_vote: false } => {
+                write!(f, "voted for replica {candidate} in term {term}")
+            }
+            Self::Voted { candidate, term, is_pre_vote: true } => {
+                write!(f, "would vote for replica {candidate} in term {term} (pre-vote)")
+            }
+            Self::VoteRefused { candidate, term, is_pre_vote, refusal } => {
+                let vote = if *is_pre_vote { "pre-vote" } else { "vote" };
+                write!(f, "refused replica {candidate} its {vote} for term {term}: {refusal}")
+            }
+            Self::Truncated { first, last } if first == last => {
+                write!(f, "removed entry {first} from its log; the leader overwrites it")
+            }
+            Self::Truncated { first, last } => {
+                write!(f, "removed entries {first} to {last} from its log; the leader overwrites them")
+            }
+            Self::Isolated => write!(f, "is cut off from the other replicas"),
+            Self::Healed => write!(f, "is no longer cut off"),
             Self::Elected => write!(f, "elected leader"),
             Self::Ready => write!(f, "accepts trades"),
             Self::SteppedDown { successor: Some(id) } => write!(f, "stepped down; replica {id} is the new leader"),

@@ -67,8 +67,8 @@ pub struct LogPosition {
     pub index: u64,
 }
 
-/// The extent of a replica's log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+/// The extent of a replica's log, and the terms of its entries.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct LogView {
     /// Index of the first entry that is left.
     #[schema(required)]
@@ -76,12 +76,73 @@ pub struct LogView {
     /// Index of the last entry.
     #[schema(required)]
     pub last: Option<u64>,
+    /// The last entry that this replica knows to be committed. A follower learns that later than the leader.
     #[schema(required)]
     pub committed: Option<LogPosition>,
     #[schema(required)]
     pub applied: Option<LogPosition>,
     #[schema(required)]
     pub purged: Option<LogPosition>,
+    /// The first entry of each term in the log, oldest first. If that entry is purged, the first one that is left.
+    pub terms: Vec<LogPosition>,
+}
+
+impl LogView {
+    /// The entry at an index; `None` if it is purged, or if the log ends before it.
+    pub fn entry(&self, index: u64) -> Option<LogPosition> {
+        let term = self.terms.iter().rfind(|first| first.index <= index)?.term;
+        if Some(index) <= self.last { Some(LogPosition { term, index }) } else { None }
+    }
+
+    /// Whether this replica knows that the index is committed.
+    pub fn is_committed(&self, index: u64) -> bool {
+        self.committed.is_some_and(|committed| index <= committed.index)
+    }
+
+    /// What this log proves about an entry of any replica. A committed entry never changes, so the result stays true
+    /// however old this view is.
+    fn judge(&self, entry: LogPosition) -> Option<EntryState> {
+        let committed = self.committed?;
+        if entry.index > committed.index {
+            // Terms never fall within a log. So no later leader can have an older term after this committed entry.
+            return if entry.term < committed.term { Some(EntryState::Conflicting) } else { None };
+        }
+        // Index and term identify an entry (Log Matching, Raft paper, section 5.3).
+        match (self.entry(entry.index), self.purged) {
+            (Some(own), _) if own.term == entry.term => Some(EntryState::Committed),
+            (Some(_), _) => Some(EntryState::Conflicting),
+            // The leader that wrote the last purged entry had all earlier ones of its own term.
+            (None, Some(purged)) if purged.term == entry.term => Some(EntryState::Committed),
+            (None, _) => None,
+        }
+    }
+}
+
+/// What has become of a log entry, according to all replicas that could be asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EntryState {
+    /// It can never be lost. The replica that holds this copy may not know that yet.
+    Committed,
+    /// No replica knows it to be committed. It will be committed or overwritten.
+    Uncommitted,
+    /// It contradicts the committed log, and will be overwritten.
+    Conflicting,
+}
+
+impl EntryState {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Committed => "committed",
+            Self::Uncommitted => "uncommitted",
+            Self::Conflicting => "conflicting",
+        }
+    }
+
+    /// Compares an entry with the committed part of each log.
+    pub fn of<'a>(entry: LogPosition, logs: impl IntoIterator<Item = &'a LogView>) -> Self {
+        logs.into_iter().find_map(|log| log.judge(entry)).unwrap_or(Self::Uncommitted)
+    }
 }
 
 /// The members, and the log entry that made them so.
@@ -129,6 +190,8 @@ pub struct DiskView {
 pub struct EntryView {
     pub index: u64,
     pub term: u64,
+    /// Whether this replica knows that the entry is committed. If not, a new leader may still overwrite it.
+    pub committed: bool,
     /// `blank`, `membership`, `expiry` (of holds), the kind of its operations (`trades`, `listings`,
     /// `baskets`, `returns`), or `mixed`.
     pub kind: String,
@@ -180,5 +243,54 @@ impl StoppedLog {
     /// How many of `entries` cannot be read.
     pub fn unreadable(&self) -> usize {
         self.entries.iter().filter(|entry| matches!(entry, StoppedEntry::Unreadable { .. })).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(term: u64, index: u64) -> LogPosition {
+        LogPosition { term, index }
+    }
+
+    /// Term 1 is purged up to index 4, term 3 begins at index 8, and the entries up to 10 of 12 are committed.
+    fn leader() -> LogView {
+        LogView {
+            first: Some(5),
+            last: Some(12),
+            committed: Some(at(3, 10)),
+            applied: None,
+            purged: Some(at(1, 4)),
+            terms: vec![at(1, 5), at(3, 8)],
+        }
+    }
+
+    #[test]
+    fn an_entry_has_the_term_that_began_last_before_it() {
+        let terms = [4, 5, 7, 8, 12, 13].map(|index| leader().entry(index).map(|entry| entry.term));
+        assert_eq!(terms, [None, Some(1), Some(1), Some(3), Some(3), None]);
+    }
+
+    #[test]
+    fn the_state_of_an_entry_depends_on_its_term_and_not_only_on_its_index() {
+        for (entry, state) in [
+            (at(1, 7), EntryState::Committed),
+            (at(3, 10), EntryState::Committed),
+            (at(3, 11), EntryState::Uncommitted),
+            (at(4, 11), EntryState::Uncommitted),
+            (at(1, 8), EntryState::Conflicting),
+            (at(2, 20), EntryState::Conflicting),
+            (at(1, 2), EntryState::Committed),
+        ] {
+            assert_eq!(EntryState::of(entry, [&leader()]), state, "{entry:?}");
+        }
+    }
+
+    #[test]
+    fn one_replica_that_knows_is_enough() {
+        let follower = LogView { committed: Some(at(1, 6)), ..leader() };
+        assert_eq!(EntryState::of(at(3, 9), [&follower]), EntryState::Uncommitted);
+        assert_eq!(EntryState::of(at(3, 9), [&follower, &leader()]), EntryState::Committed);
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bazaar_domain::internal::Protocol;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{FRAME_BYTES_MAX, Hello, Link, handshake};
+use super::{FRAME_BYTES_MAX, Hello, Link, handshake, isolation::Cut};
 use crate::{
     client::{CONNECT_TIMEOUT, CallError},
     connection::Connection,
@@ -106,11 +106,13 @@ impl Dialer {
     }
 
     async fn open<P: Protocol>(&self, hello: Hello<P>) -> Result<Link<P::Up, P::Down>, CallError> {
+        let mut cut = Cut::between(self.from, self.to);
+        timeout(CONNECT_TIMEOUT, cut.healed()).await.map_err(|_| CallError::Timeout)?;
         // The address does not prove that this is the right process. Its certificate must name it.
         let mut connection = Connection::open(&self.connector, &self.address, &self.to.dns_name()).await?;
         let upgraded =
             timeout(CONNECT_TIMEOUT, handshake::upgrade(&mut connection, hello.request(&self.address))).await;
         let (stream, cluster) = upgraded.map_err(|_| CallError::Timeout)??;
-        Ok(Link::start(async { Some(stream) }, FRAME_BYTES_MAX, cluster, Some(connection.local_ip)))
+        Ok(Link::start(async { Some(stream) }, FRAME_BYTES_MAX, cluster, Some(connection.local_ip), cut))
     }
 }

@@ -21,7 +21,7 @@ use tokio::{
     sync::mpsc,
 };
 
-use super::{Link, PADDING_BYTES};
+use super::{Link, PADDING_BYTES, isolation::Cut};
 use crate::{
     client::CallError,
     connection::{Connection, read_body},
@@ -98,7 +98,9 @@ impl<P: Protocol> Hello<P> {
         let value = |text: &str| HeaderValue::from_str(text).expect("the id of a cluster is visible ASCII");
         response.headers_mut().insert(CLUSTER_ID, value(cluster));
         response.headers_mut().insert(PADDING, value(&padding()));
-        (response, Link::start(async move { upgraded.recv().await }, P::UP_BYTES_MAX, cluster.into(), None))
+        // During a cut, the dialer never gets the first frame, so its handshake times out.
+        let cut = Cut::between(self.from, self.to);
+        (response, Link::start(async move { upgraded.recv().await }, P::UP_BYTES_MAX, cluster.into(), None, cut))
     }
 
     /// The HTTP request to `host`.

@@ -49,10 +49,13 @@
 //!
 //! There is one exception: a lease. A closed link does not prove that the holder has stopped, so the granter still waits
 //! for the lease to end (`docs/internals/leases.md`).
+//!
+//! In a local cluster, people can cut the links of a replica on purpose: see [`isolation`].
 
 mod dial;
 pub mod directory;
 mod handshake;
+pub mod isolation;
 mod pulse;
 pub mod replicas;
 
@@ -77,8 +80,11 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
-use self::pulse::{PING_EVERY, Pulse};
 pub use self::{dial::Dialer, handshake::Hello};
+use self::{
+    isolation::Cut,
+    pulse::{PING_EVERY, Pulse},
+};
 use crate::{
     client::CallError,
     process::clock::ticks,
@@ -182,6 +188,7 @@ impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
         frame_bytes_max: usize,
         cluster: Arc<str>,
         local_ip: Option<IpAddr>,
+        cut: Cut,
     ) -> Self {
         let (outgoing, to_write) = mpsc::channel(QUEUED_FRAMES_MAX);
         let (received, incoming) = mpsc::channel(QUEUED_FRAMES_MAX);
@@ -199,9 +206,9 @@ impl<Out, In: DeserializeOwned + Send + 'static> Link<Out, In> {
         tokio::spawn(async move {
             let running = async {
                 let Some(stream) = stream.await else { return };
+                let transfer = Arc::clone(&shared).transfer(stream, to_write, received.clone(), frame_bytes_max);
                 // A task of its own, so that a frame does not also poll the timer of the pings.
-                let transfer =
-                    tokio::spawn(Arc::clone(&shared).transfer(stream, to_write, received.clone(), frame_bytes_max));
+                let transfer = tokio::spawn(cut.suspending(transfer));
                 let result = tokio::select! {
                     joined = AbortOnDropHandle::new(transfer) => joined.unwrap_or_else(|panic| Err(panic.into())),
                     error = shared.ping() => Err(error),
@@ -488,7 +495,7 @@ mod tests {
 
     fn over<Out, In: DeserializeOwned + Send + 'static>(stream: DuplexStream) -> Link<Out, In> {
         let stream: Box<dyn Transport> = Box::new(stream);
-        Link::start(async { Some(stream) }, 1_024, "test".into(), None)
+        Link::start(async { Some(stream) }, 1_024, "test".into(), None, Cut::NEVER)
     }
 
     #[tokio::test]

@@ -45,6 +45,9 @@ const SHARED_WITH_BYTES_MAX: usize = 64;
 
 /// What a listener for clients does in addition to the steps of all listeners.
 pub trait PublicPolicy: Send + Sync + 'static {
+    /// Replaces other spellings of a path with the one that the routes have.
+    fn normalize(&self, _request: &mut Request) {}
+
     /// Returns who sent the request, or the error that it gets instead of reaching its handler.
     fn admit(&self, request: &Request) -> Result<Sender, ApiError>;
 
@@ -101,7 +104,10 @@ impl HttpService {
     pub(super) async fn call(&self, request: Request<Incoming>, peer: Option<Peer>) -> Response {
         let started = Instant::now();
         let (mut request, unread_body) = drain::watch(request);
-        if !self.is_public() {
+        if let Audience::Public { policy, .. } = &self.audience {
+            // First, so that permissions and routes see the same path.
+            policy.normalize(&mut request);
+        } else {
             request.extensions_mut().insert(Internal);
         }
         if let Some(peer) = peer {

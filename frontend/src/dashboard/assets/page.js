@@ -40,7 +40,7 @@ function showView() {
   document.body.classList.toggle("playground", Boolean(sessionStorage.getItem("playground-token")));
   // The link that skips the header keeps the view.
   if (location.hash === "#main" && document.body.dataset.view) return;
-  const view = location.hash === "#/cluster" ? "cluster" : "market";
+  const view = location.hash === "#/market" ? "market" : "cluster";
   document.body.dataset.view = view;
   for (const link of byId("views").children) link.ariaCurrent = link.hash === `#/${view}` ? "page" : null;
 }
@@ -54,6 +54,22 @@ let connection = new AbortController();
 let updatedAt = performance.now();
 let problem = "";
 
+// The newest logs, while the user holds them still.
+let withheldLog;
+const isHeld = () => byId("hold").ariaPressed === "true";
+
+function showPart(name, markup) {
+  if (name === "log" && isHeld()) withheldLog = markup;
+  // During an upgrade, an older frontend can send parts that this page does not have.
+  else if (byId(`part-${name}`)) show(byId(`part-${name}`), { markup });
+}
+
+function toggleHold() {
+  byId("hold").ariaPressed = String(!isHeld());
+  if (withheldLog) showPart("log", withheldLog);
+  withheldLog = undefined;
+}
+
 async function readEvents(body) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let unread = "";
@@ -64,8 +80,7 @@ async function readEvents(body) {
     unread = events.pop();
     for (const event of events.filter((text) => text.startsWith("data: "))) {
       const { name, html } = JSON.parse(event.slice("data: ".length));
-      // During an upgrade, an older frontend can send parts that this page does not have.
-      if (byId(`part-${name}`)) show(byId(`part-${name}`), { markup: html });
+      showPart(name, html);
       updatedAt = performance.now();
     }
     showConnection();
@@ -121,7 +136,7 @@ function moveSelection(event) {
   const cell = next && event.target.closest("a.cell");
   if (!cell) return;
   event.preventDefault();
-  cell[next]?.focus();
+  cell.parentElement[next]?.querySelector("a")?.focus();
 }
 
 // --- The playground. ---
@@ -158,6 +173,7 @@ if (byId("part-state")) {
   document.addEventListener("keydown", moveSelection);
   document.addEventListener("visibilitychange", () => (document.hidden ? connection.abort() : follow()));
   window.addEventListener("hashchange", showView);
+  byId("hold").addEventListener("click", toggleHold);
   byId("sign-out").addEventListener("click", () => {
     sessionStorage.removeItem("token");
     location.reload();

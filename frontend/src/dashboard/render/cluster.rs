@@ -55,20 +55,31 @@ pub(super) fn diagram(view: &View, verbs: Verbs<'_>) -> Markup {
                 }
             }
             div.replicas { @for replica in &view.replicas { (replica_node(replica, verbs)) } }
-            svg.below aria-hidden="true" { @if let Some(leader) = leader { (copies(leader, &xs)) } }
+            svg.below aria-hidden="true" {
+                @if let Some((leader, x)) = view.leader().zip(leader) { (copies(leader, x, &xs)) }
+                @for (_, x) in xs.iter().filter(|(replica, _)| replica.is_isolated()) { (cut(*x)) }
+            }
         }
     }
 }
 
-/// Lines from the leader to the other replicas, below them.
-fn copies(leader: i32, replicas: &[(&ReplicaState, i32)]) -> Markup {
-    let others = replicas.iter().filter(|(replica, x)| replica.is_reachable() && *x != leader);
+/// Lines from the leader to the replicas that it reaches, below them.
+fn copies(leader: &ReplicaState, from: i32, replicas: &[(&ReplicaState, i32)]) -> Markup {
+    let is_connected = |other: &ReplicaState| other.is_reachable() && !other.is_isolated() && !leader.is_isolated();
     html! {
-        @for (_, x) in others {
-            line x1={ (leader) "%" } y1="0%" x2={ (leader) "%" } y2="80%" { }
-            line x1={ (leader) "%" } y1="80%" x2={ (x) "%" } y2="80%" { }
+        @for (_, x) in replicas.iter().filter(|(other, _)| other.id != leader.id && is_connected(other)) {
+            line x1={ (from) "%" } y1="0%" x2={ (from) "%" } y2="80%" { }
+            line x1={ (from) "%" } y1="80%" x2={ (x) "%" } y2="80%" { }
             (line("", (*x, 80), (*x, 8)))
         }
+    }
+}
+
+/// A line from an isolated replica that ends at a cross.
+fn cut(x: i32) -> Markup {
+    html! {
+        line.cut x1={ (x) "%" } y1="0%" x2={ (x) "%" } y2="30%" { }
+        text.cut x={ (x) "%" } y="68%" { "✕ cut" }
     }
 }
 
@@ -93,11 +104,21 @@ fn line(class: &str, from: (i32, i32), to: (i32, i32)) -> Markup {
 fn replica_node(replica: &ReplicaState, verbs: Verbs<'_>) -> Markup {
     let role = replica.role();
     let class = match role.as_str() {
+        _ if replica.is_isolated() => "isolated",
         "leader" | "follower" | "down" => role.as_str(),
         _ => "waiting",
     };
     let id = format!("replica-{}", replica.id);
-    process(&id, &format!("replica {}", replica.id), (class, role.as_str()), verbs(&id))
+    let mut verbs = verbs(&id).to_vec();
+    if verbs.contains(&Verb::Pause) {
+        verbs.push(if replica.is_isolated() { Verb::Heal } else { Verb::Isolate });
+    }
+    let state = match replica.term() {
+        Some(term) if replica.is_isolated() => format!("isolated {role}, term {term}"),
+        Some(term) => format!("{role}, term {term}"),
+        None => role.clone(),
+    };
+    process(&id, &format!("replica {}", replica.id), (class, &state), &verbs)
 }
 
 fn process(id: &str, name: &str, (class, state): (&str, &str), verbs: &[Verb]) -> Markup {
@@ -149,6 +170,16 @@ mod tests {
         let html = diagram(&fixtures::view(), verbs).into_string();
         assert_eq!(html.matches("data-verb=\"kill\"").count(), 4, "three replicas and the catalog");
         assert!(html.contains("aria-label=\"resume replica 1\"") && html.contains("aria-label=\"pause replica 2\""));
+    }
+
+    #[test]
+    fn an_isolated_replica_has_a_cut_and_a_button_that_ends_it() {
+        let mut view = fixtures::view();
+        view.replicas[0].health.as_mut().unwrap().isolated = true;
+        let html = diagram(&view, &|_| &[Verb::Pause]).into_string();
+        assert!(html.contains("id=\"node-replica-1\" class=\"node isolated\"") && html.contains("✕ cut"), "{html}");
+        assert!(html.contains("\"heal replica 1\"") && html.contains("\"isolate replica 2\""), "{html}");
+        assert!(!html.contains("isolate catalog"), "{html}");
     }
 
     #[test]

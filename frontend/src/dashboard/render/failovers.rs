@@ -23,7 +23,7 @@ pub(super) fn list(view: &View) -> Markup {
 
 fn title(failover: &Failover) -> Markup {
     html! {
-        time { (&clock(failover.elected)[..8]) } " replica " (failover.leader) " took over"
+        time { (&clock(failover.elected)[..8]) } " replica " (failover.leader) " took over in term " (failover.term)
         @if let Some((begin, end)) = failover.outage.and_then(|outage| outage.gap) {
             ", trades interrupted for " strong { (ms(end - begin)) }
         }
@@ -57,12 +57,14 @@ fn steps(failover: &Failover) -> Vec<(String, f64)> {
         earliest = stopped.unwrap_or(earliest);
         latest = found.unwrap_or(latest);
     }
-    for (at, what) in [
-        (failover.suspected, "failover started".into()),
-        (failover.voted, format!("replica {} started an election", failover.leader)),
-        (Some(failover.elected), format!("replica {} was elected", failover.leader)),
-        (failover.first_commit, format!("first commit in term {}", failover.term)),
-    ] {
+    let Failover { leader, term, .. } = *failover;
+    let mut election = vec![(failover.voted, format!("replica {leader} started an election"))];
+    election.extend(failover.votes.iter().map(|(at, what)| (Some(at.min(failover.elected)), what.clone())));
+    election.sort_by_key(|(at, _)| at.map(|at| at as u64));
+    election.insert(0, (failover.suspected, "failover started".into()));
+    election.push((Some(failover.elected), format!("replica {leader} was elected")));
+    election.push((failover.first_commit, format!("first commit in term {term}")));
+    for (at, what) in election {
         let at = at.map(|at| at.min(latest).max(earliest));
         earliest = at.unwrap_or(earliest);
         add(at, what);
@@ -70,6 +72,9 @@ fn steps(failover: &Failover) -> Vec<(String, f64)> {
     if let Some(outage) = failover.outage {
         add(outage.found, "this frontend found the new leader".into());
         add(outage.first_answer, "first trade answered by the new leader".into());
+    }
+    for (at, what) in &failover.repairs {
+        add(Some(at.max(earliest)), what.clone());
     }
     // Stable, so this only places the moment at which the frontend gave up, which no replica waits for.
     steps.sort_by(|one, other| one.1.total_cmp(&other.1));
@@ -97,6 +102,8 @@ mod tests {
             suspected: Some(1_035.0),
             voted: None,
             elected: 1_040.0,
+            votes: Vec::new(),
+            repairs: Vec::new(),
             first_commit: Some(1_048.0),
             outage: None,
             lost: None,

@@ -1,12 +1,14 @@
-//! The newest log entries of all replicas, the page for a single entry, and the event log.
+//! The logs of all replicas, the page for a single entry, and the event log.
 
-use bazaar_domain::status::{health::counted, raft_view::EntryView};
+use std::ops::RangeInclusive;
+
+use bazaar_domain::status::raft_view::{EntryState, EntryView};
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::text::{clock, grouped};
+use super::text::{clock, grouped, or_dash};
 use crate::dashboard::{
-    lanes::{Cell, Lane, align},
+    lanes::{Cell, Lane, Lanes},
     model::View,
 };
 
@@ -14,74 +16,95 @@ use crate::dashboard::{
 const TERM_COLOURS: u64 = 6;
 /// Number of items shown per entry.
 const ITEMS_SHOWN: usize = 20;
-/// The kinds of entries, with their symbols and their texts in the legend.
-const KINDS: [(&str, &str, &str); 8] = [
-    ("trades", "T", "trades"),
-    ("baskets", "B", "baskets and holds"),
-    ("returns", "R", "returns"),
-    ("listings", "S", "changes of stocks"),
-    ("mixed", "+", "several kinds"),
-    ("expiry", "E", "expiry of holds"),
-    ("blank", "L", "new leader"),
-    ("membership", "M", "membership"),
-];
+
+/// The classes of a cell, and what they mean.
+const COMMITTED: (&str, &str) = ("committed", "committed");
+const UNAWARE: (&str, &str) = ("committed unaware", "committed, but this replica does not know it yet");
+const UNCOMMITTED: (&str, &str) = ("uncommitted", "not committed, as far as any replica knows");
+const CONFLICTING: (&str, &str) = ("conflicting", "conflicts with the committed log, and will be overwritten");
+const PURGED: (&str, &str) = ("purged", "replaced by a snapshot");
 
 pub(super) fn lanes(view: &View) -> Markup {
+    let lanes = Lanes::of(&view.replicas);
     html! {
-        p { "Every replica stores the same log. The newest entry is on the right. Select one to see its operations." }
-        @for lane in &align(&view.replicas) { (lane_of(lane)) }
-        ul.legend aria-label="States of entries" {
-            li { span.cell.committed { } " committed" }
-            li { span.cell.stored { } " not committed yet" }
-            li { span.cell { } " missing" }
-            li { span.cell.committed.t1 { } span.cell.committed.t2 { } " one colour per term" }
+        p {
+            "Each box is a log entry, and shows the term of the leader that added it. Select one to see its trades. "
+            @if let Some(index) = lanes.committed() {
+                strong { "Entries up to " (grouped(index)) " are committed" } ": a majority has stored them."
+            }
         }
-        ul.legend aria-label="Kinds of entries" { @for (_, symbol, text) in KINDS { li { b { (symbol) } " " (text) } } }
+        div.windows {
+            @if let Some((term, indexes)) = lanes.around_newest_term() {
+                (window("term", &format!("Where term {term} begins"), &lanes, &indexes))
+            }
+            (window("newest", "Newest entries", &lanes, &lanes.newest()))
+        }
+        ul.legend aria-label="States of entries" {
+            @for (class, text) in [COMMITTED, UNAWARE, UNCOMMITTED, CONFLICTING, PURGED] {
+                li { span class={ "sample " (class) } { } (text) }
+            }
+            li { span.sample.commit-index { } "the replica's commit index" }
+        }
     }
 }
 
-fn lane_of(lane: &Lane) -> Markup {
-    // The Tab key stops once per lane, at its newest entry.
-    let newest = lane.cells.iter().flatten().next_back().map(|cell| cell.entry.index);
+/// The same indexes of all logs.
+fn window(name: &str, title: &str, lanes: &Lanes<'_>, indexes: &RangeInclusive<u64>) -> Markup {
     html! {
-        div.lane.stale[!lane.is_current] data-replica=(lane.replica) {
-            span { "replica " (lane.replica) }
-            div.cells role="group" aria-label={ "Log of replica " (lane.replica) } {
-                @for cell in &lane.cells {
-                    @match cell {
-                        Some(cell) => { (link(lane, cell, newest == Some(cell.entry.index))) }
-                        None => { span.cell { } }
-                    }
+        table class={ "window " (name) } data-key=(name) {
+            caption { (title) }
+            thead { tr { th scope="col" { "index" } @for index in indexes.clone() { th scope="col" { (index) } } } }
+            tbody { @for lane in &lanes.0 { (row(lanes, lane, indexes)) } }
+        }
+    }
+}
+
+fn row(lanes: &Lanes<'_>, lane: &Lane<'_>, indexes: &RangeInclusive<u64>) -> Markup {
+    let replica = lane.replica;
+    let committed = lane.log.as_ref().and_then(|log| log.committed).map(|entry| entry.index);
+    // The Tab key stops once per row, at its newest entry.
+    let stop = indexes.clone().rfind(|index| matches!(lanes.cell(lane, *index), Cell::Entry { .. }));
+    html! {
+        tr.lane.stale[!replica.is_reachable()] data-replica=(replica.id) {
+            th scope="row" {
+                "replica " (replica.id)
+                small {
+                    @if replica.is_isolated() { "isolated " } (replica.role())
+                    @if !replica.is_reachable() && lane.log.is_some() { ", last seen" }
                 }
+                small { "commit index " (or_dash(committed)) }
+            }
+            @for index in indexes.clone() {
+                td.commit-index[committed == Some(index)] { (cell(replica.id, index, lanes.cell(lane, index), stop == Some(index))) }
             }
         }
     }
 }
 
-fn link(lane: &Lane, cell: &Cell, is_stop: bool) -> Markup {
-    let Cell { entry, is_committed } = cell;
-    let progress = if *is_committed { "committed" } else { "stored" };
-    let label =
-        format!("entry {}, term {}, {}, {progress}", entry.index, entry.term, content(&entry.kind, entry.count));
+fn cell(replica: u64, index: u64, cell: Cell, is_stop: bool) -> Markup {
+    let (term, (class, meaning)) = match cell {
+        Cell::Missing => return html! {},
+        Cell::Purged => return html! { span.cell.purged role="img" aria-label=(PURGED.1) { } },
+        Cell::Entry { term, is_known: true, .. } => (term, COMMITTED),
+        Cell::Entry { term, state: EntryState::Committed, .. } => (term, UNAWARE),
+        Cell::Entry { term, state: EntryState::Uncommitted, .. } => (term, UNCOMMITTED),
+        Cell::Entry { term, state: EntryState::Conflicting, .. } => (term, CONFLICTING),
+    };
+    let label = format!("entry {index}, term {term}, {meaning}");
     html! {
-        a href={ "/ui/log/" (lane.replica) "/" (entry.index) } data-key={ (lane.replica) "-" (entry.index) }
-            class={ "cell t" (entry.term % TERM_COLOURS) " " (progress) " " (entry.kind) }
-            tabindex=(if is_stop { "0" } else { "-1" }) aria-label=(label) title=(label) {
-            @if let Some((_, symbol, _)) = KINDS.iter().find(|(kind, ..)| *kind == entry.kind) { (symbol) }
-        }
+        a href={ "/ui/log/" (replica) "/" (index) } class={ "cell t" (term % TERM_COLOURS) " " (class) }
+            tabindex=(if is_stop { "0" } else { "-1" }) aria-label=(label) title=(label) { (term) }
     }
-}
-
-/// `2 trades`, `blank`.
-fn content(kind: &str, count: u64) -> String {
-    kind.strip_suffix('s').map_or_else(|| kind.to_owned(), |item| counted(count, item))
 }
 
 pub(super) fn events(view: &View) -> Markup {
     html! {
         @for (id, event) in &view.events {
             p data-key={ (event.unix_ms) "-" (id) "-" (event.what) } {
-                time { (&clock(event.unix_ms as f64)[..8]) } " replica " (id) ": " (event.what)
+                time { (&clock(event.unix_ms as f64)[..8]) }
+                // A replica that starts has not read its term yet.
+                @if event.term > 0 { " term " (event.term) "," }
+                " replica " (id) ": " (event.what)
             }
         }
     }
@@ -108,7 +131,10 @@ pub(in crate::dashboard) fn entry_page(replica: u64, index: u64, entry: Result<&
 fn decoded(entry: &EntryView) -> Markup {
     let more = entry.items.len().saturating_sub(ITEMS_SHOWN);
     html! {
-        p { "Term " (entry.term) ", " (entry.kind) "." }
+        p {
+            "Term " (entry.term) ", " (entry.kind) ". The replica "
+            (if entry.committed { "knows" } else { "does not know" }) " it to be committed."
+        }
         @if entry.items.is_empty() {
             p { @match entry.kind.as_str() {
                 "blank" => "Empty entry. A new leader adds one to commit the entries of earlier terms.",
@@ -143,9 +169,9 @@ mod tests {
     #[test]
     fn every_lane_has_one_tab_stop_and_a_label_for_each_entry() {
         let html = lanes(&fixtures::view()).into_string();
-        assert_eq!(html.matches("tabindex=\"0\"").count(), 3);
-        assert_eq!(html.matches("tabindex=\"-1\"").count(), 3 * 19);
-        assert!(html.contains("aria-label=\"entry 40, term 7, 1 trade, committed\""), "{html}");
+        assert_eq!(html.matches("tabindex=\"0\"").count(), 2 * 3);
+        assert_eq!(html.matches("tabindex=\"-1\"").count(), 2 * 3 * 9);
+        assert!(html.contains("aria-label=\"entry 40, term 7, committed\""), "{html}");
         assert!(html.contains("href=\"/ui/log/3/40\""));
     }
 
@@ -153,7 +179,7 @@ mod tests {
     fn an_entry_shows_its_first_items_and_the_number_of_others() {
         let trade = |number| json!({ "key": "secret", "text": format!("buy {number} <b>") });
         let items = (1..=23).map(trade).collect();
-        let entry = EntryView { index: 5, term: 7, kind: "trades".into(), time: None, items };
+        let entry = EntryView { index: 5, term: 7, committed: true, kind: "trades".into(), time: None, items };
         let html = entry_page(3, 5, Ok(&entry)).into_string();
         assert!(html.contains("buy 20 &lt;b&gt;") && !html.contains("buy 21") && html.contains("and 3 more"), "{html}");
         let failed = entry_page(3, 5, Err(&"timeout".to_owned())).into_string();

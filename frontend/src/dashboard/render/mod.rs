@@ -39,7 +39,7 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
     let body = html! {
         header {
             h1 { "Stock bazaar" }
-            nav #views aria-label="Views" hidden { a href="#/market" { "Market" } a href="#/cluster" { "Cluster" } }
+            nav #views aria-label="Views" hidden { a href="#/cluster" { "Cluster" } a href="#/market" { "Market" } }
             p #signed-in hidden { span #sender { } " " button #sign-out type="button" { "Sign out" } }
         }
         div #disconnected role="alert" hidden { }
@@ -49,8 +49,12 @@ pub(super) fn page(parts: Option<&Parts>, is_playground: bool) -> Markup {
             (part("state"))
             (market::view())
             div #cluster-view {
+                (section("log", "Logs", &html! {
+                    button #hold type="button" aria-pressed="false" { "Hold still" }
+                    (part("log"))
+                    div #entry aria-live="polite" { }
+                }))
                 (section("cluster", "Processes", &html! { (part("cluster")) @if is_playground { (playground()) } }))
-                (section("log", "Log", &html! { (part("log")) div #entry aria-live="polite" { } }))
                 // Screen readers announce new events.
                 (section("events", "Events", &html! { div.events role="log" aria-label="Events" tabindex="0" { (part("events")) } }))
                 (section("failovers", "Failovers", &part("failovers")))
@@ -109,7 +113,7 @@ fn sign_in_form() -> Markup {
 
 fn playground() -> Markup {
     html! {
-        p.note #playground-hint { "To kill processes, open the address that 'bazaar cluster start' printed. A token needs the scope 'trade'." }
+        p.note #playground-hint { "For buttons that kill and isolate replicas, open the whole address that 'bazaar cluster start' prints. With tokens, they need the scope 'trade'." }
         p.note #playground-result role="status" { }
     }
 }

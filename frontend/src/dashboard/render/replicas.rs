@@ -15,7 +15,7 @@ const ROWS: [Row; 8] = [
     ("Response", |replica| if replica.is_reachable() { Some(millis(replica.round_trip)) } else { None }),
     ("Term", |replica| replica.term().map(grouped)),
     ("Last entry", |replica| Some(grouped(replica.health.as_ref().ok()?.last_log_index?))),
-    ("Committed", |replica| Some(grouped(replica.health.as_ref().ok()?.committed?))),
+    ("Commit index", |replica| Some(grouped(replica.health.as_ref().ok()?.committed?))),
     ("Applied", |replica| Some(grouped(replica.health.as_ref().ok()?.applied?))),
     ("Orders", |replica| Some(grouped(replica.health.as_ref().ok().filter(|health| !health.is_damaged())?.orders))),
     ("Digest", |replica| Some(replica.digest.as_ref()?.chars().take(DIGEST_CHARS_SHOWN).collect())),

@@ -358,8 +358,8 @@ async fn the_reason_for_a_rejected_snapshot_is_reported_and_kept_until_one_is_ac
     let reported = Arc::new(Mutex::new(Vec::new()));
     let reports = Arc::clone(&reported);
     let peers = peers(FIRST, CLUSTER);
-    let on_snapshot = Arc::new(move |_, what| reports.lock().push(what));
-    let mut network = PeerNetwork::new(Arc::clone(&peers), Connector::default(), Arc::new(|_| Ok(())), on_snapshot);
+    let on_event = Arc::new(move |_, what| reports.lock().push(what));
+    let mut network = PeerNetwork::new(Arc::clone(&peers), Connector::default(), Arc::new(|_| Ok(())), on_event);
     let mut client = network.new_snapshot_client(SERVER_ID, &server.member()).await;
     let vote = Vote::new_committed(3, FIRST);
     let snapshot = Snapshot { meta: meta(), snapshot: dir };

@@ -151,7 +151,7 @@ impl TestServer {
             on_offer: Box::new(|_| {}),
             on_forgotten: Box::new(move |fault| failing.fail(fault)),
             incoming: incoming.path().to_owned(),
-            on_snapshot: Arc::new(|_, _| {}),
+            on_event: Arc::new(|_, _| {}),
         };
         let serving = serve_peers(listener.into(), config, shutdown.clone());
         Self { address, incoming, peers, state, _data: data, shutdown, task: tokio::spawn(serving) }

@@ -27,6 +27,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use bazaar_domain::status::events::EventDetails;
 use futures::{Stream, TryStreamExt, stream};
 use openraft::{
     RaftLogReader,
@@ -45,6 +46,7 @@ use self::{
     sync_mark::{SyncMark, SyncMarkFile},
 };
 use crate::raft::{
+    events::OnEvent,
     fault::Fault,
     types::{Entry, LogId, RaftId, TypeConfig, Vote},
 };
@@ -129,6 +131,8 @@ pub struct LogStore {
     flusher: Arc<Flusher>,
     mark_file: Arc<SyncMarkFile>,
     db: Arc<Database>,
+    /// Gets each truncation. Only Raft's clone has it.
+    on_event: Option<OnEvent>,
 }
 
 impl LogStore {
@@ -178,10 +182,15 @@ impl LogStore {
             // every acknowledgement.
             file.write(mark, is_last).map_err(|error| failed(error.into()))
         })?;
-        let log = Self { state, fatal, flusher: Arc::new(flusher), mark_file, db };
+        let log = Self { state, fatal, flusher: Arc::new(flusher), mark_file, db, on_event: None };
         // Only now that the file is durable. In the other order, a crash in between would look like a deleted mark.
         log.put_meta(HAS_SYNC_MARK, &())?;
         Ok(log)
+    }
+
+    /// A clone that reports the entries that it truncates.
+    pub(crate) fn reporting_to(&self, on_event: OnEvent) -> Self {
+        Self { on_event: Some(on_event), ..self.clone() }
     }
 
     /// The owner of the log in the directory `path`; `None` if it cannot be read. Changes no file.
@@ -520,6 +529,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 state.bounds.last = last_kept;
             }
             state.bounds.assert_consistent();
+        }
+        if let Some(on_event) = &self.on_event {
+            let term = self.state.lock().mark.term;
+            on_event(term, EventDetails::Truncated { first: start.max(first), last: last.index });
         }
         // A snapshot may be installed next. After a crash, the old entries would contradict it, and Raft would not start.
         self.flushed().await

@@ -31,6 +31,10 @@ pub fn read(
     let purged: Option<LogId> = db.meta_record(PURGED)?;
     let start = purged.map_or(0, |id| id.index + 1);
     let bounds = db.bounds(start)?;
+    let indexes = bounds.map_or(0..0, |(_, last)| shown(start, last, after, limit));
+    let applied = applied(data)?;
+    // The commit index is stored late, and only committed entries are applied.
+    let committed = db.meta_record::<Option<LogId>>(COMMITTED)?.flatten().max(applied);
     Ok(StoppedLog {
         cluster_id: owner.as_ref().map(|owner| owner.cluster_id.clone()),
         replica: owner.as_ref().map(|owner| owner.id.replica),
@@ -42,25 +46,28 @@ pub fn read(
         }),
         first: bounds.map(|(first, _)| first),
         last: bounds.map(|(_, last)| last),
-        committed: db.meta_record::<Option<LogId>>(COMMITTED)?.flatten().map(position),
+        committed: committed.map(position),
         purged: purged.map(position),
-        applied: applied(data)?.map(position),
-        entries: bounds.map_or(Vec::new(), |(_, last)| entries(&db, start, last, after, limit)),
+        applied: applied.map(position),
+        entries: indexes.map(|index| stopped_entry(index, db.entry(index), committed)).collect(),
         damage: check_complete(&db).err().map(|error| error.to_string()),
     })
 }
 
-fn entries(db: &Database, start: u64, last: u64, after: Option<u64>, limit: u64) -> Vec<StoppedEntry> {
+/// The indexes to show of a log from `start` to `last`: those after `after`, or else the newest.
+fn shown(start: u64, last: u64, after: Option<u64>, limit: u64) -> std::ops::Range<u64> {
     let after = after.map_or_else(|| (last + 1).saturating_sub(limit), |after| after.saturating_add(1));
     let from = after.max(start);
     let end = (last + 1).min(from.saturating_add(limit));
-    (from..end).map(|index| stopped_entry(index, db.entry(index))).collect()
+    from..end
 }
 
-fn stopped_entry(index: u64, entry: io::Result<Option<Entry>>) -> StoppedEntry {
+fn stopped_entry(index: u64, entry: io::Result<Option<Entry>>, committed: Option<LogId>) -> StoppedEntry {
     let unreadable = |error: String| StoppedEntry::Unreadable { index, error };
     match entry {
-        Ok(Some(entry)) => entry_view(&entry).map_or_else(|error| unreadable(error.to_string()), StoppedEntry::Entry),
+        Ok(Some(entry)) => {
+            entry_view(&entry, committed).map_or_else(|error| unreadable(error.to_string()), StoppedEntry::Entry)
+        }
         Ok(None) => unreadable("missing".to_owned()),
         Err(error) => unreadable(error.to_string()),
     }

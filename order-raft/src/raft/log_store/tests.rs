@@ -1,15 +1,12 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bazaar_domain::{Command, IdempotencyKey, Quantity, Side, StockName, Trade};
-use openraft::{EntryPayload, type_config::TypeConfigExt};
+use openraft::type_config::TypeConfigExt;
 use tempfile::TempDir;
 
 use super::{
     test_entries::{blank, indexes, log_id, normal},
-    view::EntryBrief,
     *,
 };
-use crate::raft::types::LogCommand;
 
 fn path(folder: &TempDir) -> std::path::PathBuf {
     folder.path().join("raft")
@@ -148,28 +145,6 @@ async fn reads_stop_at_the_byte_limit_in_memory_and_on_disk() {
         drop(log);
         log = open(&folder);
     }
-}
-
-#[tokio::test]
-async fn a_brief_list_reaches_the_newest_entry_even_if_entries_are_large() {
-    let folder = TempDir::new().unwrap();
-    let mut log = open(&folder);
-    let trade = |number: usize| {
-        Trade::new(
-            IdempotencyKey::new(&format!("{number:0>255}")).unwrap(),
-            StockName::new("GameStart").unwrap(),
-            Side::Buy,
-            Quantity::new(1).unwrap(),
-        )
-    };
-    let command = LogCommand::encode(&Command::new((0..2_000).map(trade).collect()));
-    let entry = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(command.clone()) };
-    append(&mut log, (0..30).map(entry)).await;
-    assert!(log.entries(None, 30).unwrap().len() < 5, "one read does not return all entries");
-    let list = EntryBrief::list(&log, None, 30).unwrap();
-    assert_eq!(list.iter().map(|entry| entry.index).collect::<Vec<_>>(), (0..30).collect::<Vec<_>>());
-    assert!(list.iter().all(|entry| (entry.kind, entry.count) == ("trades", 2_000)));
-    assert_eq!(EntryBrief::list(&log, Some(27), 30).unwrap().len(), 2);
 }
 
 #[tokio::test]

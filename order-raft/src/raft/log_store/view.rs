@@ -1,70 +1,53 @@
-//! Log entries as JSON, for `GET /admin/log` and `bazaar log`.
-
-use std::io;
+//! The log and its entries as JSON, for `GET /admin/raft`, `GET /admin/log` and `bazaar log`.
 
 use bazaar_domain::{
     Command, Operation,
     codec::DecodeError,
-    status::raft_view::{EntryView, LogPosition},
+    status::raft_view::{EntryView, LogPosition, LogView},
 };
 use openraft::EntryPayload;
-use serde::Serialize;
 use serde_json::{Value, json};
-use utoipa::ToSchema;
 
-use super::LogStore;
-use crate::raft::types::{Entry, LogId};
-
-/// A log entry with the number of its items in place of the items.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, ToSchema)]
-pub struct EntryBrief {
-    pub index: u64,
-    pub term: u64,
-    /// As in a full entry.
-    pub kind: &'static str,
-    /// The number of items.
-    pub count: usize,
-}
-
-/// Reads of the log for one list. Each read returns a limited number of bytes, so this limits the cost of a request.
-const BRIEF_READS_MAX: usize = 32;
-
-impl EntryBrief {
-    /// At most `limit` entries after the index `after` (`None`: from the first one). Reads the log in steps, so that
-    /// few large entries are in memory at a time.
-    pub fn list(log: &LogStore, mut after: Option<u64>, limit: usize) -> io::Result<Vec<Self>> {
-        let mut list = Vec::new();
-        for _ in 0..BRIEF_READS_MAX {
-            let entries = log.entries(after, limit - list.len())?;
-            let Some(last) = entries.last() else { break };
-            after = Some(last.log_id.index);
-            for entry in &entries {
-                list.push(Self::of(entry).map_err(io::Error::other)?);
-            }
-            if list.len() == limit {
-                break;
-            }
-        }
-        Ok(list)
-    }
-
-    pub fn of(entry: &Entry) -> Result<Self, DecodeError> {
-        let (kind, count) = match &entry.payload {
-            EntryPayload::Blank => ("blank", 0),
-            EntryPayload::Membership(_) => ("membership", 1),
-            EntryPayload::Normal(command) => {
-                command.decode().map(|command| (kind(&command), command.operations.len()))?
-            }
-        };
-        Ok(Self { index: entry.log_id.index, term: entry.log_id.leader_id.term, kind, count })
-    }
-}
+use crate::raft::types::{Entry, LogId, RaftMetrics};
 
 pub fn position(id: LogId) -> LogPosition {
     LogPosition { term: id.leader_id.term, index: id.index }
 }
 
-pub fn entry_view(entry: &Entry) -> Result<EntryView, DecodeError> {
+/// The log as Raft reported it at one moment.
+pub fn log_view(metrics: &RaftMetrics) -> LogView {
+    let ids = &metrics.log_id_list;
+    let start = ids.purged().map_or(0, |purged| purged.index + 1);
+    let end = metrics.last_log_index.map_or(0, |last| last + 1);
+    let mut terms = Vec::new();
+    let mut next = start;
+    while let Some(first) = ids.get(next) {
+        terms.push(position(first));
+        // Terms never fall within a log, so bisection finds the end of this one.
+        let mut beyond = end;
+        next += 1;
+        while next < beyond {
+            let middle = next.midpoint(beyond);
+            if ids.get(middle).is_some_and(|id| id.leader_id == first.leader_id) {
+                next = middle + 1;
+            } else {
+                beyond = middle;
+            }
+        }
+    }
+    LogView {
+        first: terms.first().map(|first| first.index),
+        last: metrics.last_log_index,
+        committed: metrics.local_committed.map(position),
+        applied: metrics.last_applied.map(position),
+        purged: ids.purged().copied().map(position),
+        terms,
+    }
+}
+
+/// `committed` is the replica's commit index. Read it before the entry, which could otherwise have been overwritten by the
+/// one that is committed.
+pub fn entry_view(entry: &Entry, committed: Option<LogId>) -> Result<EntryView, DecodeError> {
     let mut time = None;
     let (kind, items) = match &entry.payload {
         EntryPayload::Blank => ("blank", Vec::new()),
@@ -80,7 +63,8 @@ pub fn entry_view(entry: &Entry) -> Result<EntryView, DecodeError> {
     };
     let index = entry.log_id.index;
     let term = entry.log_id.leader_id.term;
-    Ok(EntryView { index, term, kind: kind.to_owned(), time, items })
+    let committed = committed.is_some_and(|committed| index <= committed.index);
+    Ok(EntryView { index, term, committed, kind: kind.to_owned(), time, items })
 }
 
 fn kind(command: &Command) -> &'static str {

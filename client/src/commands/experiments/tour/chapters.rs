@@ -1,17 +1,17 @@
-//! The chapters, except the one about the majority.
+//! The chapters, except those about the partition and the majority.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use bazaar_domain::{
     IdempotencyKey, Quantity, ReplicaId, Side,
-    api::{KeyOutcome, OrderView, Role, TradeBody},
+    api::{Health, KeyOutcome, OrderView, Role, TradeBody},
     status::raft_view::EntryView,
 };
 use futures::future::join_all;
 use serde_json::Value;
 
-use super::Tour;
+use super::{Tour, about_stock};
 use crate::{
     api::{
         admin::{Replica, wait_healthy},
@@ -31,25 +31,23 @@ const PAGE_ENTRIES: u64 = 1_000;
 
 impl Tour<'_> {
     /// Returns the order number.
-    pub(super) async fn make_a_trade(&mut self) -> Result<u64> {
-        let stock = self.stock.to_string();
+    pub(super) async fn make_a_trade(&mut self, key: &IdempotencyKey) -> Result<u64> {
+        let stock = self.stock;
         let introduction = format!(
             "We buy {QUANTITY} shares of {stock}, and then send the same trade again.\n\
              Both requests have the same idempotency key, so the second one buys nothing."
         );
-        self.console.chapter("1 of 6: Make a trade", &introduction).await?;
-        let key = self.key("first")?;
+        self.console.chapter("1 of 7: Make a trade", &introduction).await?;
         let quantity = QUANTITY.to_string();
-        let trade = ["buy", stock.as_str(), quantity.as_str(), "--key", key.as_str()];
-        self.bazaar(&["lookup", &stock]).await?;
+        let trade = about_stock("buy", &stock, &[&quantity], &["--key", key.as_str()]);
         self.successful_bazaar(&trade).await?;
         self.successful_bazaar(&trade).await?;
-        self.bazaar(&["lookup", &stock]).await?;
+        self.bazaar(&about_stock("lookup", &stock, &[], &[])).await?;
 
-        let order = self.order_of(&key).await?;
+        let order = self.order_of(key).await?;
         let frontend = &self.context.frontend;
         let quantity = Quantity::new(QUANTITY).expect("3 is a valid quantity");
-        let retry = frontend.trade(&key, &TradeBody::new(self.stock, Side::Buy, quantity)).await;
+        let retry = frontend.trade(key, &TradeBody::new(self.stock, Side::Buy, quantity)).await;
         let retry = retry.map_err(|failure| explained(frontend, &failure))?;
         let lookup = frontend.lookup(self.stock).await.map_err(|failure| explained(frontend, &failure))?;
         let number = order.number;
@@ -71,37 +69,46 @@ impl Tour<'_> {
         Ok(number)
     }
 
-    /// `log_end` is the end of the log before the trade.
-    pub(super) async fn find_it_in_the_log(&mut self, number: u64, log_end: u64) -> Result<()> {
-        let introduction = "The replicas store all trades in a replicated log.\n\
-                            The frontend acknowledges a trade when a majority of them has written it to disk.";
-        self.console.chapter("2 of 6: Find the trade in the log", introduction).await?;
-        self.bazaar(&["order", &number.to_string()]).await?;
+    /// `log_end` is the end of the log before the trade with this key.
+    pub(super) async fn find_it_in_the_log(&mut self, number: u64, key: &IdempotencyKey, log_end: u64) -> Result<()> {
         let leader = wait_healthy(&self.replicas).await?;
-        let leader = self.replicas.iter().find(|replica| replica.id == leader).expect("the leader is a replica");
-        let entry = find_entry(leader, self.key("first")?.as_str(), log_end).await?;
-        let previous = entry.index - 1;
+        let introduction = format!(
+            "Each replica keeps a log: a numbered list of entries, such as trades. All replicas execute the same\n\
+             entries in the same order, so they all get the same orders.\n\
+             One replica is the leader, at the moment replica {leader}. It adds each trade to its log, and copies the\n\
+             entry to the others, its followers."
+        );
+        self.console.chapter("2 of 7: Find the trade in the log", &introduction).await?;
+        let entry = find_entry(self.replica(leader)?, key, log_end).await?.context("the trade is not in the log")?;
         for Replica { id, .. } in &self.replicas {
-            self.bazaar(&["log", "--node", &id.to_string(), "--after", &previous.to_string(), "--limit", "1"]).await?;
+            self.show_log(*id, entry.index, 1).await?;
         }
+        let previous = entry.index - 1;
         let copies = join_all(self.replicas.iter().map(|replica| replica.log(previous, 1))).await;
-        let equal = copies.iter().flatten().filter(|copy| copy.first() == Some(&entry)).count();
-        let index = entry.index;
+        let is_copy =
+            |copy: &&EntryView| (copy.index, copy.term, &copy.items) == (entry.index, entry.term, &entry.items);
+        let equal = copies.iter().flatten().flatten().filter(is_copy).count();
+        let EntryView { index, term, .. } = entry;
         let count = self.replicas.len();
+        let majority = count / 2 + 1;
         let details = format!("{equal} of {count} replicas have log entry {index}");
-        self.console
-            .text(&format!("Log entry {index} contains order {number}, and {equal} of {count} replicas have it."));
+        self.console.text(&format!(
+            "Entry {index} made order {number}, and {equal} of {count} replicas have it.\n\
+             The entry is committed: a majority, at least {majority} replicas, has written it to disk. From then on it can\n\
+             never be lost, and only then did the client get its response.\n\
+             The entry is from term {term}. A term is the time of one leader. Each election begins a higher one."
+        ));
         self.promise("a majority stores every acknowledged trade", equal > count / 2, details);
         Ok(())
     }
 
     /// Returns the killed replica.
     pub(super) async fn kill_the_leader(&mut self) -> Result<ReplicaId> {
-        let introduction = "One of the replicas is the leader. All trades go through it.\n\
-                            Now it gets kill -9 while four clients are trading. The other replicas then elect a new\n\
-                            leader, and the frontend sends the open trades there.";
-        self.console.chapter("3 of 6: Kill the leader", introduction).await?;
+        let introduction = "Now the leader gets kill -9 while four clients are trading.\n\
+                            The followers notice that it is gone, and hold an election.";
+        self.console.chapter("3 of 7: Kill the leader", introduction).await?;
         let leader = wait_healthy(&self.replicas).await?;
+        let term = self.leader().await?.term;
         // Orders are never deleted, and it can take a user minutes to kill the leader.
         let pause = if self.guard.is_some() { Duration::ZERO } else { PAUSE_FOR_USER };
         let plan = Plan { stocks: vec![self.stock], clients: CLIENTS, probability: 1.0, pause, ..Plan::default() };
@@ -110,7 +117,7 @@ impl Tour<'_> {
         self.kill(leader).await?;
         clients.wait_for_trades(TRADES_MIN).await?;
         let mut load = clients.stop().await?;
-        self.bazaar(&["status"]).await?;
+        self.explain_election(term).await?;
         let succeeded = load.accepted;
         let unknown = load.undecided.len() as u64;
         let failed = load.trade.failed.saturating_sub(unknown);
@@ -127,17 +134,40 @@ impl Tour<'_> {
         );
         self.acknowledged.append(&mut load.orders);
         self.console.text(&format!(
-            "{succeeded} trades succeeded, and {others}. Trades were interrupted for {pause_ms:.0} ms."
+            "The frontend sent the open trades to the new leader, with the same keys.\n\
+             {succeeded} trades succeeded, and {others}. Trades were interrupted for {pause_ms:.0} ms."
         ));
         Ok(leader)
     }
 
+    /// Shows how the successor of the leader of the term `old` was elected, and where its term begins in the log.
+    async fn explain_election(&self, old: u64) -> Result<()> {
+        let Health { id, term, .. } = self.leader().await?;
+        self.show_elections(old).await;
+        self.console.text(&format!(
+            "Replica {id} began term {term} as a candidate, and asked the others for their votes. With its own vote, it\n\
+             got a majority, and so became the leader.\n\
+             Each replica has one vote per term, so a term cannot have two leaders.\n\
+             A replica refuses its vote if its own log is newer than the candidate's. Every committed entry is on a\n\
+             majority, and two majorities always share a replica. So the winner has all committed entries."
+        ));
+        let terms = self.replica(id)?.raft().await?.log.terms;
+        let Some(first) = terms.iter().find(|first| first.term == term) else { return Ok(()) };
+        self.show_log(id, first.index - 1, 3).await?;
+        self.console.text(&format!(
+            "Term {term} begins with the blank entry {}. Committing it also commits all entries before it.",
+            first.index
+        ));
+        Ok(())
+    }
+
     pub(super) async fn restart_the_replica(&mut self, killed: ReplicaId) -> Result<()> {
         let introduction = format!(
-            "Replica {killed} has missed some trades. When it restarts, the new leader sends them to it.\n\
+            "Replica {killed} has missed some entries. When it restarts, it learns of the higher term and becomes\n\
+             a follower. The new leader then sends it the entries that it lacks.\n\
              The last column of 'bazaar status --wide' is a digest of the orders, which is the same on all replicas."
         );
-        self.console.chapter("4 of 6: Restart the killed replica", &introduction).await?;
+        self.console.chapter("4 of 7: Restart the killed replica", &introduction).await?;
         self.restart(killed).await?;
         wait_healthy(&self.replicas).await?;
         self.bazaar(&["status", "--wide"]).await?;
@@ -159,8 +189,8 @@ impl Tour<'_> {
     pub(super) async fn check_all_data(&mut self) -> Result<()> {
         let introduction = "The last command compares the data of all replicas, the catalog and the frontend.\n\
                             It also looks for every order that was acknowledged during this tour.";
-        self.console.chapter("6 of 6: Check all data", introduction).await?;
-        let path = std::env::temp_dir().join(format!("bazaar-tour-{}.records", self.token));
+        self.console.chapter("7 of 7: Check all data", introduction).await?;
+        let path = std::env::temp_dir().join(format!("tour-{:08x}", rand::random::<u32>()));
         let records = RecordFile::open(&path)?;
         self.acknowledged
             .iter()
@@ -179,10 +209,6 @@ impl Tour<'_> {
         Ok(())
     }
 
-    pub(super) fn key(&self, name: &str) -> Result<IdempotencyKey> {
-        IdempotencyKey::new(&format!("tour-{}-{name}", self.token)).map_err(|error| anyhow::anyhow!(error.0))
-    }
-
     pub(super) async fn order_of(&self, key: &IdempotencyKey) -> Result<OrderView> {
         let frontend = &self.context.frontend;
         match frontend.by_key(key).await.map_err(|failure| explained(frontend, &failure))? {
@@ -191,24 +217,29 @@ impl Tour<'_> {
         }
     }
 
+    /// The health of the leader with the highest term.
+    pub(super) async fn leader(&self) -> Result<Health> {
+        let healths = join_all(self.replicas.iter().map(Replica::health)).await;
+        let leaders = healths.into_iter().flatten().filter(|health| health.role == Role::Leader);
+        leaders.max_by_key(|health| health.term).context("there is no leader; see 'bazaar status'")
+    }
+
     /// The index of the leader's last log entry.
     pub(super) async fn log_end(&self) -> Result<u64> {
-        let healths = join_all(self.replicas.iter().map(Replica::health)).await;
-        let leader = healths.into_iter().flatten().find(|health| health.role == Role::Leader);
-        leader.and_then(|health| health.last_log_index).context("there is no leader; see 'bazaar status'")
+        Ok(self.leader().await?.last_log_index.unwrap_or(0))
     }
 }
 
-/// Finds the log entry after `after` that contains the trade with this key.
-async fn find_entry(replica: &Replica, key: &str, mut after: u64) -> Result<EntryView> {
+/// Finds the first log entry after `after` that contains the trade with this key.
+pub(super) async fn find_entry(replica: &Replica, key: &IdempotencyKey, mut after: u64) -> Result<Option<EntryView>> {
     loop {
         let entries = replica.log(after, PAGE_ENTRIES).await?;
-        let last = entries.last().context("the log entry of the trade was already purged")?.index;
-        let found = entries.into_iter().find(|entry| entry.items.iter().any(|item| has_key(&item["key"], key)));
-        if let Some(entry) = found {
-            return Ok(entry);
+        let Some(last) = entries.last() else { return Ok(None) };
+        after = last.index;
+        let has_trade = |entry: &EntryView| entry.items.iter().any(|item| has_key(&item["key"], key.as_str()));
+        if let Some(entry) = entries.into_iter().find(has_trade) {
+            return Ok(Some(entry));
         }
-        after = last;
     }
 }
 

@@ -5,7 +5,7 @@ use anyhow::Result;
 use crate::output::{
     Printer,
     exit::{CliError, Exit},
-    terminal::{Format, print_line, print_note, read_line},
+    terminal::{print_note, read_line},
 };
 
 pub(super) struct Console {
@@ -18,6 +18,11 @@ impl Console {
     /// Prints the heading and introduction of a chapter, and waits for Enter.
     pub(super) async fn chapter(&self, title: &str, introduction: &str) -> Result<()> {
         self.text(&format!("== {title}\n{introduction}"));
+        self.pause().await
+    }
+
+    /// Waits for Enter, if the user reads along.
+    pub(super) async fn pause(&self) -> Result<()> {
         if self.pauses {
             print_note("\nPress Enter to continue, or Ctrl-C to stop.");
             read_line().await.ok_or_else(|| CliError::new(Exit::Interrupted, "interrupted"))?;
@@ -33,22 +38,12 @@ impl Console {
     /// Prints the output of a command.
     pub(super) fn output(&self, text: &str) {
         for line in text.lines() {
-            self.print(format!("  {line}").trim_end());
+            self.printer.narrate(format!("  {line}").trim_end());
         }
     }
 
     /// Prints a paragraph.
     pub(super) fn text(&self, text: &str) {
-        self.print(&format!("\n{text}"));
-    }
-
-    /// With JSON output, only the result goes to standard output.
-    fn print(&self, text: &str) {
-        match self.printer.format {
-            Format::Table => {
-                print_line(text);
-            }
-            Format::Json => print_note(text),
-        }
+        self.printer.narrate(&format!("\n{text}"));
     }
 }

@@ -4,6 +4,7 @@
 
 mod chapters;
 mod console;
+mod partition;
 mod quorum;
 
 use std::{
@@ -13,7 +14,11 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bazaar_domain::{ReplicaId, StockName, values::escape::shell_word};
+use bazaar_domain::{
+    IdempotencyKey, ReplicaId, StockName,
+    status::events::{EventDetails, RaftEvent},
+    values::escape::shell_word,
+};
 use clap::Args;
 use futures::future::join_all;
 use serde::Serialize;
@@ -49,7 +54,7 @@ Examples:
 
 The tour adds a stock of its own, trades it, and removes it at the end. Its orders stay, like all orders.
 
-It also kills replicas. It restarts them, also after Ctrl-C. If the cluster was not started with
+It also kills and isolates replicas. It restores them, also after Ctrl-C. If the cluster was not started with
 'bazaar cluster start', it tells you which replicas to kill and to start, and waits until you have done so; with --yes, it
 skips these chapters. With --output json, the text of the tour goes to standard error.";
 
@@ -73,8 +78,6 @@ struct Tour<'a> {
     console: Console,
     /// The stock to trade.
     stock: StockName,
-    /// Makes the idempotency keys of this tour unique.
-    token: String,
     acknowledged: Vec<Record>,
     promises: Vec<Row>,
 }
@@ -96,7 +99,6 @@ pub async fn run(context: &Context, args: TourArgs) -> Result<()> {
             replicas,
             console: Console { printer: context.printer, pauses: !args.yes },
             stock: stocks[0],
-            token: format!("{:08x}", rand::random::<u32>()),
             acknowledged: Vec::new(),
             promises: Vec::new(),
         };
@@ -131,19 +133,21 @@ impl Report for TourReport {
 impl Tour<'_> {
     async fn chapters(&mut self) -> Result<()> {
         self.console.text(
-            "This tour shows how your cluster makes trades and survives crashes.\n\
+            "This tour shows how the replicas of your cluster agree on orders with Raft, and survive faults.\n\
              It runs the commands after each '$', and indents what they print.",
         );
         let log_end = self.log_end().await?;
-        let number = self.make_a_trade().await?;
-        self.find_it_in_the_log(number, log_end).await?;
+        let key = key_after(log_end);
+        let number = self.make_a_trade(&key).await?;
+        self.find_it_in_the_log(number, &key, log_end).await?;
         if self.guard.is_some() || self.console.pauses {
             let killed = self.kill_the_leader().await?;
             self.restart_the_replica(killed).await?;
+            self.cut_the_network().await?;
             self.lose_the_majority().await?;
         } else {
             self.console.text(
-                "== 3 to 5 of 6: skipped\n\
+                "== 3 to 6 of 7: skipped\n\
                  In these chapters, replicas are killed. The tour can do that only if 'bazaar cluster' started them.\n\
                  Without --yes, it asks you to do it.",
             );
@@ -158,40 +162,26 @@ impl Tour<'_> {
     /// The command line that a user would type for this cluster.
     fn command_line(&self, arguments: &[&str]) -> String {
         let config = self.context.config_path();
-        let (arguments, last) = Self::split(arguments);
-        let mut words: Vec<String> = ["bazaar"].iter().chain(&arguments).map(|word| shell_word(word)).collect();
+        let mut words = vec!["bazaar".to_owned()];
         if config != Path::new(CONFIG_DEFAULT) {
             words.extend(["--config".to_owned(), shell_word(&config.to_string_lossy())]);
         }
         if !self.context.is_default_url {
             words.extend(["--url".to_owned(), shell_word(self.context.frontend.url())]);
         }
-        words.extend(last.into_iter().map(shell_word));
+        words.extend(arguments.iter().map(|word| shell_word(word)));
         words.join(" ")
-    }
-
-    /// Splits off the words that must follow all flags, because the name of the stock looks like a flag.
-    fn split<'w>(arguments: &[&'w str]) -> (Vec<&'w str>, Vec<&'w str>) {
-        match *arguments {
-            [verb @ ("lookup" | "buy"), name, ref rest @ ..] if name.starts_with('-') => {
-                let (values, flags) = rest.split_at(rest.iter().take_while(|word| !word.starts_with('-')).count());
-                ([&[verb], flags].concat(), [&["--", name], values].concat())
-            }
-            _ => (arguments.to_vec(), Vec::new()),
-        }
     }
 
     /// Runs a `bazaar` command and prints its output. Returns the exit code.
     async fn bazaar(&self, arguments: &[&str]) -> Result<i32> {
         self.console.command(&self.command_line(arguments));
-        let (arguments, last) = Self::split(arguments);
         let program = std::env::current_exe().context("cannot find the path of this program")?;
         let colour = if self.context.printer.colour { "always" } else { "never" };
         let output = Command::new(program)
-            .args(arguments)
             .args(["--url", self.context.frontend.url(), "--output", "table", "--color", colour, "--config"])
             .arg(self.context.config_path())
-            .args(last)
+            .args(arguments)
             .envs(self.context.frontend.access().variables())
             // Ctrl-C must only reach the tour itself, which then restores the cluster.
             .process_group(0)
@@ -214,6 +204,44 @@ impl Tour<'_> {
         let code = self.bazaar(arguments).await?;
         ensure!(code == 0, "'{}' failed with exit code {code}", self.command_line(arguments));
         Ok(())
+    }
+
+    /// Runs `bazaar log` for `limit` entries of a replica, from the index `first` on.
+    async fn show_log(&self, id: ReplicaId, first: u64, limit: u64) -> Result<()> {
+        let [id, after, limit] = [id, first.saturating_sub(1), limit].map(|number| number.to_string());
+        self.bazaar(&["log", "--node", &id, "--after", &after, "--limit", &limit]).await.map(drop)
+    }
+
+    /// Prints the events of the replicas that answer, oldest first, as far as `is_wanted` selects them.
+    async fn show_events(&self, is_wanted: impl Fn(ReplicaId, &RaftEvent) -> bool) {
+        let mut events = Vec::new();
+        for view in join_all(self.replicas.iter().map(Replica::raft)).await.into_iter().flatten() {
+            events.extend(
+                view.events.into_iter().filter(|event| is_wanted(view.id, event)).map(|event| (view.id, event)),
+            );
+        }
+        // Not by time alone: a candidate notes its candidacy when its disk has stored it, perhaps after the first vote.
+        let is_candidacy = |event: &RaftEvent| event.details == EventDetails::StoodForElection;
+        events.sort_by_key(|(_, event)| (event.term, !is_candidacy(event), event.is_election(), event.unix_ms));
+        self.console.text("Events from /admin/raft:");
+        for (id, event) in events {
+            self.console.output(&format!("term {}, replica {id}: {}", event.term, event.what));
+        }
+    }
+
+    /// Prints the elections that followed the term `old`.
+    async fn show_elections(&self, old: u64) {
+        self.show_events(|_, event| match event.details {
+            EventDetails::LeaderLost { .. } => event.term >= old,
+            EventDetails::Voted { term, .. } | EventDetails::VoteRefused { term, .. } => term > old,
+            EventDetails::StoodForElection | EventDetails::Elected => event.term > old,
+            _ => false,
+        })
+        .await;
+    }
+
+    fn replica(&self, id: ReplicaId) -> Result<&Replica> {
+        self.replicas.iter().find(|replica| replica.id == id).with_context(|| format!("unknown replica {id}"))
     }
 
     async fn kill(&self, id: ReplicaId) -> Result<()> {
@@ -240,7 +268,7 @@ impl Tour<'_> {
              With systemd:\n\
              $ sudo systemctl {systemd} bazaar-order-raft@{id}"
         ));
-        let replica = self.replicas.iter().find(|replica| replica.id == id).context("unknown replica")?;
+        let replica = self.replica(id)?;
         let deadline = Instant::now() + USER_TIMEOUT;
         while replica.health().await.is_ok() != is_start {
             if Instant::now() >= deadline {
@@ -255,6 +283,22 @@ impl Tour<'_> {
         self.console.output(&format!("replica {id} {}", if is_start { "answers" } else { "is down" }));
         Ok(())
     }
+}
+
+/// The words of `bazaar VERB STOCK OPERANDS FLAGS`.
+fn about_stock<'w>(verb: &'w str, stock: &'w StockName, operands: &[&'w str], flags: &[&'w str]) -> Vec<&'w str> {
+    let stock = stock.as_str();
+    // A name that looks like a flag must follow `--`, and so the flags.
+    if stock.starts_with('-') {
+        [&[verb], flags, &["--", stock], operands].concat()
+    } else {
+        [&[verb, stock], operands, flags].concat()
+    }
+}
+
+/// A key for the next trade. It is short, and still new: the log never ends at this index again.
+fn key_after(log_end: u64) -> IdempotencyKey {
+    IdempotencyKey::new(&format!("tour-{log_end}")).expect("short ASCII text")
 }
 
 /// The cluster in the data directory. Returns `None` if the replicas run elsewhere.

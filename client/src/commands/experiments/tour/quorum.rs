@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use bazaar_domain::ReplicaId;
 
-use super::Tour;
+use super::{Tour, about_stock, key_after};
 use crate::{api::admin::wait_healthy, output::exit::Exit};
 
 const QUANTITY: &str = "2";
@@ -19,18 +19,18 @@ impl Tour<'_> {
         let ids: Vec<ReplicaId> = self.replicas.iter().map(|replica| replica.id).collect();
         let victims = victims(&ids, leader);
         let introduction = format!(
-            "Trades need a majority of the replicas. Without {} of {}, the next trade gets no result: its outcome is unknown.\n\
-             When one of them is back, we retry the trade with the same key.",
+            "Without {} of {} replicas, the leader cannot commit anything. So the next trade gets no result: its entry\n\
+             may be committed later, or be overwritten. When a majority is back, we retry it with the same key.",
             victims.len(),
             ids.len()
         );
-        self.console.chapter("5 of 6: Lose the majority", &introduction).await?;
+        self.console.chapter("6 of 7: Lose the majority", &introduction).await?;
+        let key = key_after(self.log_end().await?);
         for id in &victims {
             self.kill(*id).await?;
         }
-        let stock = self.stock.to_string();
-        let key = self.key("quorum")?;
-        let trade = ["buy", stock.as_str(), QUANTITY, "--key", key.as_str()];
+        let stock = self.stock;
+        let trade = about_stock("buy", &stock, &[QUANTITY], &["--key", key.as_str()]);
         let code = self.bazaar(&trade).await?;
         self.bazaar(&["status"]).await?;
         self.promise(

@@ -74,6 +74,15 @@ enum ClusterCommand {
         #[arg(help = format!("The process: {TARGETS}"))]
         name: Target,
     },
+    /// Cut a replica off from the other replicas. It keeps running, and clients can still reach it.
+    #[command(after_help = "Examples:\n  bazaar cluster isolate leader\n  bazaar cluster isolate 2")]
+    Isolate {
+        /// Number of the replica, or leader.
+        name: Target,
+    },
+    /// Reconnect all isolated replicas.
+    #[command(after_help = "Examples:\n  bazaar cluster heal")]
+    Heal,
     /// Restart all processes, or one, and wait until they are ready.
     #[command(
         after_help = "Examples:\n  bazaar cluster restart 3\n  bazaar cluster restart leader     after 'kill leader': \
@@ -140,6 +149,8 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<()> {
         ClusterCommand::Kill { name } => act(&cluster.open(context)?, Verb::Kill, name).await,
         ClusterCommand::Pause { name } => act(&cluster.open(context)?, Verb::Pause, name).await,
         ClusterCommand::Resume { name } => act(&cluster.open(context)?, Verb::Resume, name).await,
+        ClusterCommand::Isolate { name } => act(&cluster.open(context)?, Verb::Isolate, name).await,
+        ClusterCommand::Heal => cluster.open(context)?.connected()?.heal().await.map(print),
         ClusterCommand::Restart { name: Some(name) } => act(&cluster.open(context)?, Verb::Restart, name).await,
         ClusterCommand::Stop { name: None } => stop(&cluster.select(context)?).await.map(print),
         ClusterCommand::Reset { yes } => reset(&cluster.select(context)?, yes).await.map(print),
@@ -154,7 +165,8 @@ async fn act(cluster: &LocalCluster, verb: Verb, target: Target) -> Result<()> {
     match verb {
         Verb::Kill => print_hint(&format!("restart it with: {}", command_line(Verb::Restart, name))),
         Verb::Pause => print_hint(&format!("resume it with: {}", command_line(Verb::Resume, name))),
-        Verb::Resume | Verb::Stop | Verb::Restart => {}
+        Verb::Isolate => print_hint(&format!("reconnect it with: {}", command_line(Verb::Heal, name))),
+        Verb::Resume | Verb::Stop | Verb::Restart | Verb::Heal => {}
     }
     Ok(())
 }
@@ -236,12 +248,14 @@ async fn status(cluster: &LocalCluster) -> Result<()> {
     let running = folder.all_running()?;
     let configured = processes(&config, folder.frontends());
     let names: BTreeSet<Name> = configured.into_iter().chain(running.keys().copied()).collect();
+    let isolated: Vec<Name> = cluster.isolated().await?.into_iter().map(Name::Replica).collect();
     let mut processes = Vec::new();
     for name in &names {
         let process = running.get(name);
         let state = match process {
             None => "stopped",
             Some(process) if process.is_paused()? => "paused",
+            Some(_) if isolated.contains(name) => "isolated",
             Some(_) => "running",
         };
         processes.push(Process { name: *name, state, pid: process.map(|process| process.pid) });

@@ -32,9 +32,6 @@ pub(super) struct StartArgs {
     /// Number of frontends. The ports of each are 100 above those of the previous one [default: as at the last start, or 1].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(FRONTENDS_MAX)))]
     frontends: Option<u16>,
-    /// Add buttons to the dashboard that kill, pause and restart processes.
-    #[arg(long)]
-    playground: bool,
     /// Use TLS, and require a token. Creates the certificates, and a token that may trade, manage stocks and administer
     /// the cluster. The cluster stays secure until it is reset.
     #[arg(long)]
@@ -97,7 +94,7 @@ pub(super) async fn start(cluster: &LocalCluster, args: &StartArgs) -> Result<()
         bail!("frontend-{highest} is still running; stop it first, or use --frontends {highest}");
     }
     folder.choose_cluster_id()?;
-    folder.set_playground(args.playground, running.contains_key(&Name::Frontend(1)))?;
+    folder.choose_token()?;
     let names = processes(&config, frontends);
     let is_complete = names.iter().all(|name| running.contains_key(name));
     if !is_complete || Credentials::of(folder).is_none() {
@@ -154,7 +151,7 @@ pub(super) async fn restart_all(cluster: &LocalCluster) -> Result<()> {
     let lock = folder.lock().await?;
     cluster.must_have_its_data()?;
     // A mistake in the configuration must not stop a cluster that runs.
-    let args = StartArgs { frontends: None, playground: folder.token().is_some(), secure: false };
+    let args = StartArgs { frontends: None, secure: false };
     folder.choose_cluster_id()?;
     prepare_credentials(cluster, &config, &args, true)?;
     let names = processes(&config, folder.frontends());

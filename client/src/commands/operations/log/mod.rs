@@ -6,17 +6,19 @@ mod text;
 use std::{
     ffi::OsString,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bazaar_domain::{
     ReplicaId,
     api::{Health, Role},
-    status::raft_view::{EntryView, LogPosition, StoppedEntry, StoppedLog},
+    status::raft_view::{EntryState, EntryView, LogPosition, StoppedEntry, StoppedLog},
 };
 use clap::Args;
 use futures::future::join_all;
 use serde::Serialize;
+use tokio::time::timeout;
 
 use crate::{
     api::admin::{Replica, configured, must_be_permitted},
@@ -32,6 +34,8 @@ use crate::{
 
 /// Most entries in one request.
 const ENTRIES_MAX: u64 = 1_000;
+/// How long to wait for what another replica knows to be committed.
+const OPINION_TIMEOUT: Duration = Duration::from_secs(1);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -42,8 +46,14 @@ Examples:
   bazaar log --data data/replica-1           read the log of a stopped replica
 
 The log holds all requests, also retries and rejected ones; only 'bazaar orders' shows what was traded.
+
+STATE says what has become of an entry, according to all replicas that answer:
+  committed    a majority has stored it, and it can never be lost
+  uncommitted  no replica knows it to be committed; a new leader may overwrite it
+  conflicting  it contradicts the committed log, and will be overwritten
+
 --follow shows only committed entries. If a replica stops answering, it continues with another, unless --node is given.
---data also shows the vote and the applied index. If entries are unreadable, it lists them and exits with code 1.";
+--data asks no other replica, and also shows the vote. If entries are unreadable, it lists them and exits with code 1.";
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -68,12 +78,29 @@ pub struct LogArgs {
 #[derive(Debug, Serialize)]
 struct LogReport {
     replica: ReplicaId,
-    entries: Vec<EntryView>,
+    entries: Vec<JudgedEntry>,
+}
+
+#[derive(Debug, Serialize)]
+struct JudgedEntry {
+    #[serde(flatten)]
+    entry: EntryView,
+    /// According to all replicas that answer.
+    state: EntryState,
 }
 
 impl Report for LogReport {
     fn to_text(&self, colour: bool) -> String {
-        format!("replica {}\n{}", self.replica, text::entries_table(self.entries.iter().map(text::row), colour))
+        let rows = self.entries.iter().map(|JudgedEntry { entry, state }| text::row(entry, *state));
+        let mut text = format!("replica {}\n{}", self.replica, text::entries_table(rows, colour));
+        let first = |is_wanted: fn(&JudgedEntry) -> bool| self.entries.iter().find(|judged| is_wanted(judged));
+        if let Some(JudgedEntry { entry, .. }) = first(|it| it.state == EntryState::Committed && !it.entry.committed) {
+            text += &format!("\nreplica {} does not know yet that entry {} is committed", self.replica, entry.index);
+        }
+        if let Some(JudgedEntry { entry, .. }) = first(|it| it.state == EntryState::Conflicting) {
+            text += &format!("\nentry {} conflicts with the committed log, and will be overwritten", entry.index);
+        }
+        text
     }
 }
 
@@ -98,9 +125,9 @@ impl Report for StoppedLog {
             head.add_row([what, &value]);
         }
         let rows = self.entries.iter().map(|entry| match entry {
-            StoppedEntry::Entry(entry) => text::row(entry),
+            StoppedEntry::Entry(entry) => text::row(entry, text::own_state(entry)),
             StoppedEntry::Unreadable { index, error } => {
-                [index.to_string(), "-".into(), "UNREADABLE".into(), error.clone()]
+                [index.to_string(), "-".into(), "-".into(), "UNREADABLE".into(), error.clone()]
             }
         });
         format!("{}\n\n{}", table_text(&head), text::entries_table(rows, colour))
@@ -149,8 +176,26 @@ async fn show(context: &Context, args: &LogArgs) -> Result<()> {
     let after = args.after.unwrap_or(last.saturating_sub(args.limit));
     let entries = replica.log(after, args.limit).await;
     let entries = entries.with_context(|| format!("cannot read the log of replica {}", replica.id))?;
+    let entries = judge(context, entries).await?;
     context.printer.print(&LogReport { replica: replica.id, entries });
     Ok(())
+}
+
+/// Finds the state of each entry. A follower learns of a commit late, and an isolated leader not at all. So the other
+/// replicas are asked about the entries that this one does not know to be committed.
+async fn judge(context: &Context, entries: Vec<EntryView>) -> Result<Vec<JudgedEntry>> {
+    let mut logs = Vec::new();
+    if entries.iter().any(|entry| !entry.committed) {
+        let replicas = candidates(context, None)?;
+        let views = join_all(replicas.iter().map(|replica| timeout(OPINION_TIMEOUT, replica.raft()))).await;
+        logs.extend(views.into_iter().flatten().flatten().map(|view| view.log));
+    }
+    let judged = entries.into_iter().map(|entry| {
+        let position = LogPosition { term: entry.term, index: entry.index };
+        let state = if entry.committed { EntryState::Committed } else { EntryState::of(position, &logs) };
+        JudgedEntry { entry, state }
+    });
+    Ok(judged.collect())
 }
 
 /// Chooses the replica whose log is shown, and returns it with its health.

@@ -1,6 +1,6 @@
 //! Log entries as text.
 
-use bazaar_domain::status::raft_view::EntryView;
+use bazaar_domain::status::raft_view::{EntryState, EntryView};
 use serde_json::Value;
 
 use crate::output::{counted, table, table_text};
@@ -10,33 +10,38 @@ const ITEMS_SHOWN_MAX: usize = 3;
 /// Most characters of an item of an unknown type.
 const ITEM_CHARS_MAX: usize = 80;
 
-pub(super) fn entries_table(rows: impl IntoIterator<Item = [String; 4]>, colour: bool) -> String {
-    let mut lines = table(&["INDEX", "TERM", "KIND", "CONTENT"], colour);
+pub(super) fn entries_table(rows: impl IntoIterator<Item = [String; 5]>, colour: bool) -> String {
+    let mut lines = table(&["INDEX", "TERM", "STATE", "KIND", "CONTENT"], colour);
     for row in rows {
         lines.add_row(row);
     }
     table_text(&lines)
 }
 
-pub(super) fn row(entry: &EntryView) -> [String; 4] {
-    let EntryView { index, term, kind, items, time } = entry;
+/// The state of an entry as far as its own replica knows.
+pub(super) fn own_state(entry: &EntryView) -> EntryState {
+    if entry.committed { EntryState::Committed } else { EntryState::Uncommitted }
+}
+
+pub(super) fn row(entry: &EntryView, state: EntryState) -> [String; 5] {
+    let EntryView { index, term, kind, items, time, .. } = entry;
     let content = match time {
         Some(time) if kind == "expiry" => format!("end holds that have expired by {time}"),
         _ => summary(items),
     };
-    [index.to_string(), term.to_string(), kind.clone(), content]
+    [index.to_string(), term.to_string(), state.name().into(), kind.clone(), content]
 }
 
 /// An entry as one line of `--follow`.
 pub(super) fn line(entry: &EntryView) -> String {
-    let [index, term, kind, content] = row(entry);
+    let [index, term, _, kind, content] = row(entry, EntryState::Committed);
     format!("{index:>9}  {term:>4}  {kind:<10}  {content}")
 }
 
 fn summary(items: &[Value]) -> String {
     match items {
         [] => return "-".into(),
-        [membership] if membership.get("voters").is_some() => return item_text(membership),
+        [item] => return item_text(item),
         _ => {}
     }
     let mut shown: Vec<String> = items.iter().take(ITEMS_SHOWN_MAX).map(item_text).collect();
@@ -71,7 +76,7 @@ mod tests {
     fn trades_are_listed_and_long_entries_are_truncated() {
         let trade = json!({"key": "k", "name": "BoarCo", "text": "buy 3 BoarCo"});
         assert_eq!(summary(&[]), "-");
-        assert_eq!(summary(std::slice::from_ref(&trade)), "1 item: buy 3 BoarCo");
+        assert_eq!(summary(std::slice::from_ref(&trade)), "buy 3 BoarCo");
         let many = vec![trade; 5];
         assert_eq!(summary(&many), "5 items: buy 3 BoarCo, buy 3 BoarCo, buy 3 BoarCo, and 2 more");
     }

@@ -223,7 +223,11 @@ fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
         return vec![name.into(), verdict_cell(state, false), "-".into(), "-".into(), row.address.as_str().into()];
     };
     let digest = row.digest.as_ref().map(|digest| digest.chars().take(DIGEST_CHARS_SHOWN).collect::<String>());
-    let role = if row.removed { "removed".into() } else { health.role_name() };
+    let role = match health.role_name() {
+        _ if row.removed => "removed".into(),
+        role if health.isolated => format!("isolated {role}"),
+        role => role,
+    };
     let rest = [
         health.orders.to_string(),
         or_dash(row.lag_ms),
@@ -237,7 +241,7 @@ fn replica_cells(row: &ReplicaRow) -> Vec<Cell> {
         or_dash(health.quorum_ack_age_ms),
         or_dash(digest),
     ];
-    let first = [name.into(), verdict_cell(role, health.ready && !row.removed)];
+    let first = [name.into(), verdict_cell(role, health.ready && !row.removed && !health.isolated)];
     first.into_iter().chain(rest.map(Into::into)).collect()
 }
 
@@ -290,6 +294,7 @@ pub(crate) async fn collect(
         .iter()
         .map(|health| match health {
             Ok(health) if health.has_no_data() => Some(Outage::Empty),
+            Ok(health) if health.isolated => Some(Outage::Isolated),
             Ok(_) => None,
             Err(failure) => outage(failure).or(Some(Outage::Silent)),
         })
@@ -425,6 +430,10 @@ async fn problem(
     // First, because it can be the reason why the leader does not reach the replica.
     if health.program_version < newest_program {
         return Some(format!("replica {} runs an older program than others; upgrade it", replica.id));
+    }
+    // The verdict names the isolation, and all else follows from that.
+    if health.isolated {
+        return None;
     }
     let member = members.iter().rfind(|member| member.id == replica.id);
     // Of a damaged replica, the leader knows only that it does not answer.

@@ -19,6 +19,8 @@ pub(super) enum Outage {
     Stopped,
     /// It does not answer: it hangs, or the network is interrupted.
     Silent,
+    /// `bazaar cluster isolate` has cut it off from the other replicas.
+    Isolated,
     /// It is a voter, but its data directory is empty.
     Empty,
     /// Its data directory is empty, and it is not a voter.
@@ -98,6 +100,7 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
                     "check the network to {name}, or restart it; in a local cluster: bazaar cluster restart {short}"
                 ));
             }
+            Outage::Isolated => steps.push(format!("reconnect {name} with: bazaar cluster heal")),
             // Without a majority, the cluster cannot change its members.
             Outage::Empty if !matches!(blocker, Some(Blocker::Quorum | Blocker::Stalled)) => {
                 steps.push(format!("if {name} has lost its data, run: bazaar members replace {short}"));
@@ -118,6 +121,7 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
             );
         }
         Some(Blocker::NoSpace) => steps.push("make space on the disks; trades then resume by themselves".into()),
+        Some(Blocker::Stalled | Blocker::Leader) if outages.iter().any(|(_, outage)| *outage == Outage::Isolated) => {}
         Some(Blocker::Stalled) => steps.push("check the network between the replicas, and their disks".into()),
         Some(Blocker::Leader) => {
             steps.push("if no leader is ready in a few seconds, check the network between the replicas".into());

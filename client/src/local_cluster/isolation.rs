@@ -1,0 +1,83 @@
+//! `bazaar cluster isolate` and `heal`.
+//!
+//! The replica cuts its own links when it gets a signal (`bazaar_service::link::isolation`), and says so in its health.
+//! Nothing is stored here, so no note can outlive the process.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use bazaar_domain::ReplicaId;
+use futures::future::{join_all, try_join_all};
+use tokio::time::{Instant, sleep};
+
+use super::{LocalCluster, Name, PAUSE, Running};
+use crate::output::exit::{CliError, Exit};
+
+/// How long a replica may take to report that it has handled the signal.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl LocalCluster {
+    /// Cuts a replica off from the others. Returns a message for the user.
+    pub(super) async fn isolate(&self, process: &Running) -> Result<String> {
+        let name = process.label.name;
+        ensure!(!process.is_paused()?, self.paused(name));
+        // Only a replica that answers has installed its handler. Before that, the signal would kill it.
+        match self.is_isolated(process).await {
+            Some(true) => return Ok(format!("{name} is already isolated; nothing changed")),
+            Some(false) => process.isolate()?,
+            None => {
+                bail!(CliError::new(Exit::Unavailable, format!("{name} does not answer; see: bazaar cluster status")))
+            }
+        }
+        self.wait_for_isolation(process, true).await?;
+        Ok(format!("isolated {name} from the other replicas"))
+    }
+
+    /// Ends the isolation of all replicas. Returns a message for the user.
+    pub(crate) async fn heal(&self) -> Result<String> {
+        let running = self.folder.all_running()?;
+        let replicas = running.values().filter(|process| matches!(process.label.name, Name::Replica(_)));
+        let messages = try_join_all(replicas.map(|process| self.heal_replica(process))).await?;
+        let messages: Vec<String> = messages.into_iter().flatten().collect();
+        Ok(if messages.is_empty() { "no replica is isolated; nothing changed".into() } else { messages.join("\n") })
+    }
+
+    /// Returns `None` if the replica was not isolated.
+    async fn heal_replica(&self, process: &Running) -> Result<Option<String>> {
+        let name = process.label.name;
+        if process.is_paused()? {
+            process.heal()?;
+            return Ok(Some(format!("{name} is paused; when it is resumed, it is not isolated")));
+        }
+        if self.is_isolated(process).await != Some(true) {
+            return Ok(None);
+        }
+        process.heal()?;
+        self.wait_for_isolation(process, false).await?;
+        Ok(Some(format!("reconnected {name}")))
+    }
+
+    /// The replicas that say that they are isolated.
+    pub(crate) async fn isolated(&self) -> Result<Vec<ReplicaId>> {
+        let mut running = self.folder.all_running()?;
+        running.retain(|_, process| process.is_paused().is_ok_and(|is_paused| !is_paused));
+        let replicas: Vec<_> = running.values().filter_map(|process| self.client_of(process)).collect();
+        let healths = join_all(replicas.iter().map(|replica| replica.health())).await;
+        Ok(healths.into_iter().flatten().filter(|health| health.isolated).map(|health| health.id).collect())
+    }
+
+    /// `None` if the replica does not answer.
+    async fn is_isolated(&self, process: &Running) -> Option<bool> {
+        Some(self.client_of(process)?.health().await.ok()?.isolated)
+    }
+
+    async fn wait_for_isolation(&self, process: &Running, wanted: bool) -> Result<()> {
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        while self.is_isolated(process).await != Some(wanted) {
+            let name = process.label.name;
+            ensure!(Instant::now() < deadline, "{name} does not react to the signal; see: bazaar cluster status");
+            sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+}

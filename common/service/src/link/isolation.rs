@@ -1,0 +1,90 @@
+//! Cuts a replica of a local cluster off from the other replicas, so that people can watch a network partition.
+//!
+//! The cut behaves like an unplugged cable. The links between this replica and the others neither read nor write, and new
+//! ones time out. Nobody gets an error, so both sides find out only by the silence. If the cut ends before a link has
+//! closed, its messages arrive late, as they would after TCP's retransmissions. Links to frontends and to the catalog, and
+//! all HTTP requests, still work.
+//!
+//! Only a signal begins or ends the cut, and only in a process that has called [`enable`]. `bazaar cluster` starts its
+//! replicas that way. So no request can cause a cut, and a restart of the process ends it.
+
+use std::{io, pin::pin, sync::OnceLock};
+
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::watch,
+};
+
+use crate::security::tls::Identity;
+
+/// Whether this process is cut off. Unset unless [`enable`] was called.
+static IS_ISOLATED: OnceLock<watch::Sender<bool>> = OnceLock::new();
+
+/// From now on, SIGUSR1 isolates this process, and SIGUSR2 ends that.
+///
+/// # Errors
+/// If the signal handlers cannot be installed.
+pub fn enable() -> io::Result<()> {
+    let mut isolate = signal(SignalKind::user_defined1())?;
+    let mut heal = signal(SignalKind::user_defined2())?;
+    let state = IS_ISOLATED.get_or_init(watch::Sender::default);
+    tokio::spawn(async move {
+        loop {
+            let wanted = tokio::select! {
+                // If both signals wait, the process was paused, and `heal` is the only command that reaches it then.
+                biased;
+                _ = isolate.recv() => true,
+                _ = heal.recv() => false,
+            };
+            state.send_if_modified(|is_isolated| std::mem::replace(is_isolated, wanted) != wanted);
+        }
+    });
+    Ok(())
+}
+
+/// Whether this process is cut off now.
+pub fn is_isolated() -> bool {
+    IS_ISOLATED.get().is_some_and(|state| *state.borrow())
+}
+
+/// Notifies when a cut begins or ends; `None` if this process cannot be isolated.
+pub fn watch() -> Option<watch::Receiver<bool>> {
+    IS_ISOLATED.get().map(watch::Sender::subscribe)
+}
+
+/// The cut as it concerns one link.
+pub(super) struct Cut(Option<watch::Receiver<bool>>);
+
+impl Cut {
+    /// A link that no cut concerns.
+    pub(super) const NEVER: Self = Self(None);
+
+    pub(super) fn between(from: Identity, to: Identity) -> Self {
+        match (from, to) {
+            (Identity::Replica(_), Identity::Replica(_)) => Self(watch()),
+            _ => Self::NEVER,
+        }
+    }
+
+    /// Waits until there is no cut.
+    pub(super) async fn healed(&mut self) {
+        if let Some(state) = &mut self.0 {
+            // It cannot fail: the sender is a static.
+            let _ = state.wait_for(|is_isolated| !is_isolated).await;
+        }
+    }
+
+    /// Runs `transfer`, but lets it stand still during each cut.
+    pub(super) async fn suspending<T>(mut self, transfer: impl Future<Output = T>) -> T {
+        let mut transfer = pin!(transfer);
+        loop {
+            self.healed().await;
+            let Some(state) = &mut self.0 else { return transfer.await };
+            tokio::select! {
+                biased;
+                _ = state.wait_for(|is_isolated| *is_isolated) => {}
+                result = &mut transfer => return result,
+            }
+        }
+    }
+}

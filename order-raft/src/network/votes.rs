@@ -1,0 +1,119 @@
+//! Turns this replica's answers to candidates into events.
+//!
+//! openraft answers a candidate with yes or no, its own vote and the end of its log. The reason for a no follows from those.
+
+use std::{
+    collections::HashMap,
+    mem::{Discriminant, discriminant},
+    time::{Duration, Instant},
+};
+
+use bazaar_domain::{
+    ReplicaId,
+    status::events::{EventDetails, Refusal},
+};
+use openraft::raft::{VoteRequest, VoteResponse};
+
+use crate::raft::{log_store::view::position, types::TypeConfig};
+
+/// An answer is news again if it was not given for this long. A candidate asks every few seconds.
+const REPETITION_WITHIN: Duration = Duration::from_secs(60);
+
+/// What makes two answers the same. The numbers in a refusal do not count, because the log grows all the time.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Answer {
+    candidate: ReplicaId,
+    term: u64,
+    is_pre_vote: bool,
+    refusal: Option<Discriminant<Refusal>>,
+}
+
+/// When each recent answer was last given. A replica that reaches only some of the others asks for the same pre-vote for as
+/// long as that lasts, and its refusals must not push all other events out of the list.
+#[derive(Debug, Default)]
+pub(super) struct RecentAnswers(HashMap<Answer, Instant>);
+
+impl RecentAnswers {
+    /// Returns the event for an answer, unless it repeats a recent one.
+    pub(super) fn note(
+        &mut self,
+        request: &VoteRequest<TypeConfig>,
+        response: &VoteResponse<TypeConfig>,
+        is_pre_vote: bool,
+        now: Instant,
+    ) -> Option<EventDetails> {
+        let candidate = request.vote.leader_id.voted_for.replica;
+        let term = request.vote.leader_id.term;
+        let refusal = refusal(request, response);
+        self.0.retain(|_, given_at| now - *given_at < REPETITION_WITHIN);
+        let answer = Answer { candidate, term, is_pre_vote, refusal: refusal.as_ref().map(discriminant) };
+        if self.0.insert(answer, now).is_some() {
+            return None;
+        }
+        Some(match refusal {
+            None => EventDetails::Voted { candidate, term, is_pre_vote },
+            Some(refusal) => EventDetails::VoteRefused { candidate, term, is_pre_vote, refusal },
+        })
+    }
+}
+
+/// `None` if the vote was granted. If several reasons hold, this is the one that lasts longest.
+fn refusal(request: &VoteRequest<TypeConfig>, response: &VoteResponse<TypeConfig>) -> Option<Refusal> {
+    let asked = request.vote.leader_id;
+    let own = response.vote.leader_id;
+    if response.vote_granted {
+        None
+    } else if own.term > asked.term {
+        Some(Refusal::LaterTerm { term: own.term })
+    } else if own.term == asked.term && own.voted_for != asked.voted_for {
+        Some(Refusal::AlreadyVoted { candidate: own.voted_for.replica })
+    } else if let Some(last) = response.last_log_id.filter(|last| Some(*last) > request.last_log_id) {
+        Some(Refusal::NewerLog { last: position(last) })
+    } else {
+        Some(Refusal::HasLeader { leader: own.voted_for.replica })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{
+        log_store::test_entries::log_id,
+        types::{RaftId, Vote},
+    };
+
+    /// Replica 2 asks for term 5. Its log ends at index 9.
+    fn request() -> VoteRequest<TypeConfig> {
+        VoteRequest::new(Vote::new(5, RaftId::initial(2)), Some(log_id(4, 9)))
+    }
+
+    fn refused(term: u64, voted_for: u64, last: u64) -> VoteResponse<TypeConfig> {
+        VoteResponse::new(Vote::new(term, RaftId::initial(voted_for)), Some(log_id(4, last)), false)
+    }
+
+    #[test]
+    fn each_refusal_names_its_reason() {
+        for (response, reason) in [
+            (refused(6, 3, 9), "term 6 has already begun"),
+            (refused(5, 3, 9), "its vote in that term belongs to replica 3"),
+            (refused(4, 3, 10), "the candidate lacks entry 10 of term 4"),
+            (refused(4, 3, 9), "replica 3 still leads"),
+        ] {
+            let event = RecentAnswers::default().note(&request(), &response, false, Instant::now()).unwrap();
+            assert_eq!(event.to_string(), format!("refused replica 2 its vote for term 5: {reason}"));
+        }
+    }
+
+    #[test]
+    fn a_refusal_that_goes_on_is_one_event() {
+        let mut answers = RecentAnswers::default();
+        let start = Instant::now();
+        let mut is_news = |response, seconds| {
+            answers.note(&request(), &response, true, start + Duration::from_secs(seconds)).is_some()
+        };
+        assert!(is_news(refused(4, 3, 10), 0));
+        assert!((1..1_000).all(|second| !is_news(refused(4, 3, 10 + second), second)));
+        assert!(is_news(refused(4, 3, 9), 1_000), "another reason");
+        assert!(is_news(refused(4, 3, 10), 2_000), "a new occasion");
+    }
+}
