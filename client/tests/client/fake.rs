@@ -363,7 +363,7 @@ async fn log(State(state): Shared, Query(query): Query<HashMap<String, u64>>) ->
     let limit = query["limit"] as usize;
     let entry = |order: &OrderView| {
         let item = json!({"text": format!("{} {} {}", order.side, order.quantity, order.name), "key": order.key});
-        json!({"index": order.number, "term": 5, "kind": "trades", "items": [item]})
+        json!({"index": order.number, "term": 5, "committed": true, "kind": "trades", "items": [item]})
     };
     let wanted = state.orders.iter().filter(|order| order.number > after).take(limit);
     Json(json!({"data": wanted.map(entry).collect::<Vec<_>>()}))

@@ -149,7 +149,7 @@ fn failover(
         event.term == election.term
             && matches!(event.details, EventDetails::Truncated { .. } | EventDetails::SnapshotInstalled { .. })
     };
-    let outage = outages.iter().find(|outage| is_during(outage, elected)).copied();
+    let outage = outages.iter().find(|outage| is_during(outage, leader, elected)).copied();
     Failover {
         term: election.term,
         leader,
@@ -167,8 +167,10 @@ fn failover(
 }
 
 /// Whether an election happened between the loss of the old leader and the discovery of the new one.
-fn is_during(outage: &ObservedOutage, elected: UnixMs) -> bool {
-    elected >= outage.last_contact - CONTACT_AFTER_ELECTION_MS && outage.found.is_none_or(|found| elected <= found)
+fn is_during(outage: &ObservedOutage, leader: ReplicaId, elected: UnixMs) -> bool {
+    // Event times are rounded down to milliseconds.
+    let margin_ms = if leader == outage.lost { 1.0 } else { CONTACT_AFTER_ELECTION_MS };
+    elected >= outage.last_contact - margin_ms && outage.found.is_none_or(|found| elected <= found)
 }
 
 /// The number is certain because order numbers have no gaps. `None` while the replicas do not agree on all orders that were

@@ -111,7 +111,6 @@ async fn unknown_paths_and_methods_are_4xx() {
         ("/stocks/a%0D%0Ab", 400),
         ("/stocks/%E2%80%AEx", 400),
         ("/stocks/%FF", 400),
-        ("/stocks/", 404),
         ("/stocks/a/b", 404),
         (&format!("/stocks/{long}"), 400),
         ("/lookup?stock=%FF", 400),

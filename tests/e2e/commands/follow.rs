@@ -57,7 +57,11 @@ async fn a_stopped_replica_has_the_same_log_and_a_running_one_cannot_be_read() -
     cluster.stop(Name::Replica(2)).await?;
     let stopped: Value = serde_json::from_str(&cluster.run_bazaar("stopped", &arguments).await?)?;
     let live = cluster.run_bazaar("live", &["log", "--after", "0", "--limit", "1000", "--output", "json"]).await?;
-    let live: Value = serde_json::from_str(&live)?;
+    let mut live: Value = serde_json::from_str(&live)?;
+    // Only running replicas can be asked for the state of an entry.
+    for entry in live["entries"].as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+        entry.remove("state");
+    }
     let entries = stopped["entries"].as_array().context("no entries in the stopped replica's log")?;
     let shown = live["entries"].as_array().context("no entries in the live log")?;
     let common = entries.iter().filter(|entry| entry["index"] != 0).count();

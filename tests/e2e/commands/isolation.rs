@@ -13,6 +13,13 @@ async fn raft(cluster: &Local, id: u64) -> Result<Value> {
     Ok(body["data"].take())
 }
 
+/// The leader that the frontend uses.
+async fn leader(cluster: &Local) -> Result<u64> {
+    let url = format!("{}/leader", cluster.prepared.url());
+    wait_until("there is a leader", || async { cluster.prepared.get(&url).await.ok()?.1["data"]["leader"].as_u64() })
+        .await
+}
+
 /// Waits for an event of this kind, and returns its details.
 async fn event(cluster: &Local, id: u64, kind: &str) -> Result<Value> {
     wait_until(&format!("replica {id} has the event {kind}"), || async {
@@ -34,7 +41,7 @@ fn last_entry(cluster: &Local, id: u64) -> Result<Value> {
 #[tokio::test]
 async fn the_entry_of_an_isolated_leader_is_overwritten_and_its_trade_happens_once() -> Result<()> {
     let cluster = Local::start()?;
-    let old = cluster.prepared.leader().await?;
+    let old = leader(&cluster).await?;
     let before = raft(&cluster, old).await?;
     let index = before["log"]["last"].as_u64().context("the log is empty")? + 1;
     cluster.succeeds(&["isolate", "leader"])?;
@@ -49,7 +56,7 @@ async fn the_entry_of_an_isolated_leader_is_overwritten_and_its_trade_happens_on
         entry["committed"] == false && entry["state"] == "conflicting" && entry["term"] == before["term"],
         "{entry}"
     );
-    let new = cluster.prepared.leader().await?;
+    let new = leader(&cluster).await?;
     // The cut is silent: a closed link would make the others say that the leader has exited.
     ensure!(event(&cluster, new, "leader_lost").await?["exited"] == false);
     let voter = (1..=3).find(|id| ![old, new].contains(id)).context("no third replica")?;

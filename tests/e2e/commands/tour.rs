@@ -56,7 +56,7 @@ fn all_checks_of_the_tour_pass_and_the_cluster_is_healthy_afterwards() -> Result
         "from its log; the leader overwrites it",
         "killed replica-",
         "restarted replica-",
-        "$ bazaar buy",
+        " buy demo-",
         "(used before; this is the order from then)",
         "acknowledged orders",
     ] {

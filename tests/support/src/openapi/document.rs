@@ -81,7 +81,11 @@ impl Document {
         if path == "/" || PAGES.iter().any(|page| path.starts_with(page)) || is_legacy {
             return Ok(());
         }
-        let Some(item) = self.item(path) else { return check_rejection(answer, 404, "not_found") };
+        // The public listener ignores a slash at the end.
+        let without_slash = || self.item(path.strip_suffix('/').filter(|_| answer.status != 404)?);
+        let Some(item) = self.item(path).or_else(without_slash) else {
+            return check_rejection(answer, 404, "not_found");
+        };
         let is_head = method.eq_ignore_ascii_case("head");
         let described = if is_head { &item["get"] } else { &item[method.to_ascii_lowercase()] };
         if described.is_null() {
