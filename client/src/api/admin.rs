@@ -245,14 +245,17 @@ pub async fn catalog_frontends(caller: &Caller, catalog: &Address) -> Result<Vec
     Ok(body.data)
 }
 
+/// Fails if a replica is isolated. Waiting for it to catch up would be in vain.
+pub fn must_be_connected(healths: &[Result<Health, Failure>]) -> Result<(), CliError> {
+    let Some(Health { id, .. }) = healths.iter().flatten().find(|health| health.isolated) else { return Ok(()) };
+    Err(CliError::new(Exit::Unavailable, format!("replica {id} is isolated; reconnect it with: bazaar cluster heal")))
+}
+
 /// Waits until one replica leads and all others follow it closely. Returns the leader.
 pub async fn wait_healthy(replicas: &[Replica]) -> Result<ReplicaId> {
     let healths = join_all(replicas.iter().map(Replica::health)).await;
     must_be_permitted(&healths)?;
-    if let Some(Health { id, .. }) = healths.iter().flatten().find(|health| health.isolated) {
-        let message = format!("replica {id} is isolated; reconnect it with: bazaar cluster heal");
-        bail!(CliError::new(Exit::Unavailable, message));
-    }
+    must_be_connected(&healths)?;
     let deadline = Instant::now() + HEALTHY_TIMEOUT;
     loop {
         match healthy_leader(replicas).await {

@@ -67,7 +67,7 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Take a guided tour of the running cluster, with a crash of the leader and a lost quorum.
+    /// Take a guided tour of Raft: a crash of the leader, a network partition and a lost quorum.
     Tour(tour::TourArgs),
     /// Run clients that look up and trade random stocks, then verify every acknowledged order.
     Workload(workload::WorkloadArgs),

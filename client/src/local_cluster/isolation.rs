@@ -11,7 +11,7 @@ use futures::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{LocalCluster, Name, PAUSE, Running};
-use crate::output::exit::{CliError, Exit};
+use crate::output::exit::{CliError, Exit, Failure};
 
 /// How long a replica may take to report that it has handled the signal.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,8 +49,14 @@ impl LocalCluster {
             process.heal()?;
             return Ok(Some(format!("{name} is paused; when it is resumed, it is not isolated")));
         }
-        if self.is_isolated(process).await != Some(true) {
-            return Ok(None);
+        let Some(replica) = self.client_of(process) else { return Ok(None) };
+        match replica.health().await {
+            Ok(health) if health.isolated => {}
+            // A replica that does not listen yet has just started.
+            Ok(_) | Err(Failure::Refused) => return Ok(None),
+            Err(failure) => {
+                bail!(CliError::new(Exit::Unavailable, format!("cannot ask {name} ({failure}); try again")))
+            }
         }
         process.heal()?;
         self.wait_for_isolation(process, false).await?;

@@ -247,7 +247,7 @@ impl LocalCluster {
         // It may have been the leader when it crashed. And the present leader may be needed for the majority.
         if let Some(&(name, undo)) = away.first() {
             let why = format!(
-                "{name} is not running, so 'leader' could mean it or the present leader; name a replica, for example: {}",
+                "{name} is stopped or paused, so 'leader' could mean it or the present leader; name a replica, for example: {}",
                 command_line(undo, name)
             );
             bail!(CliError::new(Exit::Usage, why));

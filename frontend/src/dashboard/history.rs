@@ -14,7 +14,7 @@ use super::model::ReplicaState;
 pub(crate) const FAILOVERS_MAX: usize = 5;
 /// Number of events shown.
 pub(crate) const EVENTS_MAX: usize = 30;
-/// Number of votes, and of repairs, shown per failover.
+/// Number of votes, and of overwrites, shown per failover.
 const STEPS_OF_A_KIND_MAX: usize = 10;
 /// A leader that is cut off from the others still answers this frontend, until the frontend hears of the new one.
 const CONTACT_AFTER_ELECTION_MS: f64 = 1_000.0;
@@ -52,7 +52,7 @@ pub(crate) struct Failover {
     /// The answers of the other replicas to candidates, oldest first.
     pub(crate) votes: Vec<(UnixMs, String)>,
     /// The entries that replicas have lost in the new term, and the snapshots that they have installed, oldest first.
-    pub(crate) repairs: Vec<(UnixMs, String)>,
+    pub(crate) overwrites: Vec<(UnixMs, String)>,
     /// When the first entry of the new term was applied.
     pub(crate) first_commit: Option<UnixMs>,
     /// `None` if this frontend was not running or did not use the old leader.
@@ -145,7 +145,7 @@ fn failover(
     };
     let granted = EventDetails::Voted { candidate: leader, term: election.term, is_pre_vote: false };
     let first_vote = events.iter().rfind(|(_, event)| event.details == granted).map(|(_, it)| it.unix_ms as UnixMs);
-    let is_repair = |event: &RaftEvent| {
+    let is_overwrite = |event: &RaftEvent| {
         event.term == election.term
             && matches!(event.details, EventDetails::Truncated { .. } | EventDetails::SnapshotInstalled { .. })
     };
@@ -159,7 +159,7 @@ fn failover(
         voted: first_of_leader(RaftEvent::is_candidacy).map(|at| first_vote.map_or(at, |vote| at.min(vote))),
         elected,
         votes: steps(&is_vote),
-        repairs: steps(&is_repair),
+        overwrites: steps(&is_overwrite),
         first_commit: first_of_leader(RaftEvent::is_readiness),
         outage,
         lost: outage.and_then(|outage| lost(outage.newest_order, orders)),
@@ -252,8 +252,8 @@ mod tests {
         events.insert(4, event(1, 1_039, 8, EventDetails::Voted { candidate: 2, term: 8, is_pre_vote: false }));
         let found = failovers(&events, &[], AGREED);
         assert_eq!(found[0].votes, [(1_039.0, "replica 1 voted for replica 2 in term 8".into())]);
-        assert!(found[0].repairs[0].1.starts_with("replica 3 removed entry 41"), "{found:?}");
-        assert!(found[1].votes.is_empty() && found[1].repairs.is_empty(), "{found:?}");
+        assert!(found[0].overwrites[0].1.starts_with("replica 3 removed entry 41"), "{found:?}");
+        assert!(found[1].votes.is_empty() && found[1].overwrites.is_empty(), "{found:?}");
     }
 
     #[test]

@@ -61,6 +61,12 @@ impl<'a> Lanes<'a> {
         Some((first.term, window(first.index.saturating_sub(BEFORE_TERM_ENTRIES))))
     }
 
+    /// Whether every log with entries of this term has purged the first of them.
+    pub(crate) fn has_purged_start_of(&self, term: u64) -> bool {
+        let mut logs = self.logs().filter(|log| log.terms.iter().any(|first| first.term == term));
+        logs.all(|log| log.purged.is_some_and(|purged| purged.term == term))
+    }
+
     /// The indexes up to the last entry of any replica.
     pub(crate) fn newest(&self) -> RangeInclusive<u64> {
         let last = self.logs().filter_map(|log| log.last).max().unwrap_or(0);

@@ -100,7 +100,7 @@ pub(crate) async fn lookup(
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct LegacyTradeBody {
-    stock_name: StockName,
+    stock_name: String,
     trade_type: SpelledSide,
     #[serde(deserialize_with = "quantity_with_or_without_quotes")]
     quantity: Quantity,
@@ -154,7 +154,12 @@ pub(crate) fn parse_trade(bytes: &[u8]) -> Option<Result<LegacyTrade, ApiFailure
     let fields: LegacyFields = serde_json::from_slice(bytes).ok()?;
     fields.stock_name.or(fields.trade_type)?;
     let body = parse_json::<LegacyTradeBody>(bytes);
-    Some(body.map(|body| body.trade_type.into_trade(body.stock_name, body.quantity, body.account)))
+    Some(body.and_then(|body| {
+        // Legacy clients expect this error for an invalid name, too.
+        let name = StockName::new(&body.stock_name)
+            .map_err(|_| ApiFailure::new(ErrorKind::StockNotFound, "stock not found"))?;
+        Ok(body.trade_type.into_trade(name, body.quantity, body.account))
+    }))
 }
 
 /// Executes a trade and responds in the legacy form.

@@ -16,8 +16,8 @@ use metrics::Counter;
 use super::origin_policy::OriginPolicy;
 use crate::metrics::{FAILURES, RESPONSES};
 
-/// Below these paths, a slash at the end has a meaning: it names a folder, or belongs to a key.
-const FREE_PATHS: [&str; 2] = ["/docs/", "/orders/by-key/"];
+/// Below these paths, a slash at the end has a meaning: it may belong to a key or a name.
+const FREE_PATHS: [&str; 2] = ["/orders/by-key/", "/stocks/"];
 
 pub(super) struct Policy {
     origins: OriginPolicy,
@@ -36,7 +36,8 @@ impl PublicPolicy for Policy {
     /// Makes `/orders/` mean `/orders`. A redirect would not do, because many clients follow it with a `GET`.
     fn normalize(&self, request: &mut Request) {
         let Some(path) = request.uri().path().strip_suffix('/').filter(|path| !path.is_empty()) else { return };
-        if FREE_PATHS.iter().any(|start| request.uri().path().starts_with(start)) {
+        // The files of Swagger UI have relative paths, which need the slash.
+        if path == "/docs" || FREE_PATHS.iter().any(|start| path.starts_with(start)) {
             return;
         }
         let shorter = request.uri().query().map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));

@@ -80,7 +80,15 @@ pub(super) async fn one(
     path: Result<Path<String>, PathRejection>,
     request: Request,
 ) -> Result<Response, ApiFailure> {
-    serve_stock(&app, path_stock(path)?, query.read()?, request.headers()).await
+    let mut name = path_stock(path)?;
+    let consistency = query.read()?;
+    // A slash at the end of the path is ignored, unless a stock has it in its name.
+    if request.uri().path().ends_with('/')
+        && look_up(&app, name, consistency).await.is_err_and(|error| error.kind == ErrorKind::StockNotFound)
+    {
+        name = StockName::new(name.as_str().strip_suffix('/').unwrap_or_default())?;
+    }
+    serve_stock(&app, name, consistency, request.headers()).await
 }
 
 pub(crate) async fn serve_stock(

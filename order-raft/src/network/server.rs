@@ -373,11 +373,13 @@ impl<P: RaftPeer> Server<P> {
     async fn install(&self, snapshot: IncomingSnapshot, from: RaftId) -> Result<SnapshotResponse<TypeConfig>> {
         let received = self.run_blocking(move || snapshot.finish()).await?;
         let (term, event) = received.event();
+        let covers = received.last_log_id();
         // Only here does Raft see the snapshot. It ignores one from a deposed leader, or one that is not ahead of what
         // this replica has committed.
+        let applied = self.audit.state.summary().position.last_applied;
         let response = received.install(self.peer.clone()).await?;
         self.refusals.end(&from);
-        if response.vote.leader_id.term == term {
+        if response.vote.leader_id.term == term && applied < covers {
             (self.on_event)(term, event);
         }
         Ok(response)

@@ -162,6 +162,11 @@ impl ReceivedSnapshot {
         &self.folder.path
     }
 
+    /// The last log entry that the snapshot covers.
+    pub(super) fn last_log_id(&self) -> Option<crate::raft::types::LogId> {
+        self.offer.meta.last_log_id
+    }
+
     /// The sender's term, and the event to record after the installation.
     pub fn event(&self) -> (u64, EventDetails) {
         let index = self.offer.meta.last_log_id.map_or(0, |id| id.index);

@@ -65,7 +65,9 @@ fn refusal(request: &VoteRequest<TypeConfig>, response: &VoteResponse<TypeConfig
         None
     } else if own.term > asked.term {
         Some(Refusal::LaterTerm { term: own.term })
-    } else if own.term == asked.term && own.voted_for != asked.voted_for {
+    } else if own == asked {
+        Some(Refusal::AlreadyWon)
+    } else if own.term == asked.term {
         Some(Refusal::AlreadyVoted { candidate: own.voted_for.replica })
     } else if let Some(last) = response.last_log_id.filter(|last| Some(*last) > request.last_log_id) {
         Some(Refusal::NewerLog { last: position(last) })
@@ -96,7 +98,8 @@ mod tests {
         for (response, reason) in [
             (refused(6, 3, 9), "term 6 has already begun"),
             (refused(5, 3, 9), "its vote in that term belongs to replica 3"),
-            (refused(4, 3, 10), "the candidate lacks entry 10 of term 4"),
+            (refused(4, 3, 10), "its own log is newer, and ends with entry 10 of term 4"),
+            (refused(5, 2, 10), "the request came late, and that replica has already won"),
             (refused(4, 3, 9), "replica 3 still leads"),
         ] {
             let event = RecentAnswers::default().note(&request(), &response, false, Instant::now()).unwrap();

@@ -42,8 +42,7 @@ async fn every_kind_of_name_works_in_every_route() -> Result<()> {
             let body = request.send().await?.error_for_status()?.text().await?;
             ensure!(body.contains(&format!("\"{name}\"")), "{name}: {body}");
         }
-        let needs_encoding = name.ends_with("/..") || name.ends_with('/');
-        ensure!(needs_encoding || cluster.stock(name).await?["name"] == name, "{name} without encoding");
+        ensure!(name.ends_with("/..") || cluster.stock(name).await?["name"] == name, "{name} without encoding");
         for command in [&["lookup", "--", name][..], &["orders", &format!("--stock={name}")]] {
             ensure!(cluster.run_bazaar("output", command).await?.contains(name), "{command:?}");
         }

@@ -43,8 +43,8 @@ pub struct WorkloadArgs {
     /// Total number of lookups. Each can be followed by a trade.
     #[arg(long, default_value_t = 1_000)]
     pub requests: u64,
-    /// Run for this many seconds, instead of for a number of requests.
-    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["requests", "deadline_s"], value_parser = clap::value_parser!(u64).range(1..=WAIT_S_MAX))]
+    /// Run for this many seconds, in place of --requests and --deadline-s.
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=WAIT_S_MAX))]
     pub duration_s: Option<u64>,
     /// How long each client pauses before its next lookup, in milliseconds.
     #[arg(long, default_value_t = 0, value_name = "MS", value_parser = clap::value_parser!(u64).range(..=PAUSE_MS_MAX))]

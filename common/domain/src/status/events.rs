@@ -105,6 +105,8 @@ pub enum EventDetails {
 pub enum Refusal {
     /// The voter is already in a later term.
     LaterTerm { term: u64 },
+    /// The request is late: the voter already knows that the candidate has won.
+    AlreadyWon,
     /// The voter supports another replica in the candidate's term.
     AlreadyVoted { candidate: u64 },
     /// The voter's log ends with this entry, which is newer than the candidate's last one.
@@ -117,9 +119,10 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::LaterTerm { term } => write!(f, "term {term} has already begun"),
+            Self::AlreadyWon => write!(f, "the request came late, and that replica has already won"),
             Self::AlreadyVoted { candidate } => write!(f, "its vote in that term belongs to replica {candidate}"),
             Self::NewerLog { last } => {
-                write!(f, "the candidate lacks entry {} of term {}", last.index, last.term)
+                write!(f, "its own log is newer, and ends with entry {} of term {}", last.index, last.term)
             }
             Self::HasLeader { leader } => write!(f, "replica {leader} still leads"),
         }

@@ -113,7 +113,8 @@ impl LogView {
             (Some(_), _) => Some(EntryState::Conflicting),
             // The leader that wrote the last purged entry had all earlier ones of its own term.
             (None, Some(purged)) if purged.term == entry.term => Some(EntryState::Committed),
-            (None, _) => None,
+            (None, Some(purged)) if purged.term < entry.term => Some(EntryState::Conflicting),
+            (None, _) => Some(EntryState::Unknown),
         }
     }
 }
@@ -128,6 +129,8 @@ pub enum EntryState {
     Uncommitted,
     /// It contradicts the committed log, and will be overwritten.
     Conflicting,
+    /// It was committed or replaced long ago. The replicas that knew which have purged that part of their logs.
+    Unknown,
 }
 
 impl EntryState {
@@ -136,12 +139,14 @@ impl EntryState {
             Self::Committed => "committed",
             Self::Uncommitted => "uncommitted",
             Self::Conflicting => "conflicting",
+            Self::Unknown => "unknown",
         }
     }
 
     /// Compares an entry with the committed part of each log.
     pub fn of<'a>(entry: LogPosition, logs: impl IntoIterator<Item = &'a LogView>) -> Self {
-        logs.into_iter().find_map(|log| log.judge(entry)).unwrap_or(Self::Uncommitted)
+        let findings = logs.into_iter().filter_map(|log| log.judge(entry));
+        findings.min_by_key(|state| *state == Self::Unknown).unwrap_or(Self::Uncommitted)
     }
 }
 
@@ -282,6 +287,8 @@ mod tests {
             (at(1, 8), EntryState::Conflicting),
             (at(2, 20), EntryState::Conflicting),
             (at(1, 2), EntryState::Committed),
+            (at(2, 3), EntryState::Conflicting),
+            (at(0, 3), EntryState::Unknown),
         ] {
             assert_eq!(EntryState::of(entry, [&leader()]), state, "{entry:?}");
         }

@@ -59,7 +59,9 @@ fn steps(failover: &Failover) -> Vec<(String, f64)> {
     }
     let Failover { leader, term, .. } = *failover;
     let mut election = vec![(failover.voted, format!("replica {leader} started an election"))];
-    election.extend(failover.votes.iter().map(|(at, what)| (Some(at.min(failover.elected)), what.clone())));
+    // A replica that was paused or cut off answers long after the election.
+    let (votes, late_votes): (Vec<_>, Vec<_>) = failover.votes.iter().partition(|(at, _)| *at <= failover.elected);
+    election.extend(votes.into_iter().map(|(at, what)| (Some(*at), what.clone())));
     election.sort_by_key(|(at, _)| at.map(|at| at as u64));
     election.insert(0, (failover.suspected, "failover started".into()));
     election.push((Some(failover.elected), format!("replica {leader} was elected")));
@@ -73,7 +75,7 @@ fn steps(failover: &Failover) -> Vec<(String, f64)> {
         add(outage.found, "this frontend found the new leader".into());
         add(outage.first_answer, "first trade answered by the new leader".into());
     }
-    for (at, what) in &failover.repairs {
+    for (at, what) in late_votes.into_iter().chain(&failover.overwrites) {
         add(Some(at.max(earliest)), what.clone());
     }
     // Stable, so this only places the moment at which the frontend gave up, which no replica waits for.
@@ -103,7 +105,7 @@ mod tests {
             voted: None,
             elected: 1_040.0,
             votes: Vec::new(),
-            repairs: Vec::new(),
+            overwrites: Vec::new(),
             first_commit: Some(1_048.0),
             outage: None,
             lost: None,
@@ -124,6 +126,13 @@ mod tests {
     fn known_steps_are_in_chronological_order() {
         let names: Vec<String> = steps(&failover()).into_iter().map(|(what, _)| what).collect();
         assert_eq!(names, ["failover started", "replica 2 was elected", "first commit in term 8"]);
+    }
+
+    #[test]
+    fn a_late_answer_to_a_candidate_keeps_its_time() {
+        let votes = vec![(1_038.0, "in time".to_owned()), (4_000.0, "late".to_owned())];
+        let steps = steps(&Failover { votes, ..failover() });
+        assert_eq!((&steps[1], &steps[4]), (&("in time".to_owned(), 1_038.0), &("late".to_owned(), 4_000.0)));
     }
 
     #[test]

@@ -22,6 +22,7 @@ const COMMITTED: (&str, &str) = ("committed", "committed");
 const UNAWARE: (&str, &str) = ("committed unaware", "committed, but this replica does not know it yet");
 const UNCOMMITTED: (&str, &str) = ("uncommitted", "not committed, as far as any replica knows");
 const CONFLICTING: (&str, &str) = ("conflicting", "conflicts with the committed log, and will be overwritten");
+const UNKNOWN: (&str, &str) = ("purged", "a snapshot of the other replicas has replaced this index");
 const PURGED: (&str, &str) = ("purged", "replaced by a snapshot");
 
 pub(super) fn lanes(view: &View) -> Markup {
@@ -35,7 +36,8 @@ pub(super) fn lanes(view: &View) -> Markup {
         }
         div.windows {
             @if let Some((term, indexes)) = lanes.around_newest_term() {
-                (window("term", &format!("Where term {term} begins"), &lanes, &indexes))
+                @let place = if lanes.has_purged_start_of(term) { "The oldest entries that are left of term" } else { "The beginning of term" };
+                (window("term", &format!("{place} {term}"), &lanes, &indexes))
             }
             (window("newest", "Newest entries", &lanes, &lanes.newest()))
         }
@@ -88,6 +90,7 @@ fn cell(replica: u64, index: u64, cell: Cell, is_stop: bool) -> Markup {
         Cell::Entry { term, is_known: true, .. } => (term, COMMITTED),
         Cell::Entry { term, state: EntryState::Committed, .. } => (term, UNAWARE),
         Cell::Entry { term, state: EntryState::Uncommitted, .. } => (term, UNCOMMITTED),
+        Cell::Entry { term, state: EntryState::Unknown, .. } => (term, UNKNOWN),
         Cell::Entry { term, state: EntryState::Conflicting, .. } => (term, CONFLICTING),
     };
     let label = format!("entry {index}, term {term}, {meaning}");

@@ -114,6 +114,10 @@ fn sign_in_form() -> Markup {
 fn playground() -> Markup {
     html! {
         p.note #playground-hint { "For buttons that kill and isolate replicas, open the whole address that 'bazaar cluster start' prints. With tokens, they need the scope 'trade'." }
+        p.note.controls-hint {
+            "To see an entry overwritten, isolate the leader while this runs: "
+            code { "bazaar workload --duration-s 600 --pause-ms 100" }
+        }
         p.note #playground-result role="status" { }
     }
 }

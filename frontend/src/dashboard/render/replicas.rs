@@ -11,7 +11,9 @@ const DIGEST_CHARS_SHOWN: usize = 8;
 type Row = (&'static str, fn(&ReplicaState) -> Option<String>);
 
 const ROWS: [Row; 8] = [
-    ("Role", |replica| Some(replica.role())),
+    ("Role", |replica| {
+        Some(if replica.is_isolated() { format!("isolated {}", replica.role()) } else { replica.role() })
+    }),
     ("Response", |replica| if replica.is_reachable() { Some(millis(replica.round_trip)) } else { None }),
     ("Term", |replica| replica.term().map(grouped)),
     ("Last entry", |replica| Some(grouped(replica.health.as_ref().ok()?.last_log_index?))),
@@ -46,7 +48,7 @@ fn summary(view: &View) -> String {
     let orders = format!("the first {} orders", grouped(view.digest_number));
     match digests.as_slice() {
         [] => "No replica returned a digest of its orders.".into(),
-        _ if view.digest_number == 0 => "There are no orders yet.".into(),
+        _ if view.digest_number == 0 => "There is no order yet that all replicas have.".into(),
         [_] => format!("Only one replica returned a digest of {orders}."),
         [first, rest @ ..] if rest.iter().all(|digest| digest == first) => {
             format!("{} of {} replicas agree on {orders}.", digests.len(), view.replicas.len())

@@ -34,7 +34,8 @@ impl Tour<'_> {
     pub(super) async fn make_a_trade(&mut self, key: &IdempotencyKey) -> Result<u64> {
         let stock = self.stock;
         let introduction = format!(
-            "We buy {QUANTITY} shares of {stock}, and then send the same trade again.\n\
+            "Clients send their trades to the frontend, an HTTP server, which passes them on to the replicas.\n\
+             We buy {QUANTITY} shares of {stock}, and then send the same trade again.\n\
              Both requests have the same idempotency key, so the second one buys nothing."
         );
         self.console.chapter("1 of 7: Make a trade", &introduction).await?;
@@ -94,7 +95,7 @@ impl Tour<'_> {
         let details = format!("{equal} of {count} replicas have log entry {index}");
         self.console.text(&format!(
             "Entry {index} made order {number}, and {equal} of {count} replicas have it.\n\
-             The entry is committed: a majority, at least {majority} replicas, has written it to disk. From then on it can\n\
+             The entry is committed: a majority (a quorum) of at least {majority} replicas has written it to disk. Now it can\n\
              never be lost, and only then did the client get its response.\n\
              The entry is from term {term}. A term is the time of one leader. Each election begins a higher one."
         ));
@@ -148,14 +149,16 @@ impl Tour<'_> {
             "Replica {id} began term {term} as a candidate, and asked the others for their votes. With its own vote, it\n\
              got a majority, and so became the leader.\n\
              Each replica has one vote per term, so a term cannot have two leaders.\n\
-             A replica refuses its vote if its own log is newer than the candidate's. Every committed entry is on a\n\
-             majority, and two majorities always share a replica. So the winner has all committed entries."
+             A replica refuses its vote if its own log is newer than the candidate's: if it ends in a higher\n\
+             term, or is longer and ends in the same term. Every committed entry is on a majority, and two\n\
+             majorities always share a replica. So the winner has all committed entries."
         ));
         let terms = self.replica(id)?.raft().await?.log.terms;
         let Some(first) = terms.iter().find(|first| first.term == term) else { return Ok(()) };
         self.show_log(id, first.index - 1, 3).await?;
         self.console.text(&format!(
-            "Term {term} begins with the blank entry {}. Committing it also commits all entries before it.",
+            "Term {term} begins with the blank entry {}. A new leader cannot know which of the old entries reached\n\
+             a majority. So it commits an entry of its own, which settles all entries before it.",
             first.index
         ));
         Ok(())

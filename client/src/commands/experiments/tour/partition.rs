@@ -69,8 +69,9 @@ impl Tour<'_> {
         self.show_elections(term).await;
         self.show_log(new.id, index, 3).await?;
         self.console.text(&format!(
-            "The others heard nothing from their leader, and elected replica {} in term {}. The frontend trusts the\n\
-             highest term, and sent the trade there again. So the logs now disagree about entry {index}.",
+            "The others heard nothing from their leader, and elected replica {} in term {}. So two replicas call\n\
+             themselves the leader, but in different terms, and only the new one has a majority. The frontend trusts\n\
+             the highest term, and sent the trade there again. The logs now disagree about entry {index}.",
             new.id, new.term
         ));
 
@@ -97,7 +98,9 @@ impl Tour<'_> {
         self.bazaar(&["order", "--key", key.as_str()]).await?;
         let number = self.order_of(key).await?.number;
         self.console
-            .text(&format!("The trade was in the logs of two leaders, and made exactly one order: number {number}."));
+            .text(&format!("The trade was in the logs of two leaders, and made one order: number {number}. Only committed entries are\n\
+             executed. If both had been committed, the second would have found its key used, and bought nothing.\n\
+             The last chapter checks that no key has two orders."));
         Ok(())
     }
 

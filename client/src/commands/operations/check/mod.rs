@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::{
     api::{
-        admin::{Replica, must_be_permitted, stocks_at},
+        admin::{Replica, must_be_connected, must_be_permitted, stocks_at},
         frontend::{Frontend, explained},
         retry::retrying,
     },
@@ -82,6 +82,7 @@ pub async fn rows(context: &Context, records: Option<&Path>, allow_unreachable: 
     }
     let all = Replica::all(&config, context.frontend.caller());
     must_have_access(&context.frontend, &all).await?;
+    must_be_connected(&join_all(all.iter().map(Replica::health)).await)?;
     let rows = check(&context.frontend, &config.catalog.service, &all, records, allow_unreachable).await;
     let has_gaps = rows.iter().any(|row| row.name == audit::NO_GAPS && !row.passed);
     if has_gaps && context.frontend.sees_all_orders().await == Ok(false) {

@@ -215,7 +215,10 @@ async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> R
     // The dashboard can be switched off.
     let style = caller.http().get(format!("{}/ui/page.css", urls[0])).timeout(DASHBOARD_TIMEOUT).send().await;
     let has_dashboard = style.is_ok_and(|response| response.status().is_success());
-    let token = folder.token().map(|token| format!("#token={token}")).unwrap_or_default();
+    // Only a frontend that other machines cannot reach has buttons.
+    let listeners = folder.running(Name::Frontend(1))?.map(|process| process.label.listeners).unwrap_or_default();
+    let is_local = listeners.iter().any(|it| it.name == "public" && it.address.ip().is_some_and(|ip| ip.is_loopback()));
+    let token = folder.token().filter(|_| is_local).map(|token| format!("#token={token}")).unwrap_or_default();
     let leader = cluster.leader().await?;
     Ok(StartReport {
         started,

@@ -51,6 +51,7 @@ STATE says what has become of an entry, according to all replicas that answer:
   committed    a majority has stored it, and it can never be lost
   uncommitted  no replica knows it to be committed; a new leader may overwrite it
   conflicting  it contradicts the committed log, and will be overwritten
+  unknown      the other replicas have purged this part of their logs
 
 --follow shows only committed entries. If a replica stops answering, it continues with another, unless --node is given.
 --data asks no other replica, and also shows the vote. If entries are unreadable, it lists them and exits with code 1.";

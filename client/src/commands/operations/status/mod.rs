@@ -201,7 +201,7 @@ impl Report for StatusReport {
             && !self.has_leader()
             && self.replicas.iter().filter_map(|row| row.health.as_ref()).any(has_unapplied)
         {
-            lines.push("ORDERS may lack the newest orders until there is a leader.".into());
+            lines.push("ORDERS may lack the newest orders until a leader has a quorum.".into());
         }
         // If the command fails, the next steps are part of the error that follows the report.
         if self.verdict().is_ok() {
