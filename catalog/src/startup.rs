@@ -43,7 +43,7 @@ pub async fn run(
     shutdown: CancellationToken,
 ) -> Result<()> {
     bazaar_service::telemetry::metrics::begin(&[metrics::METRICS, bazaar_service::telemetry::metrics::DATA]);
-    let tls = Tls::load(config.tls.as_ref(), Identity::Catalog)?;
+    let tls = Tls::of_server(&config, Identity::Catalog)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let data = DataDir::open(&options.data, DATA_KIND, DATA_FORMAT)?;
     let (store, stored) = RocksStore::open(&data.path().join("copy"))?;

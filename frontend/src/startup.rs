@@ -26,15 +26,18 @@ use crate::{
     dashboard::{Collector, Ui, control::Playground},
     gateway::Gateway,
     http,
-    http::{App, Timings, origin_policy::OriginPolicy},
+    http::{App, Timings},
     lookup::{Lookups, cache_log::CacheLog, catalog_client::CatalogClient, link::LinkTask, routing},
     memory::BodyMemory,
     metrics, order_stream,
     order_stream::Streams,
 };
 
-/// The default of `frontend.connections_max`.
-const CONNECTIONS_MAX: usize = 20_000;
+/// The default of `frontend.connections_max`. A hostile client can make a connection take about 100 KB. With this many, and
+/// with the pools of [`BodyMemory`], a frontend fits into 512 MiB.
+const CONNECTIONS_MAX: usize = 3_000;
+/// For each of the two listeners that only operators and monitoring use.
+const INTERNAL_CONNECTIONS_MAX: usize = 64;
 /// Several round trips of a distant client. An idle connection delays the shutdown by this time.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
@@ -88,7 +91,7 @@ pub async fn run(
     shutdown: CancellationToken,
 ) -> Result<()> {
     bazaar_service::telemetry::metrics::begin(&[metrics::METRICS]);
-    let tls = Tls::load(config.tls.as_ref(), Identity::Frontend)?;
+    let tls = Tls::of_server(&config, Identity::Frontend)?;
     let auth = Auth::load(config.auth.as_ref())?;
     let clock = Clock::start();
     let (catalog, queue) = CatalogClient::new(
@@ -134,7 +137,7 @@ pub async fn run(
         started: std::time::Instant::now(),
     });
 
-    let limits = HttpLimits::default();
+    let limits = HttpLimits { connections_max: INTERNAL_CONNECTIONS_MAX, ..HttpLimits::default() };
     let public_limits = HttpLimits {
         connections_max: connections_max(&config),
         header_read_timeout: Duration::from_millis(config.frontend.idle_timeout_ms.max(1)),
@@ -154,9 +157,8 @@ pub async fn run(
         )
     });
     let (ui, mut ui_task) = ui.unzip();
-    let origins = OriginPolicy::of(&listeners.public, config.frontend.public_name.as_deref());
     let dashboard = ui.map_or_else(dashboard::disabled_routes, dashboard::routes);
-    let public_routes = http::public_routes(Arc::clone(&app), dashboard, origins);
+    let public_routes = http::public_routes(Arc::clone(&app), dashboard);
     let public = serve(tls.public(listeners.public), public_routes, public_limits, shutdown.clone());
     let internal_routes = http::internal_routes(Arc::clone(&app), &tls);
     let internal = serve(tls.internal(listeners.internal), internal_routes, limits, shutdown.clone());

@@ -12,17 +12,19 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use axum::{
     extract::State,
-    http::{HeaderMap, HeaderName, header},
+    http::{HeaderMap, HeaderName},
     response::{IntoResponse, Response},
 };
 use bazaar_domain::{ErrorKind, api::Data};
-use bazaar_service::{ApiFailure, Json, JsonResponse};
+use bazaar_service::{
+    ApiFailure, Json, JsonResponse,
+    security::other_sites::{is_for_loopback, is_same_origin},
+};
 use serde::{Deserialize, Serialize};
 use sysinfo::{ProcessRefreshKind, ProcessStatus, ProcessesToUpdate, System};
 use tokio::{process::Command, sync::Mutex, time::timeout};
 
 use super::Ui;
-use crate::http::origin_policy::{header_text, is_loopback, origin};
 
 const CONTROL_BODY_BYTES_MAX: usize = 1_024;
 /// File with the token, in the cluster's data directory.
@@ -141,13 +143,13 @@ fn forbidden(reason: &str) -> Response {
 /// A request needs the token, and must come from a page of this listener on this machine. This protects against other
 /// websites.
 fn authorize(headers: &HeaderMap, token: &str) -> Result<(), &'static str> {
-    let host = header_text(headers, &header::HOST)
-        .filter(|host| is_loopback(host))
-        .ok_or("only browsers on this machine can send commands")?;
-    if origin(headers) != Some(host) {
+    if !is_for_loopback(headers) {
+        return Err("only browsers on this machine can send commands");
+    }
+    if !is_same_origin(headers) {
         return Err("the request comes from another website");
     }
-    if !is_equal(header_text(headers, &TOKEN_HEADER).unwrap_or_default(), token) {
+    if !is_equal(headers.get(TOKEN_HEADER).and_then(|given| given.to_str().ok()).unwrap_or_default(), token) {
         return Err("missing or wrong token; open the address that 'bazaar cluster start' printed");
     }
     Ok(())

@@ -8,7 +8,6 @@ mod forms;
 mod internal;
 mod legacy;
 mod orders;
-pub(crate) mod origin_policy;
 mod policy;
 mod probes;
 mod stocks;
@@ -49,7 +48,6 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 pub(crate) use self::probes::ReplicaLinks;
 use crate::{
     gateway::Gateway,
-    http::origin_policy::OriginPolicy,
     lookup::{Lookups, catalog_client::CatalogClient},
     memory::BodyMemory,
     metrics,
@@ -144,7 +142,7 @@ impl Drop for Timer<'_> {
 }
 
 /// Routes of the public listener, with those of the dashboard.
-pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router, origins: OriginPolicy) -> HttpService {
+pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router) -> HttpService {
     let routes = OpenApiRouter::default()
         .routes(routes!(forms::list_stocks))
         .routes(routes!(stocks::one))
@@ -176,7 +174,7 @@ pub(crate) fn public_routes(app: Arc<App>, dashboard: axum::Router, origins: Ori
     let about = "Look up stocks, trade them, and read orders. Unknown paths return 404 with the kind `not_found`. If \
                  `Accept` contains `application/problem+json`, errors have the format of RFC 9457: see the schema `Problem`.";
     let routes = openapi::finish(routes.merge(liveness()).merge(pages.into()), "Stock bazaar", about);
-    HttpService::public(routes, policy::Policy::new(origins, app.auth.clone()))
+    HttpService::public(routes, policy::Policy::new(app.auth.clone()))
 }
 
 pub(crate) fn internal_routes(app: Arc<App>, tls: &Tls) -> Routes {

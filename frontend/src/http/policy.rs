@@ -5,7 +5,7 @@ use axum::{
     http::{Method, Uri},
     response::Response,
 };
-use bazaar_domain::{ApiError, ErrorKind};
+use bazaar_domain::ApiError;
 use bazaar_service::{
     Auth,
     security::auth::{Sender, tokens::Permission},
@@ -13,22 +13,20 @@ use bazaar_service::{
 };
 use metrics::Counter;
 
-use super::origin_policy::OriginPolicy;
 use crate::metrics::{FAILURES, RESPONSES};
 
 /// Below these paths, a slash at the end has a meaning: it may belong to a key or a name.
 const FREE_PATHS: [&str; 2] = ["/orders/by-key/", "/stocks/"];
 
 pub(super) struct Policy {
-    origins: OriginPolicy,
     auth: Auth,
     /// One counter per status class, from 2xx to 5xx.
     responses: [Counter; 4],
 }
 
 impl Policy {
-    pub(super) fn new(origins: OriginPolicy, auth: Auth) -> Self {
-        Self { origins, auth, responses: ["2xx", "3xx", "4xx", "5xx"].map(|class| RESPONSES.counter_of(&[class])) }
+    pub(super) fn new(auth: Auth) -> Self {
+        Self { auth, responses: ["2xx", "3xx", "4xx", "5xx"].map(|class| RESPONSES.counter_of(&[class])) }
     }
 }
 
@@ -49,9 +47,6 @@ impl PublicPolicy for Policy {
     }
 
     fn admit(&self, request: &Request) -> Result<Sender, ApiError> {
-        if let Err(reason) = self.origins.check(request.method(), request.uri().path(), request.headers()) {
-            return Err(ApiError::new(ErrorKind::Forbidden, reason));
-        }
         self.auth.admit(request.headers(), permission(request, &self.auth))
     }
 

@@ -113,7 +113,7 @@ pub(super) async fn batch(State(app): State<Arc<App>>, request: Request) -> Resp
 }
 
 async fn trade_batch(app: &App, request: Request) -> Result<Response, ApiFailure> {
-    let sender = Sender::of(request.extensions());
+    let sender = Sender::of(request.extensions())?;
     reject_if_match(request.headers())?;
     let named = named_cluster(request.headers())?;
     let memory = app.batches.reserve(announced_bytes(&request, BATCH_BODY_BYTES_MAX)).await?;

@@ -84,9 +84,10 @@ impl WriteHead {
         let given =
             idempotency_key(request.headers()).map_err(|failure| Box::new(failure.undecided(true).into_response()))?;
         let head = given.map_or_else(Self::fresh, Self::given);
-        let required_version = required_version(request.headers())
-            .map_err(|failure| Box::new(head.add_key_header(head.reject(failure))))?;
-        Ok(Self { sender: Sender::of(request.extensions()), required_version, ..head })
+        let reject = |failure| Box::new(head.add_key_header(head.reject(failure)));
+        let required_version = required_version(request.headers()).map_err(reject)?;
+        let sender = Sender::of(request.extensions()).map_err(|error| reject(error.into()))?;
+        Ok(Self { sender, required_version, ..head })
     }
 
     fn given(key: IdempotencyKey) -> Self {

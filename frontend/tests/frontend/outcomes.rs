@@ -73,6 +73,20 @@ async fn a_refused_token_says_nothing_about_the_key() {
 }
 
 #[tokio::test]
+async fn a_key_counts_wherever_the_client_may_have_put_it() {
+    let (bazaar, _folder) = guarded("").await;
+    let restock = r#"{"action":"adjust","name":"GameStart","quantity":1}"#;
+    for request in [
+        bazaar.post_to("/orders").header("x-idempotency-key", "k").body(TRADE),
+        bazaar.post_to("/admin/stocks").header("x-idempotency-key", "k").body(restock),
+        bazaar.post_to("/admin/stocks").body(restock.replace('}', r#","key":"k"}"#)),
+    ] {
+        let answer = send(request.bearer_auth("revoked")).await;
+        assert_eq!((answer.status, &answer.json()["error"]["outcome"]), (401, &"unknown".into()), "{}", answer.text);
+    }
+}
+
+#[tokio::test]
 async fn without_a_leader_nothing_is_known_about_a_key() {
     let bazaar = bazaar_with("trade_deadline_ms = 300").await;
     bazaar.lose_leader().await;

@@ -19,7 +19,7 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     ApiFailure, Auth, Json, JsonResponse, Query, Routes, Tls, offload, openapi,
-    security::{auth::tokens::Permission, tls::Identity},
+    security::{audit::Requester, auth::tokens::Permission, tls::Identity},
     server::probes::liveness_and_metrics,
 };
 use serde::{Deserialize, Serialize};
@@ -300,7 +300,8 @@ struct SnapshotStart {
     responses((status = 200, description = "The snapshot was started.", body = Data<SnapshotStart>)),
     extensions(("x-errors" = json!([ErrorKind::NoLeader]))),
 )]
-async fn snapshot(State(admin): Shared) -> Result<JsonResponse<Data<SnapshotStart>>, ApiFailure> {
+async fn snapshot(State(admin): Shared, requester: Requester) -> Result<JsonResponse<Data<SnapshotStart>>, ApiFailure> {
+    requester.log("take a snapshot");
     admin.node.start_snapshot().await?;
     Ok(JsonResponse(Data { data: SnapshotStart { started: true } }))
 }
@@ -334,8 +335,16 @@ async fn members(State(admin): Shared) -> JsonResponse<Data<Members>> {
 )]
 async fn change_members(
     State(admin): Shared,
+    requester: Requester,
     Json(change): Json<MemberChange, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<Data<Members>>, ApiFailure> {
+    match &change {
+        // Quoted and escaped, because nobody has checked the address yet.
+        MemberChange::Add { id, peers, .. } => requester.log(format_args!("add replica {id} at {peers:?}")),
+        MemberChange::Promote { id } => requester.log(format_args!("promote replica {id}")),
+        MemberChange::Remove { id } => requester.log(format_args!("remove replica {id}")),
+        MemberChange::CheckStop { .. } => {}
+    }
     Ok(JsonResponse(Data { data: admin.node.change_members(change).await? }))
 }
 
@@ -349,8 +358,11 @@ async fn join(
 
 async fn rejoin(
     State(admin): Shared,
+    requester: Requester,
     Json(request): Json<RejoinRequest, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<RejoinReply>, ApiFailure> {
+    admin.node.admit()?;
+    requester.log(format_args!("take replica {} back after its repair", request.replica()));
     Ok(JsonResponse(admin.node.readmit(request).await?))
 }
 
@@ -422,8 +434,10 @@ async fn bootstrap_step(
 )]
 async fn transfer(
     State(admin): Shared,
+    requester: Requester,
     Json(body): Json<Transfer, ADMIN_BODY_BYTES_MAX>,
 ) -> Result<JsonResponse<Data<Transfer>>, ApiFailure> {
+    requester.log(format_args!("transfer the leadership to replica {}", body.to));
     // The request is a repetition, and has reached the former leader.
     if admin.node.hears_leader() && admin.node.status().leader == Some(body.to) {
         return Ok(JsonResponse(Data { data: body }));

@@ -20,6 +20,7 @@ use bazaar_service::{
     ApiFailure, Json, Tls,
     backup::{Archive, Manifest},
     offload,
+    security::audit::Requester,
     security::tls::Identity,
 };
 use bytes::Bytes;
@@ -78,7 +79,8 @@ struct BackupFile(String);
     responses((status = 200, description = "The backup.", body = inline(BackupFile), content_type = MEDIA_TYPE)),
     extensions(("x-errors" = json!([LEADER_ERRORS, ErrorKind::Overloaded]))),
 )]
-pub(crate) async fn backup(State(admin): State<Arc<Admin>>) -> Result<Response, ApiFailure> {
+pub(crate) async fn backup(State(admin): State<Arc<Admin>>, requester: Requester) -> Result<Response, ApiFailure> {
+    requester.log("send a backup");
     admin.node.catch_up().await?;
     respond(admin.source()).await
 }
@@ -92,6 +94,7 @@ pub(crate) fn state_route(source: Option<Source>, tls: &Tls) -> Router {
 /// The caller repeats its request, so these checks come before the state is read.
 async fn lend(
     State(source): State<Option<Source>>,
+    requester: Requester,
     Json(request): Json<StateRequest, REQUEST_BYTES_MAX>,
 ) -> Result<Response, ApiFailure> {
     let Some(source) = source.filter(|source| source.state.old_damage().is_none()) else {
@@ -117,6 +120,7 @@ async fn lend(
         );
         return Err(ApiFailure::new(ErrorKind::Overloaded, text));
     }
+    requester.log("send the state for a repair");
     respond(source).await
 }
 

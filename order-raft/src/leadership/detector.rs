@@ -3,6 +3,9 @@
 //! A follower that has lost the leader says so in its status. If a majority has, the one with the newest log starts an
 //! election at once, with the same message as a leadership transfer. The election itself follows Raft's rules; only the
 //! wait is skipped.
+//!
+//! Raft's own timer starts all other elections. On slow disks, the detector holds that timer back until the current
+//! election has had the time to finish.
 
 use std::{
     sync::Arc,
@@ -16,6 +19,7 @@ use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    membership::quorum_value,
     network::{Liveness, Peers, messages::LostLeader},
     raft::{
         events::Events,
@@ -31,6 +35,13 @@ const CHECK_LATE: Duration = Duration::from_millis(80);
 
 /// How long a candidate waits for the status of the remaining voters, after a majority has lost the leader.
 const STATUS_WAIT: Duration = Duration::from_millis(20);
+
+/// Between two steps of an election that a voter can see, at most four syncs happen in a row: two on the candidate and two
+/// on a voter, each of which may wait for one that has already begun. This leaves room for slower ones.
+const SYNCS_PER_ELECTION_STEP: u32 = 6;
+/// A voter waits this many more syncs for each voter with a higher id. Raft's random timeouts would all be over by then,
+/// and the votes would split.
+const SYNCS_PER_RANK: u32 = 2;
 
 /// The end of a voter's log, and its id. The highest one is the best candidate.
 type Rank = (Option<LogId>, RaftId);
@@ -109,11 +120,13 @@ pub struct Detector {
     campaigned_against: Option<Vote>,
     /// Since when every check has given [`ElectionAction::CampaignSoon`].
     waiting_since: Option<Instant>,
+    /// Raft's timer starts no election before this time, unless there has been a leader.
+    first_election_at: Option<Instant>,
 }
 
 impl Detector {
-    pub fn new(raft: OrderRaft, peers: Arc<Peers>, events: Arc<Events>) -> Self {
-        Self { raft, peers, events, campaigned_against: None, waiting_since: None }
+    pub fn new(raft: OrderRaft, peers: Arc<Peers>, events: Arc<Events>, first_election_at: Option<Instant>) -> Self {
+        Self { raft, peers, events, campaigned_against: None, waiting_since: None, first_election_at }
     }
 
     /// Watches the leader until `shutdown`.
@@ -130,6 +143,9 @@ impl Detector {
                 // Subscribe before the check, or a change during it would be missed.
                 let changed = peers.changed.notified();
                 let began = Instant::now();
+                // Before anything that waits for Raft, which may be syncing a vote.
+                let may_time_out = self.may_time_out();
+                self.raft.runtime_config().elect(may_time_out);
                 let lost = self.check_leader().await;
                 if *peers.lost_leader.borrow() != lost {
                     peers.lost_leader.send_replace(lost);
@@ -161,6 +177,20 @@ impl Detector {
             }
         };
         shutdown.run_until_cancelled(watching).await;
+    }
+
+    /// Whether Raft's timer may start an election now. With fast disks, the wait is far shorter than any election timeout.
+    fn may_time_out(&mut self) -> bool {
+        let metrics = self.raft.metrics();
+        let report = metrics.borrow_watched();
+        self.first_election_at.take_if(|at| Instant::now() >= *at || report.current_leader.is_some());
+        let members = &report.membership_config;
+        let own = *self.peers.sync_time.lock();
+        let sync_time = |id| if id == report.id { Some(own) } else { Some(self.peers.get(id).status()?.sync_time) };
+        let slowest_needed = quorum_value(members, sync_time).unwrap_or_default().max(own);
+        let rank = members.voter_ids().filter(|id| *id > report.id).count() as u32;
+        let wait = slowest_needed * (SYNCS_PER_ELECTION_STEP + rank * SYNCS_PER_RANK);
+        self.first_election_at.is_none() && self.peers.last_progress().is_none_or(|at| at.elapsed() >= wait)
     }
 
     /// When the last message of the leader arrived; `None` unless this replica follows a leader that it still hears.

@@ -182,7 +182,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
     }
 }
 
-/// Calls one other replica. Raft limits the time for votes and transfers; other calls end with their link.
+/// Calls one other replica. A call ends with its reply or with its link.
 pub struct PeerClient {
     network: PeerNetwork,
     target: RaftId,
@@ -264,6 +264,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let vote = request.vote;
         let own = request.last_log_id;
+        self.network.peers.note_voting();
         let link = self.link(LinkKind::Control).await?;
         let response = call(&link, |caller| ToPeer::Vote(request, caller)).await?;
         // Two logs that end in the same term are prefixes of the log of that term's leader (Raft paper, section 5.3).

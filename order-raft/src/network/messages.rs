@@ -97,6 +97,8 @@ pub struct PeerStatus {
     pub room: Room,
     /// The time in which it reaches a quorum.
     pub quorum_round_trip: Option<Duration>,
+    /// How long its disk needs for a sync.
+    pub sync_time: Duration,
     pub lost_leader: Option<LostLeader>,
 }
 

@@ -36,7 +36,7 @@ pub struct Peers {
     peers: Mutex<BTreeMap<RaftId, Arc<Peer>>>,
     /// Notified whenever a peer has acknowledged an append or a heartbeat.
     pub(crate) acknowledged: Notify,
-    /// Notified whenever a status arrives, a link closes, or a dial fails.
+    /// Notified whenever a status arrives, a link closes, a dial fails, or an election makes progress.
     pub(crate) changed: Notify,
     /// Why peers reject this replica's snapshots.
     pub(super) refusals: Problems<RaftId>,
@@ -46,6 +46,10 @@ pub struct Peers {
     pub(crate) short_lease: Mutex<Option<(u64, Duration)>>,
     /// The time in which this replica reaches a quorum, for its status.
     pub(crate) quorum_round_trip: Mutex<Option<Duration>>,
+    /// How long the disk of this replica needs for a sync, for its status too.
+    pub(crate) sync_time: Mutex<Duration>,
+    /// When this replica last asked for a vote, was asked for one, or answered.
+    voted_at: Mutex<Option<Instant>>,
     /// For its status too.
     pub(crate) lost_leader: watch::Sender<Option<LostLeader>>,
     leases: LeaseConfig,
@@ -80,6 +84,8 @@ impl Peers {
             promises: Mutex::new(Promises::new(config.leases, clock.now())),
             short_lease: Mutex::default(),
             quorum_round_trip: Mutex::default(),
+            sync_time: Mutex::default(),
+            voted_at: Mutex::default(),
             lost_leader: watch::Sender::new(None),
             leases: config.leases,
             leader_silence_max: Duration::from_millis(config.raft.leader_silence_ms),
@@ -127,6 +133,18 @@ impl Peers {
         } else {
             Liveness::Heard
         }
+    }
+
+    /// Records that an election is making progress.
+    pub(super) fn note_voting(&self) {
+        *self.voted_at.lock() = Some(Instant::now());
+        self.changed.notify_waiters();
+    }
+
+    /// When this replica last took part in an election, or heard from any leader.
+    pub(crate) fn last_progress(&self) -> Option<Instant> {
+        let heard_at = self.peers.lock().values().filter_map(|peer| peer.state().heard_at).max();
+        heard_at.max(*self.voted_at.lock())
     }
 
     /// Called after this process was suspended, because it has not read the messages that arrived meanwhile.

@@ -256,6 +256,7 @@ impl<P: RaftPeer> Server<P> {
             is_damaged: self.audit.damage().is_some(),
             room: *self.audit.room.lock(),
             quorum_round_trip: *self.peers.quorum_round_trip.lock(),
+            sync_time: *self.peers.sync_time.lock(),
             lost_leader: *self.peers.lost_leader.borrow(),
         }
     }
@@ -279,7 +280,13 @@ impl<P: RaftPeer> Server<P> {
 
     async fn vote(&self, request: VoteRequest<TypeConfig>, is_pre_vote: bool) -> Result<VoteResponse<TypeConfig>> {
         let asked = request.clone();
-        let response = if is_pre_vote { self.peer.pre_vote(asked).await? } else { self.peer.vote(asked).await? };
+        let response = if is_pre_vote {
+            self.peer.pre_vote(asked).await?
+        } else {
+            // Also before the vote is synced, because Raft's timer may expire meanwhile.
+            self.peers.note_voting();
+            self.peer.vote(asked).await.inspect(|_| self.peers.note_voting())?
+        };
         let event = self.answers.lock().note(&request, &response, is_pre_vote, Instant::now());
         if let Some(event) = event {
             (self.on_event)(response.vote.leader_id.term, event);

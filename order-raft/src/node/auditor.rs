@@ -189,9 +189,6 @@ impl Node {
         }
         if self.log.unsynced_for() > STALL_MAX {
             add(own, format!("the disk of replica {own} does not complete writes"));
-        } else if self.log.sync_time() > Duration::from_millis(self.config.raft.election_max_ms) {
-            // Each election would time out before the vote is stored.
-            add(own, format!("the disk of replica {own} is too slow for an election"));
         }
         for (&id, record) in self.audit.peers().iter() {
             let replica = id.replica;

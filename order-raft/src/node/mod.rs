@@ -418,6 +418,7 @@ impl Node {
             problems: self.problems(),
             warnings: self.warnings(),
             no_space: status.role == Role::Leader && self.lacks_space(),
+            sync_ms: self.log.sync_time().as_millis() as u64,
             isolated: isolation::is_isolated(),
             round_trips_ms: self.round_trips_ms(),
             damaged_copies: data_dir::copies(&self.data),

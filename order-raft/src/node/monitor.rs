@@ -1,5 +1,5 @@
 //! Keeps the links to all members open, and draws the conclusions from what arrives over them: the time of the cluster,
-//! the round trip to a quorum, and how long leases last (ADR 0018).
+//! the round trip to a quorum, whether to send heartbeats, and how long leases last (ADR 0018).
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Node;
 use crate::{
-    membership::quorum_value,
+    membership::{is_quorum, quorum_value},
     network::PeerNetwork,
     raft::types::{RaftId, StoredMembership},
 };
@@ -41,6 +41,8 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
         let own = |id| if id == node.raft_id { Some(Duration::ZERO) } else { node.peers.get(id).round_trip() };
         let round_trip = quorum_value(&members, own);
         *node.peers.quorum_round_trip.lock() = round_trip;
+        *node.peers.sync_time.lock() = node.log.sync_time();
+        node.raft.runtime_config().heartbeat(reaches_quorum(&node, &members));
         if let Some(term) = node.gate.term() {
             shorten_wait(&node, &members, term);
             shorten_leases(&node, term, round_trip);
@@ -52,6 +54,18 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
             _ = ticks.tick() => {}
         }
     }
+}
+
+/// Whether the links of this replica work for a quorum. A leader sends heartbeats only while they do.
+///
+/// A follower that hears its leader votes for nobody else. So among five replicas, a leader that reaches one follower
+/// would keep that follower from forming a majority with the two others. Links answer their pings whatever the disks
+/// do, and go on without heartbeats, so the leader continues as soon as the network does. openraft's own
+/// `quorum_loss_probe_interval` looks at acknowledgements instead, and would silence a leader whose followers have slow
+/// disks.
+fn reaches_quorum(node: &Node, members: &StoredMembership) -> bool {
+    let is_reached = |id: &RaftId| *id == node.raft_id || node.peers.get(*id).status().is_some();
+    is_quorum(members, &members.voter_ids().filter(is_reached).collect())
 }
 
 /// Warns if the clock of this machine is wrong. Followers do this too, so that they know the time as soon as they

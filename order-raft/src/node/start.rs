@@ -1,6 +1,10 @@
 //! Starts Raft and the tasks around it.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, bail};
 use bazaar_domain::{config::ClusterConfig, status::events::EventDetails};
@@ -76,8 +80,7 @@ pub(crate) async fn start(
     let checked = Arc::clone(&state);
     let check = Arc::new(move |path: &Path| Ok(checked.check_checkpoint(path)?));
     let network = PeerNetwork::new(Arc::clone(&peers), tls.connector(), check, Arc::clone(&on_event));
-    // In a new cluster, the election timer stays off until `rejoin_or_elect` has given the highest id its chance.
-    let raft_config = Arc::new(Config { enable_elect: !is_new, ..raft_config(&config, &cluster_id) }.validate()?);
+    let raft_config = Arc::new(raft_config(&config, &cluster_id).validate()?);
     let raft_log = log.reporting_to(Arc::clone(&on_event));
     let raft =
         openraft::Raft::new(raft_id, raft_config, network.clone(), raft_log, StateMachine::new(Arc::clone(&state)))
@@ -143,7 +146,10 @@ pub(crate) async fn start(
     tasks.spawn(auditor::run(Arc::clone(&node), work.clone()));
     tasks.spawn(repair::run(Arc::clone(&node), work.clone()));
     // Not among the tasks, because these two can end while the replica runs.
-    tokio::spawn(work.clone().run_until_cancelled_owned(rejoin_or_elect(Arc::clone(&node), is_new)));
+    if node.rejoins {
+        let rejoining = Arc::clone(&node);
+        tokio::spawn(work.clone().run_until_cancelled_owned(async move { rejoining.rejoin().await }));
+    }
     tokio::spawn(work.clone().run_until_cancelled_owned(note_isolation(Arc::clone(&node))));
     tasks.spawn(publish.run(links, work.clone()));
     let log = node.log.clone();
@@ -156,27 +162,19 @@ pub(crate) async fn start(
         incoming: data.join("incoming"),
         on_event,
     };
-    tasks.spawn(Detector::new(raft, peers, events).run(work.clone()));
+    // Frontends check the highest id first, so in a new cluster that replica gets the first chance. The others vote.
+    let mut first_election_at = None;
+    if is_new && !node.rejoins {
+        if config.replicas.iter().all(|replica| replica.id <= node.id()) {
+            // If the others are not up yet, the election timer tries again.
+            raft.trigger().elect(true).await.context("cannot start the first election")?;
+        } else {
+            first_election_at = Some(Instant::now() + FIRST_ELECTION_WAIT);
+        }
+    }
+    tasks.spawn(Detector::new(raft, peers, events, first_election_at).run(work.clone()));
     tasks.spawn(serve_peers(tls.internal(listener), peer_server, work.clone()));
     Ok(Started { tasks, raft: node.raft.clone(), gate: Arc::clone(&node.gate), events: Arc::clone(&node.events), node })
-}
-
-/// What a replica does once after its start: it rejoins after a repair, or takes part in the first election of a new
-/// cluster.
-async fn rejoin_or_elect(node: Arc<Node>, is_new: bool) {
-    if node.rejoins {
-        node.rejoin().await;
-    } else if is_new {
-        // Frontends check the highest id first, so that replica gets the first chance. The others vote meanwhile.
-        if node.config.replicas.iter().all(|replica| replica.id <= node.id()) {
-            // This fails only if Raft has stopped. If the others are not up yet, the election timer tries again.
-            let _ = node.raft.trigger().elect(true).await;
-        } else {
-            let wait = node.raft.wait(Some(FIRST_ELECTION_WAIT));
-            let _ = wait.metrics(|metrics| metrics.current_leader.is_some(), "the first leader").await;
-        }
-        node.raft.runtime_config().elect(true);
-    }
 }
 
 /// Records the cuts of `bazaar cluster isolate`. They are only for people: Raft must notice a cut by the silence.
@@ -236,6 +234,8 @@ fn raft_config(config: &ClusterConfig, cluster_id: &str) -> Config {
         // A replica raises its term only if it could win, so it does not depose the leader when it returns from a
         // partition (Raft dissertation, section 9.6).
         enable_pre_vote: Some(true),
+        // The `Detector` decides when the timer may start an election.
+        enable_elect: false,
         // A restarted leader must win a new term. In its old term, an applied entry of that term would not prove that
         // it has applied everything that it acknowledged before the crash (R1 in docs/internals/leases.md).
         enable_leader_restore: Some(false),

@@ -128,7 +128,7 @@ openraft::declare_raft_types!(
         Node = Member,
         Term = u64,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, RaftId>,
-        AsyncRuntime = openraft::TokioRuntime,
+        AsyncRuntime = super::runtime::PatientRuntime,
 );
 
 pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;

@@ -16,6 +16,7 @@ use bazaar_domain::{
 };
 use bazaar_service::{
     ApiFailure, Auth, HttpLimits, Json, JsonResponse, Tls,
+    security::audit::Requester,
     security::{auth::tokens::Permission, tls::Identity as ProcessIdentity},
     serve,
     server::probes::liveness_and_metrics,
@@ -157,8 +158,12 @@ async fn bootstrap_view(State(waiting): Shared) -> JsonResponse<Data<BootstrapVi
 
 async fn bootstrap_step(
     State(waiting): Shared,
+    requester: Requester,
     Json(step): Json<BootstrapStep, BOOTSTRAP_BODY_BYTES_MAX>,
 ) -> std::result::Result<JsonResponse<Data<BootstrapView>>, ApiFailure> {
+    if let BootstrapStep::Begin(plan) = &step {
+        requester.log(format_args!("create the cluster {:?}", plan.cluster_id));
+    }
     let mut identity = waiting.identity.lock();
     let done = match bootstrap::check_step(&identity, &step)? {
         Action::Nothing => Ok(()),

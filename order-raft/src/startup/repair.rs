@@ -96,7 +96,11 @@ impl Stopper {
             if let Some(Err(error)) = saved {
                 tracing::warn!(%error, "cannot save the newest orders; only the log has them");
             }
-            if is_recorded && !self.shutdown.is_cancelled() {
+            if is_recorded && self.shutdown.is_cancelled() {
+                // The operator has asked for this exit, and nothing is left to do for them. So it is no failure.
+                exit_now(&anyhow!("stopping with damaged data; the repair begins at the next start: {fault}"), 0);
+            }
+            if is_recorded {
                 let error = restart_now();
                 tracing::error!(%error, "cannot restart; the repair begins at the next start");
             }

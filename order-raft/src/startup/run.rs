@@ -66,7 +66,7 @@ pub async fn run(
     shutdown: CancellationToken,
 ) -> Result<()> {
     metrics::begin(&[METRICS, DATA]);
-    let tls = Tls::load(config.tls.as_ref(), ProcessIdentity::Replica(options.id))?;
+    let tls = Tls::of_server(&config, ProcessIdentity::Replica(options.id))?;
     let auth = Auth::load(config.auth.as_ref())?;
     let data = lock_directory(&options.data)?;
     let stopper = Stopper::new(data.path(), &shutdown);

@@ -223,6 +223,8 @@ impl<S: Store> Applier<'_, S> {
         for (index, line) in basket.lines.iter().enumerate() {
             draft.step(self, index, line.name, |before| before.confirm(line.quantity))?;
         }
+        // The rejection stays for ever, and each new key gets another. It must not be far larger than its request.
+        draft.rejected.truncate(BASKET_LINES_USUAL.into());
         let steps = draft.finish()?;
         self.end_hold(Some(key), basket, BasketState::Confirmed, steps);
         Ok(())
@@ -280,7 +282,10 @@ impl<S: Store> Applier<'_, S> {
             self.state.holds.remove(basket.id);
             self.put_hold(basket);
         }
-        self.put_hold_event(EventType::HoldChanged, Some(key), basket, UnitChange::of_hold(&before, &basket.lines));
+        let mut changes = UnitChange::of_hold(&before, &basket.lines);
+        // Events stay for ever. A short request that only moves the deadline must not store all lines once more.
+        changes.retain(|change| change.held != 0);
+        self.put_hold_event(EventType::HoldChanged, Some(key), basket, changes);
         self.put_row(rows::numbered(BASKET, basket.id), basket);
         Ok(())
     }

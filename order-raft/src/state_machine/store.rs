@@ -396,7 +396,10 @@ impl StateDb {
         // It flushes first. After a failed flush, RocksDB refuses all writes, and the replica would have to stop.
         let in_memory = |name| self.db().property_int_value_cf(self.family(name), CUR_SIZE_ALL_MEM_TABLES).ok()?;
         require_room(&self.path, FAMILIES.into_iter().filter_map(in_memory).sum::<u64>())?;
-        let linked = Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(path));
+        let link = || Checkpoint::new(self.db()).and_then(|checkpoint| checkpoint.create_checkpoint(path));
+        // RocksDB lists its write-ahead files, and then copies them. Those of the state are empty, so it is no damage if
+        // one is deleted in between, and the next listing lacks it. Real damage fails again.
+        let linked = link().or_else(|first| link().map_err(|_| first));
         let created = match linked {
             // File systems report missing support for links in several ways, and RocksDB copies only after some of them.
             Err(error)

@@ -1,4 +1,4 @@
-//! The service keeps running when logs cannot be written, or open files or threads run out.
+//! The service keeps running when logs cannot be written, when open files or threads run out, and under slow clients.
 
 use std::{
     fs::{self, File},
@@ -9,6 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bazaar_harness::{Cluster, Name};
 use reqwest::StatusCode;
+use tokio::{io::AsyncWriteExt, net::TcpSocket};
 
 /// Runs a program as a user without other processes, to whom limits apply, but who may read and write all files.
 const AS_LIMITED_USER: [&str; 4] =
@@ -61,6 +62,50 @@ async fn connections_do_not_use_up_all_open_files() -> Result<()> {
     ensure!(files < OPEN_FILES as f64, "{files} files are open");
     let log = cluster.process(frontend)?.output();
     ensure!(!log.contains("frontend.connections_max"), "a warning about a setting that is not set: {log}");
+    Ok(())
+}
+
+/// With 3,000 connections, this is 384 MiB. Our Kubernetes manifest gives a frontend 512 MiB.
+const CONNECTION_BYTES_MAX: f64 = 128.0 * 1024.0;
+
+#[tokio::test]
+async fn a_slow_client_takes_a_bounded_amount_of_memory_for_each_connection() -> Result<()> {
+    const CONNECTIONS: usize = 300;
+    let mut cluster = Cluster::start().await?;
+    let frontend = Name::Frontend(1);
+    let address = cluster.url().trim_start_matches("http://").parse()?;
+    let post = "POST /orders HTTP/1.1\r\nhost: localhost\r\n";
+    let padding = |bytes: usize| format!("x-padding: {}", "x".repeat(bytes));
+    for (kind, start, single_bytes) in [
+        ("a long header", format!("{post}{}", padding(15_000)), 0),
+        ("a header above the limit", format!("{post}{}", padding(64_000)), 0),
+        ("a body in single bytes", format!("{post}content-length: 16000\r\n\r\n"), 100),
+        ("responses that nobody reads", "GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n".repeat(20), 0),
+    ] {
+        cluster.restart(frontend).await?;
+        let before = cluster.metric(frontend, "process_resident_memory_bytes").await?;
+        let mut streams = Vec::new();
+        for _ in 0..CONNECTIONS {
+            let socket = TcpSocket::new_v4()?;
+            socket.set_recv_buffer_size(4_096)?;
+            let mut stream = socket.connect(address).await?;
+            stream.set_nodelay(true)?;
+            // The frontend may refuse the request before it has read all of it.
+            let _ = stream.write_all(start.as_bytes()).await;
+            streams.push(stream);
+        }
+        for _ in 0..single_bytes {
+            for stream in &mut streams {
+                stream.write_all(b" ").await?;
+            }
+            // Lets the frontend read these bytes before the next ones.
+            cluster.stock("S1").await?;
+        }
+        ensure!(cluster.trade(kind, "S1", "buy", 1).await?.0 == StatusCode::OK, "{kind}: another client cannot trade");
+        let each = (cluster.metric(frontend, "process_resident_memory_bytes").await? - before) / CONNECTIONS as f64;
+        println!("{kind}: {each:.0} bytes for each connection");
+        ensure!(each < CONNECTION_BYTES_MAX, "{kind}: {each:.0} bytes for each connection");
+    }
     Ok(())
 }
 

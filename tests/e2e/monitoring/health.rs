@@ -72,14 +72,17 @@ async fn links_that_only_a_failover_needs_are_checked() -> Result<()> {
 #[tokio::test]
 #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
 async fn a_disk_that_is_slow_or_hangs_is_noticed_without_trades() -> Result<()> {
-    // A disk is too slow if a sync takes longer than the election timeout.
     let mut cluster = Cluster::prepare("")?.with_product_timeouts()?;
     cluster.load_shim()?;
     cluster.launch_all().await?;
     let id = cluster.follower().await?;
-    for (delay_ms, problem) in [(800, "is too slow"), (600_000, "does not complete writes")] {
+    // A slow disk still counts, because it can take part in an election.
+    for (delay_ms, spare, problem) in [
+        (800, "can lose 1 more replica", "is slow"),
+        (600_000, "cannot lose another replica", "does not complete writes"),
+    ] {
         cluster.shim()?.slow_syncs(Name::Replica(id), Some(delay_ms))?;
-        cluster.wait_status(&format!("cannot lose another replica; the disk of replica {id} {problem}")).await?;
+        cluster.wait_status(&format!("{spare}; the disk of replica {id} {problem}")).await?;
     }
     Ok(())
 }

@@ -45,11 +45,12 @@ const PROBES: &[&str] = &["GET /livez", "GET /readyz", "GET /openapi.json"];
 const FRONTEND_PUBLIC: &[Rule] = &[
     (PROBES, ANYONE, None),
     (&["GET /docs", "GET /docs/", "GET /docs/{file}"], ANYONE, None),
-    (&["GET /", "GET /ui", "GET /ui/", "GET /ui/page.css", "GET /ui/page.js"], ANYONE, None),
+    (&["GET /", "GET /ui", "GET /ui/page.css", "GET /ui/page.js"], ANYONE, None),
     (&["GET /ui/api.js", "GET /ui/dom.js", "GET /ui/market.js"], ANYONE, None),
     (&["GET /ui/events", "GET /ui/log/{replica}/{index}", "GET /leader"], ANYONE, Some(Read)),
     (&["GET /stocks", "GET /stocks/{name}", "GET /stocks?stock_name=S1", "GET /lookup?stock=S1"], ANYONE, Some(Read)),
     (&["GET /orders", "GET /orders/{number}", "GET /orders/by-key/{key}", "GET /orders/stream"], ANYONE, Some(Read)),
+    (&["GET /stocks/", "GET /orders/by-key/"], ANYONE, Some(Read)),
     (&["GET /orders?order_no=1", "GET /order?order_number=1"], ANYONE, Some(Read)),
     (&["POST /orders", "POST /orders/batch", "POST /order", "POST /ui/control"], ANYONE, Some(Trade)),
     (&["GET /baskets", "GET /baskets/{id}", "GET /token"], ANYONE, Some(Read)),
@@ -152,6 +153,8 @@ enum Way {
     Direct,
     /// A browser sends a `POST` for a page of another site.
     OtherSite,
+    /// Another site has made its own name resolve to the listener. With TLS, the browser would refuse the certificate.
+    OtherName,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -207,7 +210,7 @@ impl Settings {
             return if CLUSTER.contains(&certificate) { Verdict::Forbidden } else { Verdict::Disconnected };
         }
         match scope.filter(|_| self.tokens) {
-            _ if way == Way::OtherSite => Verdict::Forbidden,
+            _ if way != Way::Direct => Verdict::Forbidden,
             None if scope == Some(Manage) => Verdict::Forbidden,
             None => Verdict::Served,
             Some(Read) if self.anonymous_reads && token.is_none() => Verdict::Served,
@@ -301,14 +304,15 @@ async fn find_routes(cluster: &Cluster, url: &str, source: &str) -> Result<BTree
 
 /// Every `POST` has a trade as its body. Routes that expect something else reject it, so they change nothing.
 fn request(route: &str, address: &str, token: Option<&str>, way: Way) -> String {
-    let mut head = format!("{} HTTP/1.1\r\nhost: {address}\r\n", filled(route));
+    let host = if way == Way::OtherName { "other.example" } else { address };
+    let mut head = format!("{} HTTP/1.1\r\nhost: {host}\r\n", filled(route));
     head.extend(token.map(|token| format!("authorization: Bearer {token}\r\n")));
     match way {
         Way::OtherSite => head += "origin: https://other.example\r\n",
         _ if route == "POST /ui/control" => {
             head += &format!("origin: https://{address}\r\nx-playground-token: {PLAYGROUND_TOKEN}\r\n");
         }
-        Way::Direct => {}
+        Way::Direct | Way::OtherName => {}
     }
     let trade = r#"{"name":"S1","type":"buy","quantity":1}"#;
     if route.starts_with("POST") {
@@ -368,10 +372,11 @@ impl Table {
         self.routes += 1;
         let head = route.replacen("GET", "HEAD", 1);
         let second = if head == route { (route, Way::OtherSite) } else { (head.as_str(), Way::Direct) };
+        let third = (!self.settings.tls).then_some((route, Way::OtherName));
         let tokens = if self.is_complete || rule.2.is_some() { TOKENS.len() } else { 1 };
         for (certificate, connector) in self.connectors.clone() {
             for (number, (token, _)) in TOKENS.into_iter().enumerate().take(tokens) {
-                for (route, way) in [(route, Way::Direct), second] {
+                for (route, way) in [(route, Way::Direct), second].into_iter().chain(third) {
                     let answer = exchange(&connector, address, request(route, address, token, way).as_bytes()).await?;
                     let cell = format!("{listener}, {route}, {way:?}, certificate {certificate:?}, token {token:?}");
                     self.record(&cell, http_verdict(&answer)?, self.settings.expected(rule, certificate, number, way));

@@ -130,7 +130,9 @@ impl Model {
         let mut changes = Vec::new();
         for (name, held) in before.iter().chain(after).map(added).collect::<BTreeMap<_, _>>() {
             self.stock_mut(name).held += held;
-            changes.push(UnitChange { name, on_hand: 0, held: held as i64 });
+            if held != 0 {
+                changes.push(UnitChange { name, on_hand: 0, held: held as i64 });
+            }
         }
         let Basket { id, account, reference, expires, .. } = basket.clone();
         let event = OtherEvent { basket: Some(id), account, reference, expires, ..self.next_event(kind, key, changes) };
@@ -219,7 +221,7 @@ impl Model {
         if failing.is_empty() {
             self.enter(Some(key), basket.id, BasketState::Confirmed);
         }
-        failing
+        failing.into_iter().take(64).collect()
     }
 
     /// Returns the lines that fail.

@@ -59,6 +59,8 @@ pub fn run(simulator: &Path, options: &Options) -> Result<Run> {
     };
     let ended = Kernel::run(options.seed, folder.path(), &driver);
     let story = fs::read_to_string(folder.path().join(STORY)).unwrap_or_default();
+    // Advice names the configuration, whose folder is the only thing that differs between two runs of a seed.
+    let story = story.replace(&*folder.path().to_string_lossy(), ".");
     let failed = || format!("the simulation of seed {} has failed after:\n{story}", options.seed);
     let ended = ended.with_context(failed)?;
     let verdict = fs::read(folder.path().join(driver::VERDICT)).with_context(failed)?;

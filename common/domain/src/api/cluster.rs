@@ -77,6 +77,9 @@ pub struct Health {
     /// Whether `bazaar cluster isolate` has cut this replica off from the others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub isolated: bool,
+    /// How long the replica's disk needs for a sync, in whole milliseconds.
+    #[serde(default)]
+    pub sync_ms: u64,
     /// The number of folders with the files of earlier repairs, which an operator should look at and delete.
     pub damaged_copies: usize,
     /// The measured round trip to each other replica, by its id, in milliseconds.
@@ -114,6 +117,7 @@ impl Health {
             warnings: BTreeMap::new(),
             no_space: false,
             isolated: false,
+            sync_ms: 0,
             damaged_copies: 0,
             round_trips_ms: BTreeMap::new(),
             uptime_ms: 0,

@@ -61,13 +61,13 @@ pub struct FrontendConfig {
     pub read_consistency: ReadConsistency,
     /// Trades and orders to read that can wait at the same time. Each client gets a share.
     pub queued_trades_max: usize,
-    /// Concurrent client connections; 20,000 if not set.
+    /// Concurrent client connections; 3,000 if not set.
     pub connections_max: Option<usize>,
     /// How long a client's connection can be idle before it is closed.
     pub idle_timeout_ms: u64,
     /// Enables the dashboard at `/ui`.
     pub ui: bool,
-    /// The host name that browsers use, if a proxy on the same machine forwards their requests.
+    /// The host name that clients use. Listeners without TLS refuse names that the configuration does not have.
     pub public_name: Option<String>,
 }
 

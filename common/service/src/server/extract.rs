@@ -1,14 +1,6 @@
 //! Extractors for request bodies, query strings and idempotency keys, with limits on size and time.
 
-use std::{
-    error::Error as _,
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::{error::Error as _, sync::Arc, time::Duration};
 
 use axum::{
     body::{Body, HttpBody},
@@ -21,8 +13,9 @@ use bazaar_domain::{
     internal::headers as names, limits::BODY_BYTES_PER_SECOND_MIN,
 };
 use bytes::Bytes;
-use http_body_util::{BodyExt, LengthLimitError, Limited};
+use http_body_util::BodyExt;
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::{Instant, timeout_at};
 
 use crate::server::error::ApiFailure;
 
@@ -41,36 +34,37 @@ impl<S: Sync, const MAX: usize> FromRequest<S> for Payload<MAX> {
     }
 }
 
-async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure> {
+async fn read_body(mut body: Body, bytes_max: usize) -> Result<Bytes, ApiFailure> {
     let too_large =
         || ApiFailure::new(ErrorKind::PayloadTooLarge, format!("request body is larger than {bytes_max} bytes"));
     if body.size_hint().lower() > bytes_max as u64 {
         // Before reading, so that a client that sent 'Expect: 100-continue' does not send the body at all.
         return Err(too_large());
     }
-    let received = AtomicUsize::new(0);
-    let counted = body.map_frame(|frame| {
-        received.fetch_add(frame.data_ref().map_or(0, Bytes::len), Ordering::Relaxed);
-        frame
-    });
-    let mut collecting = pin!(Limited::new(counted, bytes_max).collect());
     let bytes_min = BODY_BYTES_PER_SECOND_MIN * BODY_READ_TIMEOUT.as_secs() as usize;
-    let collected = loop {
-        let result = tokio::time::timeout(BODY_READ_TIMEOUT, &mut collecting).await;
-        let bytes = received.swap(0, Ordering::Relaxed);
-        if result.is_ok() || bytes < bytes_min {
-            break result;
+    let mut collected = Vec::new();
+    let mut deadline = Instant::now() + BODY_READ_TIMEOUT;
+    let mut bytes_at_last_deadline = 0;
+    loop {
+        let Ok(frame) = timeout_at(deadline, body.frame()).await else {
+            if collected.len() - bytes_at_last_deadline < bytes_min {
+                let seconds = BODY_READ_TIMEOUT.as_secs();
+                let message =
+                    format!("request body arrives too slowly: less than {bytes_min} bytes in {seconds} seconds");
+                return Err(ApiFailure::new(ErrorKind::RequestTimeout, message));
+            }
+            bytes_at_last_deadline = collected.len();
+            deadline += BODY_READ_TIMEOUT;
+            continue;
+        };
+        let Some(frame) = frame else { return Ok(collected.into()) };
+        let frame = frame.map_err(|error| ApiFailure::invalid(format!("cannot read the request body: {error}")))?;
+        let Some(piece) = frame.data_ref() else { continue };
+        if collected.len() + piece.len() > bytes_max {
+            return Err(too_large());
         }
-    };
-    match collected {
-        Ok(Ok(collected)) => Ok(collected.to_bytes()),
-        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large()),
-        Ok(Err(error)) => Err(ApiFailure::invalid(format!("cannot read the request body: {error}"))),
-        Err(_) => {
-            let seconds = BODY_READ_TIMEOUT.as_secs();
-            let message = format!("request body arrives too slowly: less than {bytes_min} bytes in {seconds} seconds");
-            Err(ApiFailure::new(ErrorKind::RequestTimeout, message))
-        }
+        // A copy, because each piece keeps the whole read buffer alive in which it arrived, even for a single byte.
+        collected.extend_from_slice(piece);
     }
 }
 
@@ -147,6 +141,12 @@ pub fn idempotency_key(headers: &HeaderMap) -> Result<Option<IdempotencyKey>, Ap
         }
     }
     Ok(found.map(|(_, key)| key))
+}
+
+/// Whether the client may have chosen a key in a header. An invalid one counts, because an earlier attempt may have had a
+/// valid one. If so, only the leader can say that the request was not applied.
+pub fn has_key_header(headers: &HeaderMap) -> bool {
+    !matches!(idempotency_key(headers), Ok(None))
 }
 
 /// The header `X-Cluster-Id`: the cluster that issued the order numbers and versions in a message.

@@ -22,7 +22,7 @@ use bazaar_domain::{
 use serde::{Deserialize, Deserializer};
 use uuid::Uuid;
 
-use super::extract::{idempotency_key, named_cluster};
+use super::extract::{has_key_header, idempotency_key, named_cluster};
 use crate::{ApiFailure, Json, JsonResponse, security::auth::Sender};
 
 /// The reasons for which the leader rejects a change.
@@ -147,7 +147,7 @@ pub async fn change(
 ) -> Result<Response, ApiFailure> {
     // A body that cannot be read may contain a key.
     let Json(body) = body.map_err(|failure| failure.undecided(true))?;
-    let has_key = body.key.is_some() || headers.contains_key(names::IDEMPOTENCY_KEY);
+    let has_key = body.key.is_some() || has_key_header(&headers);
     if headers.contains_key(header::IF_MATCH) {
         let message = "a change of a stock cannot have If-Match; send version with the action 'set' or 'lower'";
         return Err(ApiFailure::invalid(message).undecided(has_key));

@@ -20,10 +20,15 @@ use tower_service::Service;
 use tracing::Instrument;
 
 use crate::{
-    security::{auth::Sender, tls::Peer},
+    security::{
+        audit::{self, Remote},
+        auth::Sender,
+        other_sites::{self, AllowedHosts},
+    },
     server::{
         drain,
         error::{ApiFailure, accepts_problem, render_as_problem},
+        extract::has_key_header,
         fair::Client,
         framing,
         routes::{QueryParameters, Routes},
@@ -36,8 +41,8 @@ use crate::{
 };
 
 const REQUEST_ID: HeaderName = HeaderName::from_static(headers::REQUEST_ID);
-/// hyper has about the same limit, but does not enforce it exactly.
-const HEADER_BYTES_MAX: usize = 64 * 1024;
+/// The size of a connection's read buffer, and so of a header. hyper does not enforce it exactly.
+pub(super) const HEADER_BYTES_MAX: usize = 16 * 1024;
 /// A client's request id that is longer is replaced.
 const REQUEST_ID_BYTES_MAX: usize = 128;
 /// Between processes, ids can be longer by the suffixes of [`RequestId::shared_with`].
@@ -76,10 +81,6 @@ enum Audience {
     },
 }
 
-/// Marks the requests of an internal listener.
-#[derive(Clone)]
-struct Internal;
-
 impl<R: Into<Routes>> From<R> for HttpService {
     fn from(routes: R) -> Self {
         let Routes { router: routes, parameters } = routes.into();
@@ -100,17 +101,18 @@ impl HttpService {
         Self { routes: with_fallbacks(routes, not_found), parameters: Arc::new(parameters), audience }
     }
 
-    /// Handles one request. `peer` is the owner of the connection's client certificate.
-    pub(super) async fn call(&self, request: Request<Incoming>, peer: Option<Peer>) -> Response {
+    /// Handles one request of `remote`. `hosts` are the names under which the listener may be reached.
+    pub(super) async fn call(&self, request: Request<Incoming>, remote: Remote, hosts: &AllowedHosts) -> Response {
         let started = Instant::now();
         let (mut request, unread_body) = drain::watch(request);
         if let Audience::Public { policy, .. } = &self.audience {
             // First, so that permissions and routes see the same path.
             policy.normalize(&mut request);
         } else {
-            request.extensions_mut().insert(Internal);
+            // Only the requests of internal listeners have this.
+            request.extensions_mut().insert(remote);
         }
-        if let Some(peer) = peer {
+        if let Some(peer) = remote.peer {
             request.extensions_mut().insert(peer);
         }
 
@@ -123,24 +125,24 @@ impl HttpService {
         let context = RequestContext::of(self.request_id(request.headers())).within(span.as_ref());
 
         let framing = framing::check(&request);
-        let mut response = if let Err(error) = self.check_head(&request).and(framing.map_err(ApiError::invalid)) {
-            let response = reject(error, &request);
-            // This hands the body over to `unread_body`.
-            drop(request);
-            response
-        } else {
-            let (mut routes, client) = self.admit(&mut request);
-            let log_span = tracing::debug_span!("request", id = context.id.as_str(), %method, path = uri.path());
-            // Pinned here, so that the wrappers below copy a pointer instead of the whole request.
-            let handler = pin!(routes.call(request));
-            match context.scope(client.scope(AssertUnwindSafe(handler).catch_unwind().instrument(log_span))).await {
-                Ok(Ok(response)) => response,
-                // The panic hook has logged the cause. Only this request fails, and the connection stays usable.
-                Err(_panic) => {
-                    ApiFailure::new(ErrorKind::Internal, "internal error; see the log of this service").into_response()
+        let mut response =
+            if let Err(error) = framing.map_err(ApiError::invalid).and_then(|()| self.check_head(&request, hosts)) {
+                let response = reject(error, &request);
+                // This hands the body over to `unread_body`.
+                drop(request);
+                response
+            } else {
+                let (mut routes, client) = self.admit(&mut request);
+                let log_span = tracing::debug_span!("request", id = context.id.as_str(), %method, path = uri.path());
+                // Pinned here, so that the wrappers below copy a pointer instead of the whole request.
+                let handler = pin!(routes.call(request));
+                match context.scope(client.scope(AssertUnwindSafe(handler).catch_unwind().instrument(log_span))).await {
+                    Ok(Ok(response)) => response,
+                    // The panic hook has logged the cause. Only this request fails, and the connection stays usable.
+                    Err(_panic) => ApiFailure::new(ErrorKind::Internal, "internal error; see the log of this service")
+                        .into_response(),
                 }
-            }
-        };
+            };
 
         // The bytes after an ambiguous request may be a hidden second one. That includes every chunked request: if it
         // has a `Content-Length` too, hyper removes that header before we can see it (RFC 9112, section 6.1).
@@ -156,6 +158,10 @@ impl HttpService {
         let took = started.elapsed();
         let summary = RequestSummary { is_public, method: method.as_str(), path: uri.path(), took };
         log_request(&context, &summary, &response);
+        if let StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN = response.status() {
+            let reason = response.extensions().get::<ApiError>().map_or("", |error| &error.message);
+            audit::log_refusal(remote, format_args!("{method} {}", uri.path()), reason);
+        }
         if let Some(span) = span {
             finish_span(span, &context.id, &summary, &response);
         }
@@ -190,16 +196,12 @@ impl HttpService {
         }
     }
 
-    fn check_head(&self, request: &Request) -> Result<(), ApiError> {
+    fn check_head(&self, request: &Request, hosts: &AllowedHosts) -> Result<(), ApiError> {
         let header_bytes: usize = request.headers().iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
         if header_bytes > HEADER_BYTES_MAX {
-            return Err(ApiError::new(ErrorKind::HeaderTooLarge, "request header is larger than 64 KiB"));
+            return Err(ApiError::new(ErrorKind::HeaderTooLarge, "request header is larger than 16 KiB"));
         }
-        // Browsers name the origin of every POST. Without TLS, any page could otherwise trade through 127.0.0.1.
-        if !self.is_public() && request.method() == Method::POST && request.headers().contains_key(header::ORIGIN) {
-            let message = "web pages cannot use this listener; send the request without the header Origin";
-            return Err(ApiError::new(ErrorKind::Forbidden, message));
-        }
+        other_sites::check(request, hosts, self.is_public()).map_err(|why| ApiError::new(ErrorKind::Forbidden, why))?;
         // On a public listener, `admit` checks the query after the token.
         if self.is_public() { Ok(()) } else { self.parameters.check(request) }
     }
@@ -222,9 +224,7 @@ impl HttpService {
 /// Tells the handler who sent the request. Returns the client: the token, or else the address of the connection.
 pub(super) fn set_sender(request: &mut Request, sender: Sender) -> Client {
     let client = sender.scope().cloned().map_or_else(Client::current, Client::Token);
-    if !matches!(sender, Sender::Unrestricted) {
-        request.extensions_mut().insert(sender);
-    }
+    request.extensions_mut().insert(sender);
     client
 }
 
@@ -244,13 +244,13 @@ pub fn reject(error: ApiError, request: &Request) -> Response {
 
 /// Whether a client may have chosen an idempotency key, in a header or in the unread body.
 pub fn may_have_client_key(request: &Request) -> bool {
-    let path = request.uri().path();
-    let may_be_in_body = if request.extensions().get::<Internal>().is_none() {
-        path == "/orders/batch"
-    } else {
-        matches!(path, "/orders" | "/admin/stocks")
+    let may_be_in_body = match request.uri().path() {
+        "/orders/batch" | "/admin/stocks" => true,
+        // Only a replica takes batches there.
+        "/orders" => request.extensions().get::<Remote>().is_some(),
+        _ => false,
     };
-    may_be_in_body || request.headers().contains_key(headers::IDEMPOTENCY_KEY)
+    may_be_in_body || has_key_header(request.headers())
 }
 
 fn set_proxy_headers(headers: &mut HeaderMap) {

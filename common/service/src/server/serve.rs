@@ -4,6 +4,7 @@ use std::{
     convert::Infallible,
     future::poll_fn,
     io,
+    net::SocketAddr,
     sync::{
         OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -30,11 +31,15 @@ use tokio_util::{
 
 use crate::{
     process::open_files,
-    security::tls::{HandshakeError, Listener, Peer, TlsAcceptor},
+    security::{
+        audit::{self, Remote},
+        other_sites::AllowedHosts,
+        tls::{HandshakeError, Listener, Peer, TlsAcceptor},
+    },
     server::{
         connections::Slots,
         fair::{Client, Pool},
-        middleware::HttpService,
+        middleware::{HEADER_BYTES_MAX, HttpService},
         write_timeout::StallLimited,
     },
     telemetry::metrics::{CONNECTIONS, REFUSED_CONNECTIONS},
@@ -69,7 +74,6 @@ pub struct HttpLimits {
     /// How long a request's header can take to arrive, and how long a connection can be idle. Must be longer than the idle
     /// timeout of load balancers (usually 60 s), or they send requests to a connection that is just being closed.
     pub header_read_timeout: Duration,
-    pub header_bytes_max: usize,
     /// How long a client can take to read any part of a response.
     pub write_stall_max: Duration,
     /// How long an open connection can still begin a request after the shutdown has begun. The response tells the client
@@ -83,7 +87,6 @@ impl Default for HttpLimits {
             connections_max: open_files::percent(12).min(4_096),
             handshake_timeout: Duration::from_secs(10),
             header_read_timeout: Duration::from_secs(75),
-            header_bytes_max: 64 * 1024,
             write_stall_max: Duration::from_secs(30),
             shutdown_grace: Duration::ZERO,
         }
@@ -128,8 +131,8 @@ async fn accept(
             () = shutdown.cancelled() => break,
             accepted = listener.accept() => accepted,
         };
-        let stream = match accepted {
-            Ok(stream) => stream,
+        let (stream, address) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -149,11 +152,12 @@ async fn accept(
         let service = service.clone();
         let shutdown = shutdown.clone();
         let acceptor = listener.acceptor();
+        let hosts = listener.hosts().clone();
         connections.spawn(client.scope(async move {
             let slot = if slot.is_some() { slot } else { slots.replace_oldest().await };
             let Some(slot) = slot else { return reject(stream, acceptor).await };
             drop(place);
-            let server = Server { service, limits, shutdown, closing: slot.closing.clone() };
+            let server = Server { service, address, hosts, limits, shutdown, closing: slot.closing.clone() };
             serve_connection(stream, acceptor, server).await;
         }));
     }
@@ -186,6 +190,9 @@ pub(crate) struct Upgrade(pub(crate) mpsc::Sender<Box<dyn Transport>>);
 /// The HTTP server for one connection.
 struct Server {
     service: HttpService,
+    /// The address of the client.
+    address: SocketAddr,
+    hosts: AllowedHosts,
     limits: HttpLimits,
     shutdown: CancellationToken,
     /// Ends the connection after its current request. The shutdown cancels it too, after its grace period.
@@ -241,8 +248,18 @@ async fn serve_tls(stream: TcpStream, acceptor: TlsAcceptor, server: Server) {
     match accepted {
         Ok((stream, peer)) => server.serve(stream, peer).await,
         Err(HandshakeError::Plain(stream)) => respond_and_close(stream, TLS_REQUIRED).await,
+        Err(HandshakeError::Failed(error)) if is_about_certificate(&error) => {
+            audit::log_refusal(Remote { address: server.address, peer: None }, "TLS handshake", &error.to_string());
+        }
         Err(HandshakeError::Failed(error)) => tracing::debug!(%error, "TLS handshake failed"),
     }
+}
+
+/// Whether a handshake has failed because the client's certificate is missing or not accepted.
+fn is_about_certificate(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented))
+        || error.kind() == io::ErrorKind::PermissionDenied
 }
 
 impl Server {
@@ -285,7 +302,8 @@ impl Server {
                 if must_yield {
                     tokio::task::yield_now().await;
                 }
-                let mut response = self.service.call(request, peer).await;
+                let mut response =
+                    self.service.call(request, Remote { address: self.address, peer }, &self.hosts).await;
                 if self.shutdown.is_cancelled() {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
                 }
@@ -297,7 +315,7 @@ impl Server {
         });
         let connection = http1::Builder::new()
             .header_read_timeout(None)
-            .max_buf_size(self.limits.header_bytes_max)
+            .max_buf_size(HEADER_BYTES_MAX)
             .half_close(true)
             .serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);

@@ -13,6 +13,8 @@ use crate::telemetry::{log_limit::RateLimit, metrics::SUPPRESSED_LOG_LINES, requ
 pub const SLOW_REQUEST_MS_DEFAULT: u64 = 1_000;
 /// An overloaded process must not spend its time on logging.
 const LINES_PER_SECOND_MAX: u64 = 50;
+/// A client chooses the path, and must not decide how fast the log grows.
+const PATH_BYTES_MAX: usize = 300;
 /// An error is a normal response here, which probes expect.
 const QUIET_PATHS: [&str; 2] = ["/readyz", "/leader"];
 
@@ -66,7 +68,7 @@ pub(crate) fn log_request(context: &RequestContext, summary: &RequestSummary<'_>
         request = context.id.as_str(),
         trace = context.trace.as_ref().map(|point| point.trace_id()),
         method = summary.method,
-        path = summary.path,
+        path = &summary.path[..summary.path.floor_char_boundary(PATH_BYTES_MAX)],
         status = response.status().as_u16(),
         kind = error.map(|error| ErrorKind::as_str(error.kind)),
         took_ms = u64::try_from(summary.took.as_millis()).unwrap_or(u64::MAX),

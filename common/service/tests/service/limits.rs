@@ -250,7 +250,7 @@ async fn a_request_with_an_ambiguous_host_is_rejected_and_cannot_hide_another() 
         // An empty host is valid (RFC 9112, 3.2).
         ("host:\r\n", "200"),
         ("host: [::1]:8080\r\n", "200"),
-        ("host: shop.example:8080\r\n", "200"),
+        ("host: localhost:8080\r\n", "200"),
     ];
     for (hosts, wanted) in cases {
         let hidden = "GET /routed HTTP/1.1\r\nhost: x\r\n\r\n";

@@ -204,7 +204,7 @@ async fn a_public_listener_has_its_own_certificate_and_requests_none() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let listener = tls.public(listener);
-    let accepting = async { listener.acceptor().unwrap().accept(listener.accept().await.unwrap(), TIMEOUT).await };
+    let accepting = async { listener.acceptor().unwrap().accept(listener.accept().await.unwrap().0, TIMEOUT).await };
     let connector = folder.connector(None);
     let (accepted, connected) = tokio::join!(accepting, connector.to_host(stream, "shop.example"));
     assert_eq!(accepted.unwrap().1, None);

@@ -10,7 +10,7 @@ use std::{
 use bazaar_domain::{
     AccountId, codec,
     limits::{BASKET_LINES_MAX, PAGE_ORDERS_MAX},
-    operation::{Actor, BasketAction, BasketRequest, NewBasket, Return},
+    operation::{Actor, BasketAction, BasketRequest, NewBasket, QuantityChange, Return, Update},
     query::*,
 };
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
@@ -174,6 +174,33 @@ fn no_request_costs_more_than_its_weight() {
     assert_eq!(state.open_holds(), 1);
     println!("{table}");
     assert_eq!(too_dear, [""; 0]);
+}
+
+/// These requests have no body to speak of, and each new key makes them count again.
+#[test]
+fn a_short_request_that_can_be_repeated_adds_little_to_the_disk() {
+    let (_folder, state) = prepared();
+    let run = |operations| apply(&state, state.applied_index() + 1, &Command::new(operations));
+    let stored =
+        || state.flush_db().unwrap().dump().unwrap().iter().map(|row| row.0.len() + row.1.len()).sum::<usize>();
+    // After these counts, every line of a confirmation fails.
+    let none_left = Update { quantity: Some(QuantityChange::Count { on_hand: 0, since: None }), ..Update::default() };
+    let count = |line| Listing {
+        key: key(&format!("count {line}")),
+        change: ListingChange::Update(none_left),
+        ..listing(&stock(line), 0)
+    };
+    run((0..BASKET_LINES_MAX).map(|line| count(line).into()).collect());
+    let later = BasketAction::Change { lines: None, hold_seconds: Some(60) };
+    for (what, action, outcome) in
+        [("later", later, Outcome::Basket { id: 2 }), ("confirm", CONFIRM, Outcome::BasketRejected)]
+    {
+        let before = stored();
+        assert_eq!(run(vec![settle(what, 2, action, BASKET_LINES_MAX)])[0].outcome(), Some(outcome));
+        let added = stored() - before;
+        println!("{what}: {added} bytes");
+        assert!(added <= OPERATION_BYTES_MAX, "{what}: {added} bytes");
+    }
 }
 
 #[test]

@@ -155,6 +155,7 @@ fn responses() -> Vec<Frame<PeerStatus>> {
         is_damaged: false,
         room: Default::default(),
         quorum_round_trip: Some(Duration::from_millis(1)),
+        sync_time: Duration::from_millis(2),
         lost_leader: Some(LostLeader { vote: vote(), last_log_id: Some(log_id(2, 7)) }),
     };
     vec![

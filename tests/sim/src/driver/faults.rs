@@ -22,7 +22,7 @@ use super::{
 };
 use crate::kernel::call::{Call, Impairment, Setting, Signal};
 
-const HEALTHY_SYNC: Duration = Duration::from_micros(500);
+pub(super) const HEALTHY_SYNC: Duration = Duration::from_micros(500);
 /// A process can notice this much later that its disk has failed.
 const EXIT_DELAY_MAX: Duration = Duration::from_secs(10);
 
@@ -179,10 +179,16 @@ impl<'a> Faults<'a> {
 
     /// Does nothing if the fault is not possible now, for example because its process is down already.
     pub(super) async fn inject(&self, fault: Fault, dice: Dice) -> Result<()> {
+        let durations = dice.fork();
+        let injection = Injection { faults: self, cluster: self.cluster, context: self.context, dice, durations };
+        self.arrange(fault, injection.run(fault)).await
+    }
+
+    /// Records that `situation` causes a fault of this kind for as long as it runs.
+    pub(super) async fn arrange(&self, fault: Fault, situation: impl Future<Output = Result<()>>) -> Result<()> {
         let place = self.periods.borrow().len();
         self.periods.borrow_mut().push(Period { fault, began: self.context.now(), ended: Duration::MAX });
-        let durations = dice.fork();
-        Injection { faults: self, cluster: self.cluster, context: self.context, dice, durations }.run(fault).await?;
+        situation.await?;
         self.periods.borrow_mut()[place].ended = self.context.now();
         Ok(())
     }

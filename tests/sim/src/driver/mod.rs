@@ -160,6 +160,13 @@ async fn disturb(cluster: &Cluster<'_>, clients: &Clients<'_>, faults: &Faults<'
     if dice.one_in(3) {
         rules::fails_over(cluster).await?;
     }
+    let situations = context.dice("situations");
+    if situations.one_in(4) {
+        faults.arrange(Fault::SlowDisk, rules::elects_on_slow_disks(cluster, &situations)).await?;
+    }
+    if cluster.replicas.len() == 5 && situations.one_in(2) {
+        faults.arrange(Fault::Cut, rules::replaces_a_half_connected_leader(cluster)).await?;
+    }
     sleep(PEACE).await;
     // Leaving kinds out finds more than always using all of them ("Swarm Testing", Groce and others, 2012).
     let mut kinds = context.options.faults.clone();

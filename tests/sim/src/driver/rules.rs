@@ -5,7 +5,7 @@ use std::{fs, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use bazaar_domain::api::{Data, DigestView, ErrorBody};
 use bazaar_oracle::Model;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -14,16 +14,18 @@ use super::{
     cluster::{Cluster, FRONTENDS, FULL_CONFIG, Node, bazaar, command},
     damage::{self, damage_a_file},
     dice::Dice,
-    faults::Faults,
+    faults::{Faults, HEALTHY_SYNC},
     rollback,
 };
-use crate::kernel::call::{Call, Impairment, Signal};
+use crate::kernel::call::{Call, Impairment, Setting, Signal};
 
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 /// Half of the shortest election timeout.
 const FAILOVER_MAX: Duration = Duration::from_millis(150);
 /// How long trades may pause although enough machines have no fault.
 const RESUME_MAX: Duration = Duration::from_secs(30);
+/// How many terms a failover may use up. Two candidates can split the vote now and then.
+const ELECTIONS_MAX: u64 = 3;
 const HEAL_MAX: Duration = Duration::from_secs(90);
 /// How long a hold of one second may stay open. Leaders can change, and their clocks differ by up to two seconds.
 const EXPIRY_MAX: Duration = Duration::from_secs(4);
@@ -57,15 +59,80 @@ pub(super) async fn starts(cluster: &Cluster<'_>, clients: &Clients<'_>) -> Resu
     Ok(())
 }
 
+/// The leader and its term.
+async fn find_leader(cluster: &Cluster<'_>) -> Option<(Node, u64)> {
+    join_all(cluster.replicas.iter().map(|replica| cluster.observe(*replica))).await;
+    cluster.leader().and_then(|leader| Some((leader, cluster.health(leader)?.term)))
+}
+
+/// Waits until no earlier situation has left a trace. Returns the leader and its term.
+async fn calms_down(cluster: &Cluster<'_>) -> Result<(Node, u64)> {
+    let deadline = cluster.context.now() + HEAL_MAX;
+    loop {
+        let (_, sentence) = status(cluster).await?;
+        if sentence.starts_with("Healthy")
+            && let Some(leader) = find_leader(cluster).await
+        {
+            return Ok(leader);
+        }
+        ensure!(cluster.context.now() < deadline, "the cluster does not heal: {sentence}");
+        sleep(POLL_PAUSE).await;
+    }
+}
+
+/// Waits until a replica leads a term after `old`, and has committed an entry of it. Returns that term.
+async fn elects_after(cluster: &Cluster<'_>, old: u64) -> Result<u64> {
+    let deadline = cluster.context.now() + RESUME_MAX;
+    loop {
+        let healths = join_all(cluster.replicas.iter().map(|replica| cluster.observe(*replica))).await;
+        let mut ready = healths.into_iter().flatten().filter(|health| health.ready && health.leader == Some(health.id));
+        if let Some(leader) = ready.find(|leader| leader.term > old) {
+            return Ok(leader.term);
+        }
+        ensure!(cluster.context.now() < deadline, "no leader is elected: {}", status(cluster).await?.1);
+        sleep(POLL_PAUSE / 10).await;
+    }
+}
+
+/// If every sync takes longer than an election timeout, the status says so, and a dead leader is still replaced.
+pub(super) async fn elects_on_slow_disks(cluster: &Cluster<'_>, dice: &Dice) -> Result<()> {
+    let set_syncs = |time| {
+        try_join_all(cluster.replicas.iter().map(move |node| Call::Set(node.host(), Setting::SyncTime(time)).send()))
+    };
+    let (leader, term) = calms_down(cluster).await?;
+    let time = dice.millis(300..800);
+    cluster.context.tell(format_args!("all disks need {time:?} for a sync"));
+    set_syncs(time).await?;
+    sleep(4 * POLL_PAUSE).await;
+    let (_, sentence) = status(cluster).await?;
+    ensure!(sentence.contains(" is slow ("), "the status does not name the slow disks: {sentence}");
+
+    cluster.context.tell(format_args!("{leader} is killed"));
+    let _down = cluster.stop(leader, Signal::Kill).await?;
+    let elections = elects_after(cluster, term).await? - term;
+    ensure!(elections <= ELECTIONS_MAX, "{elections} elections were needed to replace {leader}");
+    cluster.context.count("elections on slow disks", 1);
+    set_syncs(HEALTHY_SYNC).await.map(drop)
+}
+
+/// Of five replicas, one is down, and the leader reaches only one of the three others. Those three are a majority.
+pub(super) async fn replaces_a_half_connected_leader(cluster: &Cluster<'_>) -> Result<()> {
+    let (leader, term) = calms_down(cluster).await?;
+    let followers: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
+    cluster.context.tell(format_args!("{} is killed, and {leader} reaches only {}", followers[0], followers[1]));
+    let _down = cluster.stop(followers[0], Signal::Kill).await?;
+    let links = followers[2..].iter().flat_map(|other| [(leader.host(), other.host()), (other.host(), leader.host())]);
+    Call::Impair(0, links.collect(), Impairment::Cut).send().await?;
+    elects_after(cluster, term).await?;
+    cluster.context.count("half-connected leaders", 1);
+    Call::Mend(0).send().await.map(drop)
+}
+
 /// Followers replace a dead leader without waiting for an election timeout, and no single follower replaces a live one.
 /// Call this before any other fault. In virtual time, the limit is exact.
 pub(super) async fn fails_over(cluster: &Cluster<'_>) -> Result<()> {
     let context = cluster.context;
-    let find_leader = async || {
-        join_all(cluster.replicas.iter().map(|replica| cluster.observe(*replica))).await;
-        cluster.leader().and_then(|leader| Some((leader, cluster.health(leader)?.term)))
-    };
-    let (leader, term) = find_leader().await.context("no leader")?;
+    let (leader, term) = find_leader(cluster).await.context("no leader")?;
     let followers: Vec<Node> = cluster.replicas.iter().copied().filter(|replica| *replica != leader).collect();
     let follower = context.dice("failover").pick(&followers);
     context.tell(format_args!("{follower} does not hear {leader}"));
@@ -73,12 +140,12 @@ pub(super) async fn fails_over(cluster: &Cluster<'_>) -> Result<()> {
     sleep(POLL_PAUSE).await;
     Call::Mend(0).send().await?;
     sleep(POLL_PAUSE).await;
-    ensure!(find_leader().await == Some((leader, term)), "{follower} alone has deposed {leader}");
+    ensure!(find_leader(cluster).await == Some((leader, term)), "{follower} alone has deposed {leader}");
 
     context.tell(format_args!("{leader} is killed"));
     let _down = cluster.stop(leader, Signal::Kill).await?;
     sleep(FAILOVER_MAX).await;
-    ensure!(find_leader().await.is_some(), "no leader {FAILOVER_MAX:?} after {leader} was killed");
+    ensure!(find_leader(cluster).await.is_some(), "no leader {FAILOVER_MAX:?} after {leader} was killed");
     // No request may fail while one replica is down, also after the leases of the old leader have ended.
     sleep(POLL_PAUSE * 3 / 2).await;
     Ok(())

@@ -165,7 +165,7 @@ async fn connect(connector: &Connector, config: &TlsConfig) -> Result<Option<Pee
     let opening = async {
         door.acceptor()
             .context("no TLS")?
-            .accept(door.accept().await?, std::time::Duration::MAX)
+            .accept(door.accept().await?.0, std::time::Duration::MAX)
             .await
             .map_err(|_| anyhow!("shut"))
     };

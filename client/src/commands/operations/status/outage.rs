@@ -124,7 +124,10 @@ pub(super) fn next_steps(blocker: Option<Blocker>, outages: &[(String, Outage)])
         Some(Blocker::Stalled | Blocker::Leader) if outages.iter().any(|(_, outage)| *outage == Outage::Isolated) => {}
         Some(Blocker::Stalled) => steps.push("check the network between the replicas, and their disks".into()),
         Some(Blocker::Leader) => {
-            steps.push("if no leader is ready in a few seconds, check the network between the replicas".into());
+            steps.push(
+                "if no leader is ready in a few seconds, check the network between the replicas, and their disks"
+                    .into(),
+            );
         }
         _ => {}
     }

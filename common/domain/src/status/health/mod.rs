@@ -18,6 +18,8 @@ use crate::{
 const LAG_ENTRIES_MAX: u64 = 500;
 /// A round trip stands out if it exceeds twice the usual one by this much.
 const FAR_MARGIN_MS: f64 = 30.0;
+/// A disk that needs this long for a sync is named as slow. Even a rotating disk needs far less.
+const SLOW_SYNC_MS: u64 = 100;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -169,6 +171,7 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
                 || [health].into_iter().chain(voters.iter().copied()).find_map(|it| reported(it, health.id));
             problems.extend(not_voting(report).or_else(witnessed));
         }
+        problems.extend(slow_disks(&voters));
     }
     if voters.len() < quorum {
         let total = counted(members.len() as u64, "replica");
@@ -230,6 +233,7 @@ pub fn assess(reports: &[ReplicaReport], catalog: Option<&str>, frontends: &[Fro
         let cut_off = voters.iter().filter(|health| health.catalog.as_ref().is_some_and(|link| link.problem.is_some()));
         problems.extend(cut_off.map(|health| format!("the catalog loses contact with replica {}", health.id)));
     }
+    problems.extend(slow_disks(&voters));
     problems.extend(distances(&voters, leader, frontends));
     let since = reports.iter().find(|report| report.id == leader.id).and_then(|report| report.leads_for);
     let since = since.map(|duration| format!(" for {}", format_duration(duration))).unwrap_or_default();
@@ -268,6 +272,12 @@ fn without_other_clusters(reports: &[ReplicaReport]) -> Vec<ReplicaReport> {
 pub fn newest_leader<'a>(reports: impl IntoIterator<Item = &'a ReplicaReport>) -> Option<&'a Health> {
     let healths = reports.into_iter().filter_map(|report| report.health.as_ref().ok());
     healths.filter(|health| health.role == Role::Leader).max_by_key(|health| health.term)
+}
+
+/// Remarks on slow disks. They delay trades and elections, but do not degrade the cluster, because both still succeed.
+fn slow_disks(voters: &[&Health]) -> Vec<String> {
+    let slow = voters.iter().filter(|health| health.sync_ms >= SLOW_SYNC_MS);
+    slow.map(|health| format!("the disk of replica {} is slow ({} ms for a sync)", health.id, health.sync_ms)).collect()
 }
 
 /// Remarks on the round trips that stand out. They do not degrade the cluster, because the distance may be intended.

@@ -2,7 +2,7 @@
 
 pub mod tokens;
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use axum::{
@@ -14,6 +14,7 @@ use bazaar_domain::{AccountId, ApiError, ErrorKind, KeyScope, config::AuthConfig
 use self::tokens::{Permission, Token, Tokens};
 use crate::telemetry::warnings::{self, Topic};
 use crate::{
+    ApiFailure,
     security::{reload, reload::Reloaded},
     telemetry::metrics::AUTH_REFUSALS,
 };
@@ -31,9 +32,14 @@ pub enum Sender {
 }
 
 impl Sender {
-    /// The sender of a request that passed [`Auth::admit`].
-    pub fn of(extensions: &axum::http::Extensions) -> Self {
-        extensions.get().cloned().unwrap_or(Self::Unrestricted)
+    /// The sender of a request that has passed [`Auth::admit`].
+    ///
+    /// # Errors
+    /// `forbidden` if no check has run. That is a mistake in the routes, and must not open them to everybody.
+    pub fn of(extensions: &axum::http::Extensions) -> Result<Self, ApiError> {
+        let unchecked =
+            || ApiError::new(ErrorKind::Forbidden, "this route lacks its check of the sender; report this bug");
+        extensions.get().cloned().ok_or_else(unchecked)
     }
 
     /// The name of the token, which is the scope of the sender's idempotency keys.
@@ -111,10 +117,10 @@ impl Sender {
 }
 
 impl<S: Sync> FromRequestParts<S> for Sender {
-    type Rejection = Infallible;
+    type Rejection = ApiFailure;
 
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
-        Ok(Self::of(&parts.extensions))
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
+        Ok(Self::of(&parts.extensions)?)
     }
 }
 
@@ -229,5 +235,15 @@ impl TokensFile {
         let file = self.file.as_str();
         self.tokens.reload("tokens", file, || read(file), |content| Ok(parse(file, content)));
         warnings::set(Topic::Token, file, self.tokens.current().expiry_warning());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_whose_sender_nobody_has_checked_is_refused() {
+        assert_eq!(Sender::of(&axum::http::Extensions::new()).unwrap_err().kind, ErrorKind::Forbidden);
     }
 }

@@ -1,6 +1,11 @@
 //! A listener with or without TLS.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
 use rustls::ServerConfig;
 use tokio::{
@@ -10,30 +15,44 @@ use tokio::{
 use tokio_rustls::TlsStream;
 
 use super::{Identity, Peer};
+use crate::security::other_sites::{AllowedHosts, ClusterNames};
 
 /// The first byte of every TLS connection (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 0x16;
+/// One TLS record. A client that does not read makes us keep this much, where rustls would keep four times as much.
+const UNSENT_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Debug)]
 pub struct Listener {
     listener: TcpListener,
     acceptor: Option<TlsAcceptor>,
+    hosts: AllowedHosts,
 }
 
 impl From<TcpListener> for Listener {
     fn from(listener: TcpListener) -> Self {
-        Self { listener, acceptor: None }
+        Self::plain(listener, &ClusterNames::default())
     }
 }
 
 impl Listener {
-    pub(super) fn with_tls(listener: TcpListener, config: Arc<ServerConfig>, identifies_peers: bool) -> Self {
-        Self { listener, acceptor: Some(TlsAcceptor { config, identifies_peers }) }
+    pub(super) fn plain(listener: TcpListener, names: &ClusterNames) -> Self {
+        let address = listener.local_addr().map_or(Ipv4Addr::LOCALHOST.into(), |address| address.ip());
+        Self { listener, acceptor: None, hosts: names.allowed_at(address) }
     }
 
-    /// The next connection, before its TLS handshake.
-    pub async fn accept(&self) -> io::Result<TcpStream> {
-        Ok(self.listener.accept().await?.0)
+    pub(super) fn with_tls(listener: TcpListener, config: Arc<ServerConfig>, identifies_peers: bool) -> Self {
+        Self { listener, acceptor: Some(TlsAcceptor { config, identifies_peers }), hosts: AllowedHosts::Any }
+    }
+
+    /// The next connection, before its TLS handshake, and the address of its client.
+    pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        self.listener.accept().await
+    }
+
+    /// The names under which clients may reach this listener.
+    pub(crate) fn hosts(&self) -> &AllowedHosts {
+        &self.hosts
     }
 
     /// Performs the TLS handshakes, or `None` if the listener has no TLS.
@@ -78,7 +97,9 @@ impl TlsAcceptor {
         if stream.peek(&mut first).await? == 1 && first[0] != HANDSHAKE_RECORD {
             return Err(HandshakeError::Plain(stream));
         }
-        let stream = tokio_rustls::TlsAcceptor::from(Arc::clone(&self.config)).accept(stream).await?;
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(&self.config));
+        let stream =
+            acceptor.accept_with(stream, |connection| connection.set_buffer_limit(Some(UNSENT_BYTES_MAX))).await?;
         let peer = if self.identifies_peers { Some(Peer(identity_of(stream.get_ref().1)?)) } else { None };
         Ok((stream.into(), peer))
     }
@@ -87,5 +108,10 @@ impl TlsAcceptor {
 fn identity_of(connection: &rustls::ServerConnection) -> io::Result<Identity> {
     let certificate = connection.peer_certificates().and_then(|chain| chain.first());
     let identity = certificate.and_then(Identity::of);
-    identity.ok_or_else(|| io::Error::other("the client's certificate does not name a process of this cluster"))
+    identity.ok_or_else(|| {
+        io::Error::new(
+            io::ErrorKind::PermissionDenied,
+            "the client's certificate does not name a process of this cluster",
+        )
+    })
 }

@@ -15,7 +15,7 @@ mod reloading_key;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use bazaar_domain::config::TlsConfig;
+use bazaar_domain::config::{ClusterConfig, TlsConfig};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     crypto::{CryptoProvider, ring},
@@ -33,7 +33,7 @@ pub use self::{
 };
 use crate::{
     dns,
-    security::reload,
+    security::{other_sites::ClusterNames, reload},
     telemetry::warnings::{self, Topic},
 };
 
@@ -68,7 +68,11 @@ fn server_config() -> rustls::ConfigBuilder<ServerConfig, rustls::WantsVerifier>
 
 /// The TLS setup of a process. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub struct Tls(Option<Arc<Files>>);
+pub struct Tls {
+    files: Option<Arc<Files>>,
+    /// Without a certificate, a listener has to check these itself.
+    names: ClusterNames,
+}
 
 /// Each file is reloaded when it changes.
 #[derive(Debug)]
@@ -91,23 +95,28 @@ impl Tls {
         let files = Arc::new(Files { authority: Arc::new(Authority::load(file(&config.authority))?), own, public });
         files.warn_if_rejected();
         reload::keep_fresh(&files, Files::reload).context("cannot install the handler for SIGHUP")?;
-        Ok(Self(Some(files)))
+        Ok(Self { files: Some(files), names: ClusterNames::default() })
+    }
+
+    /// Like [`Self::load`], for a server. Its listeners can also be reached under the names in the configuration.
+    pub fn of_server(config: &ClusterConfig, process: Identity) -> Result<Self> {
+        Ok(Self { names: ClusterNames::of(config), ..Self::load(config.tls.as_ref(), process)? })
     }
 
     /// Reloads changed files now. If a file is invalid, logs the error and keeps the previous content.
     pub fn reload(&self) {
-        if let Some(files) = &self.0 {
+        if let Some(files) = &self.files {
             files.reload();
         }
     }
 
     pub fn is_on(&self) -> bool {
-        self.0.is_some()
+        self.files.is_some()
     }
 
     /// A listener for processes and operators. With TLS, clients need a certificate signed by the CA.
     pub fn internal(&self, listener: TcpListener) -> Listener {
-        let Some(files) = &self.0 else { return listener.into() };
+        let Some(files) = &self.files else { return Listener::plain(listener, &self.names) };
         let verifier = Arc::clone(&files.authority);
         let config = without_resumption(server_config().with_client_cert_verifier(verifier), &files.own);
         Listener::with_tls(listener, config, true)
@@ -115,14 +124,14 @@ impl Tls {
 
     /// A listener for clients, which need no certificate.
     pub fn public(&self, listener: TcpListener) -> Listener {
-        let Some(files) = &self.0 else { return listener.into() };
+        let Some(files) = &self.files else { return Listener::plain(listener, &self.names) };
         let config = without_resumption(server_config().with_no_client_auth(), &files.public);
         Listener::with_tls(listener, config, false)
     }
 
     /// Opens connections to other processes.
     pub fn connector(&self) -> Connector {
-        let Some(files) = &self.0 else { return Connector::default() };
+        let Some(files) = &self.files else { return Connector::default() };
         Connector::of(&files.authority, Some(&files.own))
     }
 }
