@@ -37,8 +37,9 @@ use self::{Certificate::*, Scope::*};
 /// Routes, the certificates that permit them, and the scope that they need. `GET` includes `HEAD`.
 type Rule = (&'static [&'static str], &'static [Certificate], Option<Scope>);
 
-const ANYONE: &[Certificate] = &[Missing, Foreign, Frontend, Catalog, Replica2, Replica3, Operator];
+const ANYONE: &[Certificate] = &[Missing, Foreign, Frontend, Catalog, Replica2, Replica3, Operator, Monitor];
 const CLUSTER: &[Certificate] = &[Frontend, Catalog, Replica2, Replica3, Operator];
+const METRICS: Rule = (&["GET /metrics"], &[Frontend, Catalog, Replica2, Replica3, Operator, Monitor], None);
 const REPLICA: &[Certificate] = &[Replica2, Replica3];
 const PROBES: &[&str] = &["GET /livez", "GET /readyz", "GET /openapi.json"];
 
@@ -50,6 +51,7 @@ const FRONTEND_PUBLIC: &[Rule] = &[
     (&["GET /ui/events", "GET /ui/log/{replica}/{index}", "GET /leader"], ANYONE, Some(Read)),
     (&["GET /stocks", "GET /stocks/{name}", "GET /stocks?stock_name=S1", "GET /lookup?stock=S1"], ANYONE, Some(Read)),
     (&["GET /orders", "GET /orders/{number}", "GET /orders/by-key/{key}", "GET /orders/stream"], ANYONE, Some(Read)),
+    (&["GET /stocks/", "GET /orders/by-key/"], ANYONE, Some(Read)),
     (&["GET /orders?order_no=1", "GET /order?order_number=1"], ANYONE, Some(Read)),
     (&["POST /orders", "POST /orders/batch", "POST /order", "POST /ui/control"], ANYONE, Some(Trade)),
     (&["GET /baskets", "GET /baskets/{id}", "GET /token"], ANYONE, Some(Read)),
@@ -68,10 +70,11 @@ const FRONTEND_PUBLIC: &[Rule] = &[
 ];
 const FRONTEND_INTERNAL: &[Rule] =
     &[(PROBES, CLUSTER, None), (&["POST /invalidation/{name}", "GET /rm?stock_name=S1"], &[Catalog, Operator], None)];
-const FRONTEND_ADMIN: &[Rule] = &[(PROBES, CLUSTER, None), (&["GET /metrics"], CLUSTER, None)];
+const FRONTEND_ADMIN: &[Rule] = &[(PROBES, CLUSTER, None), METRICS];
 const CATALOG: &[Rule] = &[
     (PROBES, CLUSTER, None),
-    (&["GET /metrics", "GET /stocks", "GET /stocks/{name}", "GET /query?stock_name=S1"], CLUSTER, None),
+    METRICS,
+    (&["GET /stocks", "GET /stocks/{name}", "GET /query?stock_name=S1"], CLUSTER, None),
     (&["GET /frontends"], CLUSTER, None),
     (&["GET /link"], &[Frontend], None),
     (&["POST /admin/stocks"], &[Operator], Some(Admin)),
@@ -86,7 +89,8 @@ const REPLICA_SERVICE: &[Rule] = &[
 ];
 const REPLICA_ADMIN: &[Rule] = &[
     (PROBES, CLUSTER, None),
-    (&["GET /health", "GET /ping", "GET /metrics"], CLUSTER, None),
+    METRICS,
+    (&["GET /health", "GET /ping"], CLUSTER, None),
     (&["GET /admin/raft", "GET /admin/log", "GET /admin/digest"], &[Frontend, Operator], None),
     (&["GET /admin/inventory", "GET /admin/audit"], &[Operator], None),
     (&["GET /admin/backup", "GET /admin/members", "GET /admin/bootstrap"], &[Operator], None),
@@ -95,11 +99,13 @@ const REPLICA_ADMIN: &[Rule] = &[
     (&["POST /admin/join", "POST /admin/rejoin", "POST /admin/state", "GET /admin/read-index"], REPLICA, None),
 ];
 const JOINING_SERVICE: &[Rule] = &[
-    (&["GET /livez", "GET /readyz", "GET /health", "GET /metrics"], CLUSTER, None),
+    (&["GET /livez", "GET /readyz", "GET /health"], CLUSTER, None),
+    METRICS,
     (&["GET /link", "GET /link/catalog", "GET /link/peer"], CLUSTER, None),
 ];
 const JOINING_ADMIN: &[Rule] = &[
     JOINING_SERVICE[0],
+    METRICS,
     (&["GET /admin/bootstrap"], &[Operator], None),
     (&["POST /admin/bootstrap"], &[Operator], Some(Admin)),
     (&["POST /admin/join"], REPLICA, None),
@@ -132,6 +138,7 @@ enum Certificate {
     Replica2,
     Replica3,
     Operator,
+    Monitor,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -204,7 +211,8 @@ impl Settings {
     fn expected(self, (_, permitted, scope): Rule, certificate: Certificate, token: usize, way: Way) -> Verdict {
         let (token, scopes) = TOKENS[token];
         if self.tls && !permitted.contains(&certificate) {
-            return if CLUSTER.contains(&certificate) { Verdict::Forbidden } else { Verdict::Disconnected };
+            let is_stranger = matches!(certificate, Plain | Missing | Foreign);
+            return if is_stranger { Verdict::Disconnected } else { Verdict::Forbidden };
         }
         match scope.filter(|_| self.tokens) {
             _ if way == Way::OtherSite => Verdict::Forbidden,
@@ -246,6 +254,7 @@ fn connectors(cluster: &Cluster, settings: Settings) -> Result<Vec<(Certificate,
             (Replica2, files(cluster, "replica-2")),
             (Replica3, files(cluster, "replica-3")),
             (Operator, files(cluster, "operator")),
+            (Monitor, files(cluster, "monitor")),
         ] {
             all.push((certificate, Connector::load(cluster.certificate("authority.pem"), files)?));
         }
@@ -420,7 +429,9 @@ async fn check_table(settings: Settings, is_complete: bool) -> Result<()> {
             let known: BTreeSet<_> = rows().filter_map(|(route, _)| route.split('?').next().map(filled)).collect();
             let found = find_routes(&cluster, url, source).await?;
             table.wrong.extend(found.difference(&known).map(|route| format!("{listener}: add a rule for {route}")));
-            table.wrong.extend(known.difference(&found).map(|route| format!("{listener}: {route} was not found")));
+            // The frontend drops a final slash, so its source need not name such a path. `try_route` fails if it is gone.
+            let missing = known.difference(&found).filter(|route| !route.ends_with('/'));
+            table.wrong.extend(missing.map(|route| format!("{listener}: {route} was not found")));
             let (_, address) = url.split_once("://").context("the URL has no scheme")?;
             for (route, rule) in rows() {
                 table.try_route(&listener, address, route, rule).await?;

@@ -3,6 +3,7 @@
 
 use axum::{
     extract::Request,
+    http::Method,
     middleware::{Next, from_fn},
 };
 use bazaar_domain::{ApiError, ErrorKind};
@@ -15,6 +16,17 @@ use crate::{
     },
     server::middleware::{reject, set_sender},
 };
+
+/// Permits the monitor's certificate nothing but reading `/metrics`. Every request to an internal listener passes this
+/// before it is routed, so a new route is closed to the monitor even without [`Tls::only`].
+pub(super) fn confine_monitor(request: &Request) -> Result<(), ApiError> {
+    let is_monitor = request.extensions().get::<Peer>() == Some(&Peer(Identity::Monitor));
+    let reads_metrics = matches!(*request.method(), Method::GET | Method::HEAD) && request.uri().path() == "/metrics";
+    if is_monitor && !reads_metrics {
+        return Err(ApiError::new(ErrorKind::Forbidden, "the certificate of monitor permits only GET /metrics"));
+    }
+    Ok(())
+}
 
 impl Tls {
     /// Restricts routes to the processes that `permits` accepts. Without TLS, everyone can use them.

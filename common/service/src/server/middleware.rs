@@ -22,7 +22,7 @@ use tracing::Instrument;
 use crate::{
     security::{auth::Sender, tls::Peer},
     server::{
-        drain,
+        access, drain,
         error::{ApiFailure, accepts_problem, render_as_problem},
         fair::Client,
         framing,
@@ -201,7 +201,11 @@ impl HttpService {
             return Err(ApiError::new(ErrorKind::Forbidden, message));
         }
         // On a public listener, `admit` checks the query after the token.
-        if self.is_public() { Ok(()) } else { self.parameters.check(request) }
+        if self.is_public() {
+            return Ok(());
+        }
+        access::confine_monitor(request)?;
+        self.parameters.check(request)
     }
 
     /// Returns the router for the request, and the client whose share of queues and memory it uses.

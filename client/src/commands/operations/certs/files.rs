@@ -4,7 +4,7 @@
 use std::{
     fs::{self, DirBuilder, OpenOptions},
     io::Write as _,
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown},
     path::{Path, PathBuf},
 };
 
@@ -85,11 +85,27 @@ pub(crate) fn replace(files: &[NewFile]) -> Result<()> {
     let drafts: Vec<PathBuf> = targets.iter().map(|target| target.with_added_extension("new")).collect();
     // An interrupted run may have left some.
     remove(drafts.iter().map(PathBuf::as_path));
-    let written = files.iter().zip(&drafts).try_for_each(|(file, draft)| file.write_to(draft));
+    let written = files.iter().zip(&drafts).try_for_each(|(file, draft)| {
+        file.write_to(draft)?;
+        keep_readers(file, draft)
+    });
     let replaced = written.and_then(|()| {
         drafts.iter().zip(&targets).try_for_each(|(draft, target)| {
             fs::rename(draft, target).with_context(|| format!("cannot write {}", target.display()))
         })
     });
     replaced.inspect_err(|_| remove(drafts.iter().map(PathBuf::as_path)))
+}
+
+/// Gives a draft the owner, group and permissions of the file that it replaces. Otherwise a renewal by root would take the
+/// keys away from the services that read them.
+fn keep_readers(file: &NewFile, draft: &Path) -> Result<()> {
+    let Ok(old) = file.path.metadata() else { return Ok(()) };
+    // Only root can give a file away. For another owner or group, the old permissions could be too wide.
+    if chown(draft, Some(old.uid()), Some(old.gid())).is_err() {
+        return Ok(());
+    }
+    // A key may be shared with its group, but a new one must not inherit the mistake of being readable by all.
+    let permissions = fs::Permissions::from_mode(old.mode() & (file.mode | 0o040));
+    fs::set_permissions(draft, permissions).with_context(|| format!("cannot write {}", draft.display()))
 }

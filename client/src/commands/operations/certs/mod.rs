@@ -66,7 +66,7 @@ pub struct CertsArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 pub enum CertsAction {
-    /// Create an authority, and a key and certificate for every process and for operators.
+    /// Create an authority, and a key and certificate for every process, for operators and for monitoring.
     #[command(after_help = INIT_EXAMPLES)]
     Init(IssueArgs),
     /// Replace all keys and certificates, signed by the same authority.
@@ -215,7 +215,8 @@ fn certificate_of(dir: &Path, identity: Identity) -> PathBuf {
     dir.join(format!("{identity}.pem"))
 }
 
-/// All processes of a configuration, and the operator. Skips wildcard addresses such as 0.0.0.0: clients cannot use them.
+/// All processes of a configuration, the operator and the monitor. Skips wildcard addresses such as 0.0.0.0: clients cannot
+/// use them.
 fn subjects(config: &ClusterConfig, more_hosts: &[String]) -> Vec<Subject> {
     let subject = |identity, addresses: &[Address]| {
         let mut hosts: BTreeSet<String> = more_hosts.iter().cloned().collect();
@@ -234,7 +235,7 @@ fn subjects(config: &ClusterConfig, more_hosts: &[String]) -> Vec<Subject> {
         let addresses = [&replica.service, &replica.peers, &replica.admin].map(Clone::clone);
         subject(Identity::Replica(replica.id), &addresses)
     }));
-    all.push(Subject { identity: Identity::Operator, hosts: BTreeSet::new() });
+    all.extend([Identity::Operator, Identity::Monitor].map(|identity| Subject { identity, hosts: BTreeSet::new() }));
     all
 }
 

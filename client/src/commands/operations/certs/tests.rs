@@ -31,6 +31,7 @@ fn certificates_have_all_hosts_of_their_process() {
     assert_eq!(hosts(Identity::Frontend), "127.0.0.1 localhost more.example");
     assert_eq!(hosts(Identity::Replica(1)), "10.0.0.1 more.example peers.example");
     assert_eq!(hosts(Identity::Operator), "", "an operator is only a client");
+    assert_eq!(hosts(Identity::Monitor), "", "a monitor must not pass for a server");
 }
 
 fn arguments(dir: &Path) -> IssueArgs {
@@ -47,7 +48,7 @@ fn keys_are_private_and_nothing_is_overwritten() {
     initialised(dir.path()).unwrap();
     let certs = dir.path().join("certs");
     let mode = |name: &str| std::fs::metadata(certs.join(name)).unwrap().permissions().mode() & 0o777;
-    for name in ["authority.key", "frontend.key", "catalog.key", "replica-1.key", "operator.key"] {
+    for name in ["authority.key", "frontend.key", "catalog.key", "replica-1.key", "operator.key", "monitor.key"] {
         assert_eq!(mode(name), 0o600, "{name}");
     }
     let before = std::fs::read(certs.join("replica-1.key")).unwrap();
@@ -81,7 +82,7 @@ fn a_failed_renewal_changes_nothing_and_links_stay_links() {
     let renewed = || renew(&ClusterConfig::parse(CONFIG).unwrap(), &arguments(dir.path()));
     let before = std::fs::read(&elsewhere).unwrap();
     // Makes the last file fail.
-    let blocked = certs.join("operator.pem.new");
+    let blocked = certs.join("monitor.pem.new");
     std::fs::create_dir(&blocked).unwrap();
     renewed().unwrap_err();
     assert_eq!(std::fs::read(&elsewhere).unwrap(), before);
@@ -89,6 +90,16 @@ fn a_failed_renewal_changes_nothing_and_links_stay_links() {
     std::fs::remove_dir(&blocked).unwrap();
     renewed().unwrap();
     assert!(key.is_symlink() && std::fs::read(&elsewhere).unwrap() != before);
+}
+
+#[test]
+fn a_renewed_key_stays_readable_by_its_group_but_never_by_all() {
+    let dir = TempDir::new().unwrap();
+    initialised(dir.path()).unwrap();
+    let key = dir.path().join("certs/monitor.key");
+    std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o644)).unwrap();
+    renew(&ClusterConfig::parse(CONFIG).unwrap(), &arguments(dir.path())).unwrap();
+    assert_eq!(key.metadata().unwrap().permissions().mode() & 0o777, 0o640);
 }
 
 #[test]

@@ -31,6 +31,8 @@ use crate::{
 
 /// The name of the operator's bundle and token.
 pub(super) const OPERATOR: &str = "operator";
+/// The name of the bundle for Prometheus.
+pub(super) const MONITOR: &str = "monitor";
 pub(super) const CONFIG: &str = "cluster.toml";
 pub(super) const TOKENS: &str = "tokens.toml";
 pub(super) const STOCKS: &str = "stocks.toml";
@@ -105,10 +107,15 @@ impl Materials {
         Ok(())
     }
 
-    /// Writes the bundles of all hosts, and the operator's certificate. Existing keys stay, unless `new_keys`.
+    /// Writes the bundles of all hosts and of the monitor, and the operator's certificate. Existing keys stay, unless
+    /// `new_keys`.
     pub(super) fn write_bundles(mut self, new_keys: bool) -> Result<Vec<Bundle>> {
         self.new_keys = new_keys;
         let mut files = self.credentials(&self.dir.join(OPERATOR), Identity::Operator, &[])?;
+        let monitor = self.dir.join(MONITOR);
+        files::create_private_dir(&monitor.join("certs"))?;
+        files.push(self.copy(&format!("certs/{AUTHORITY}"), &monitor)?);
+        files.extend(self.credentials(&monitor, Identity::Monitor, &[])?);
         let mut bundles = Vec::new();
         for replica in &self.config.replicas {
             let address = replica.service.host();
@@ -124,9 +131,7 @@ impl Materials {
 
     fn host_files(&self, replica: &ReplicaConfig, bundle: &Bundle) -> Result<Vec<NewFile>> {
         let dir = &bundle.dir;
-        let copy = |name: &str| {
-            read_config_file(&self.dir.join(OPERATOR).join(name)).map(|text| NewFile::public(dir.join(name), text))
-        };
+        let copy = |name: &str| self.copy(name, dir);
         let has_catalog = self.config.catalog.service.host() == replica.service.host();
         let names = [replica.service.host(), &bundle.host];
         let mut files = vec![
@@ -155,6 +160,11 @@ impl Materials {
             }
         }
         Ok(files)
+    }
+
+    /// One of the operator's files, for another bundle.
+    fn copy(&self, name: &str, bundle: &Path) -> Result<NewFile> {
+        read_config_file(&self.dir.join(OPERATOR).join(name)).map(|text| NewFile::public(bundle.join(name), text))
     }
 
     /// A new certificate, and a key if the bundle has none yet.

@@ -1,7 +1,8 @@
-//! `bazaar setup`: the files of a cluster on several machines, as one bundle for each host and one for the operator.
+//! `bazaar setup`: the files of a cluster on several machines, as one bundle for each host, one for the operator, and one
+//! for monitoring.
 //!
 //! The first run creates the authority and the operator's bundle, which the operator may edit afterwards. Every run
-//! derives the bundles of the hosts from these two.
+//! derives the other bundles from these two.
 
 mod bundles;
 mod hosts;
@@ -45,8 +46,8 @@ Examples:
   bazaar setup 10.0.0.1=a.example 10.0.0.2=b.example 10.0.0.3=c.example --allow 203.0.113.0/24
   bazaar setup       update the bundles from the files in bundles/operator, and renew the certificates
 
-Each host runs a replica and a frontend; the first also runs the catalog. Existing keys and tokens stay, except with
---rotate.";
+Each host runs a replica and a frontend; the first also runs the catalog. The bundle 'monitor' has a certificate for
+Prometheus, which can only read metrics. Existing keys and tokens stay, except with --rotate.";
 
 const SECURITY: &str = r#"[tls]
 authority = "certs/authority.pem"

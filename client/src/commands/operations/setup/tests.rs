@@ -50,7 +50,8 @@ fn each_secret_is_private_and_in_one_bundle() {
     assert_eq!(
         names.join(" "),
         "authority.key host-1/certs/catalog.key host-1/certs/frontend.key host-1/certs/replica-1.key \
-         host-2/certs/frontend.key host-2/certs/replica-2.key operator/certs/operator.key operator/operator.toml"
+         host-2/certs/frontend.key host-2/certs/replica-2.key monitor/certs/monitor.key operator/certs/operator.key \
+         operator/operator.toml"
     );
     assert_eq!(secrets.values().collect::<BTreeSet<_>>().len(), secrets.len());
     assert!(secrets.keys().all(|path| path.metadata().unwrap().permissions().mode() & 0o777 == 0o600));

@@ -16,8 +16,10 @@ pub enum Identity {
     Frontend,
     Catalog,
     Replica(ReplicaId),
-    /// The client `bazaar`, or a monitoring program.
+    /// The client `bazaar`.
     Operator,
+    /// A program that collects metrics, such as Prometheus.
+    Monitor,
 }
 
 /// The process at the other end of a connection. Requests on internal listeners with TLS have it in their extensions.
@@ -48,6 +50,7 @@ impl fmt::Display for Identity {
             Self::Catalog => f.write_str("catalog"),
             Self::Replica(id) => write!(f, "replica-{id}"),
             Self::Operator => f.write_str("operator"),
+            Self::Monitor => f.write_str("monitor"),
         }
     }
 }
@@ -56,11 +59,12 @@ impl FromStr for Identity {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || "expected frontend, catalog, operator, or a replica such as replica-1".to_owned();
+        let wrong = || "expected frontend, catalog, operator, monitor, or a replica such as replica-1".to_owned();
         match text {
             "frontend" => Ok(Self::Frontend),
             "catalog" => Ok(Self::Catalog),
             "operator" => Ok(Self::Operator),
+            "monitor" => Ok(Self::Monitor),
             _ => {
                 let id: ReplicaId = text.strip_prefix("replica-").and_then(|id| id.parse().ok()).ok_or_else(wrong)?;
                 // Each replica has only one name: replica-01 and replica-+1 are invalid.

@@ -46,7 +46,7 @@ impl Listener {
 #[derive(Debug, Clone)]
 pub struct TlsAcceptor {
     config: Arc<ServerConfig>,
-    /// Whether the clients' certificates must name a process of the cluster or an operator.
+    /// Whether the clients' certificates must name a process of the cluster, an operator or a monitor.
     identifies_peers: bool,
 }
 
