@@ -175,9 +175,17 @@ impl Context {
         Ok(())
     }
 
-    /// Reads the cluster's configuration.
+    /// Reads the cluster's configuration. Fails if a call to one of its addresses would expose the token.
     pub fn cluster(&self) -> Result<ClusterConfig> {
-        read_cluster_config(&self.config)
+        let config = read_cluster_config(&self.config)?;
+        let access = self.frontend.access();
+        if access.authorization().is_some() {
+            let replicas = config.replicas.iter().flat_map(|replica| [&replica.service, &replica.admin]);
+            for address in replicas.chain([&config.catalog.service]) {
+                access.must_protect_token(&access.caller().url(address, ""))?;
+            }
+        }
+        Ok(config)
     }
 }
 

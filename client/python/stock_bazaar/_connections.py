@@ -28,6 +28,13 @@ class Frontend:
     def __reduce__(self) -> tuple[Any, ...]:
         return Frontend, (self.url, self._authority)
 
+    def is_exposed(self) -> bool:
+        """Whether requests could be read on the network: they have no TLS, and leave this machine."""
+        url = httpx.URL(self.url)
+        with suppress(ValueError):
+            return url.scheme == "http" and not ipaddress.ip_address(url.host).is_loopback
+        return url.scheme == "http" and url.host != "localhost"
+
     @contextmanager
     def connection(self) -> Iterator[httpx.Client]:
         idle = self._idle.get(os.getpid())

@@ -33,6 +33,7 @@ class Bazaar:
     """A client of the frontends at `urls`. Threads, forked processes and process pools can share it.
 
     `authority` is the path of `authority.pem`, for TLS. A call tries each frontend, and goes on for `retry_seconds`.
+    The token goes to other machines only with TLS, unless you set `token_over_http`.
 
     These arguments mean the same in all methods:
 
@@ -50,13 +51,18 @@ class Bazaar:
         token: str | None = None,
         authority: str | os.PathLike[str] | None = None,
         retry_seconds: float = 30,
+        token_over_http: bool = False,
     ):
         if not urls:
             raise ValueError("expected the URLs of frontends, such as http://127.0.0.1:8080")
         if authority is not None and not os.path.isfile(authority):
             raise ValueError("authority: expected the path of an existing file, such as certs/authority.pem")
         path = None if authority is None else os.path.abspath(authority)
-        self._transport = Transport([Frontend(url, path) for url in urls], token, retry_seconds)
+        frontends = [Frontend(url, path) for url in urls]
+        for frontend in frontends:
+            if token is not None and token_over_http is not True and frontend.is_exposed():
+                raise ValueError(f"{frontend.url} would get the token unencrypted; use https, or token_over_http=True")
+        self._transport = Transport(frontends, token, retry_seconds)
 
     def __enter__(self) -> Self:
         return self

@@ -71,12 +71,17 @@ for mistake in [
     lambda: bazaar.list_orders(account=None),
     lambda: Bazaar(*URLS, token="secret\nword"),
     lambda: Bazaar("https://user:secret@127.0.0.1"),
+    lambda: Bazaar(*URLS, "http://10.0.0.1", token="secret"),
+    lambda: Bazaar("HTTP://127.0.0.1.example", token="secret"),
 ]:
     try:
         mistake()
         raise AssertionError("a mistake was accepted")
     except (TypeError, ValueError) as error:
         assert "secret" not in str(error)
+Bazaar("http://localhost", "http://127.0.0.2", "http://[::1]", "https://shop.example", token="secret")
+Bazaar("http://shop.example", token="secret", token_over_http=True)
+Bazaar("http://shop.example")
 
 # Only what time can cure is retried, and each retry is logged.
 retries = []

@@ -6,10 +6,11 @@ use anyhow::{Result, bail};
 use bazaar_domain::config::{ClusterConfig, TlsConfig};
 use bazaar_service::{
     Caller, SecurityArgs,
+    client::{UserToken, is_exposed},
     security::tls::{Connector, Identity},
 };
 use clap::Args;
-use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use reqwest::header::HeaderValue;
 
 use crate::{
     api::operator::OperatorConfig,
@@ -31,6 +32,9 @@ pub struct AccessArgs {
     /// [default: the one in the operator's bundle].
     #[arg(long, global = true, value_name = "TOKEN")]
     pub token: Option<String>,
+    /// Send the token to other machines even without TLS, where anybody on the network can read it.
+    #[arg(long, global = true)]
+    pub token_over_http: bool,
 }
 
 /// What every connection needs. Cheap to clone.
@@ -40,6 +44,7 @@ pub struct Access {
     caller: Caller,
     authorization: Option<String>,
     has_bundle_token: bool,
+    token_over_http: bool,
     /// The flags that were given, as environment variables.
     variables: Vec<(&'static str, String)>,
 }
@@ -49,18 +54,19 @@ impl AccessArgs {
     pub fn resolve(self, config: &Path, operator: Option<OperatorConfig>) -> Result<Access> {
         let connector = self.connector(tls_of(config, &Identity::Operator.to_string()))?;
         let variables = self.variables();
-        let mut headers = HeaderMap::new();
+        let token_over_http = self.token_over_http;
         let (bundle_token, public_hosts) = operator.map(|it| (it.token, it.public)).unwrap_or_default();
         let has_bundle_token = self.token.is_none() && bundle_token.is_some();
         let authorization = self.token.or(bundle_token).map(|token| format!("Bearer {token}"));
+        let mut token = None;
         if let Some(text) = &authorization {
             let invalid = || CliError::new(Exit::Usage, "the token in --token has invalid characters");
             let mut value = HeaderValue::from_str(text).map_err(|_| invalid())?;
             value.set_sensitive(true);
-            headers.insert(AUTHORIZATION, value);
+            token = Some(UserToken { authorization: value, over_http: token_over_http });
         }
-        let caller = connector.caller_for_user(headers).with_public_hosts(public_hosts);
-        Ok(Access { caller, connector, authorization, has_bundle_token, variables })
+        let caller = connector.caller_for_user(token).with_public_hosts(public_hosts);
+        Ok(Access { caller, connector, authorization, has_bundle_token, token_over_http, variables })
     }
 
     fn variables(&self) -> Vec<(&'static str, String)> {
@@ -69,6 +75,7 @@ impl AccessArgs {
             ("BAZAAR_CERTIFICATE", &self.certificate),
             ("BAZAAR_CERTIFICATE_KEY", &self.certificate_key),
             ("BAZAAR_TOKEN", &self.token),
+            ("BAZAAR_TOKEN_OVER_HTTP", &self.token_over_http.then(|| "true".to_owned())),
         ];
         given.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))).collect()
     }
@@ -124,6 +131,17 @@ impl Access {
     /// The value of the header `Authorization`, if there is a token.
     pub fn authorization(&self) -> Option<&str> {
         self.authorization.as_deref()
+    }
+
+    /// Fails if a token for this URL could be read on the network, unless the user has allowed that.
+    pub(crate) fn must_protect_token(&self, url: &str) -> Result<()> {
+        // The user may not be aware of the bundle's token, so not even another program on this machine gets it.
+        let is_unsafe = if self.has_bundle_token { !url.starts_with("https:") } else { is_exposed(url) };
+        if is_unsafe && !self.token_over_http {
+            let next = "use https, or allow it with --token-over-http";
+            bail!(CliError::new(Exit::Usage, format!("{url} would get the token unencrypted; {next}")));
+        }
+        Ok(())
     }
 
     /// Whether the token comes from the operator's bundle, so that the user may not be aware of it.

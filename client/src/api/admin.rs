@@ -112,7 +112,7 @@ impl Replica {
 
     /// `GET /admin/backup`. The body of the response is the backup.
     pub async fn backup(&self) -> Result<Response, Failure> {
-        let request = self.caller.http().get(self.caller.url(&self.admin, "/admin/backup"));
+        let request = self.caller.get(self.caller.url(&self.admin, "/admin/backup"));
         let response = timeout(WHOLE_STATE_TIMEOUT, dns::send(request)).await.map_err(|_| Failure::Timeout)??;
         successful(response).await
     }
@@ -195,7 +195,7 @@ pub async fn stocks_at(
         ReadConsistency::Strong => format!("{base}/stocks"),
         ReadConsistency::StaleOk => format!("{base}/stocks?consistency=stale"),
     };
-    let response = send(caller.http().get(url).timeout(CONTENT_TIMEOUT)).await?;
+    let response = send(caller.get(url).timeout(CONTENT_TIMEOUT)).await?;
     Ok((response.json::<Data<_>>()?.data, response.header(headers::CLUSTER_ID).map(str::to_owned)))
 }
 
@@ -216,7 +216,7 @@ pub async fn change_stock(
     listing: &Listing,
     cluster: Option<&str>,
 ) -> Result<ChangeReceipt, Failure> {
-    let request = caller.http().post(format!("{base}/admin/stocks")).timeout(CHANGE_TIMEOUT);
+    let request = caller.post(format!("{base}/admin/stocks")).timeout(CHANGE_TIMEOUT);
     let mut request =
         request.header(headers::IDEMPOTENCY_KEY, listing.key.as_str()).json(&ListingRequest::from(listing));
     if let Some(cluster) = cluster {
@@ -235,7 +235,7 @@ pub async fn ready(caller: &Caller, base: &str) -> Result<(), Failure> {
 
 /// Succeeds if a `GET` of the URL does.
 pub async fn probe(caller: &Caller, url: &str) -> Result<(), Failure> {
-    let response = dns::send(caller.http().get(url).timeout(LOOK_TIMEOUT)).await?;
+    let response = dns::send(caller.get(url).timeout(LOOK_TIMEOUT)).await?;
     successful(response).await.map(drop)
 }
 

@@ -128,18 +128,15 @@ impl Frontend {
         Self::any_of(access, &[url.to_owned()])
     }
 
-    /// A client for at least one frontend, all of the same cluster. Fails if a URL is invalid.
+    /// A client for at least one frontend, all of the same cluster. Fails if a URL is invalid, or would expose the token.
     pub(crate) fn any_of(access: Access, urls: &[String]) -> Result<Self> {
         for url in urls {
             if !is_http(url) {
                 let form = "set --url in the form http://host:port or https://host:port";
                 bail!(CliError::new(Exit::Usage, format!("invalid frontend URL '{url}'; {form}")));
             }
-            if access.has_bundle_token() && !url.starts_with("https:") {
-                bail!(CliError::new(
-                    Exit::Usage,
-                    format!("{url} would get the operator's token unencrypted; use https")
-                ));
+            if access.authorization().is_some() {
+                access.must_protect_token(url)?;
             }
         }
         let urls = urls.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
@@ -171,7 +168,7 @@ impl Frontend {
         if urls.len() > 1 && was_due {
             let mut probes = FuturesUnordered::new();
             for (index, url) in urls.iter().enumerate() {
-                let request = self.caller().http().get(format!("{url}/readyz")).timeout(CHOICE_TIMEOUT);
+                let request = self.caller().get(format!("{url}/readyz")).timeout(CHOICE_TIMEOUT);
                 probes.push(async move { (index, send(request).await) });
             }
             while let Some((index, response)) = probes.next().await {
@@ -230,7 +227,7 @@ impl Frontend {
     }
 
     async fn lookup_at(&self, url: String) -> Result<Lookup, Failure> {
-        let response = self.send(self.caller().http().get(url).timeout(READ_TIMEOUT)).await?;
+        let response = self.send(self.caller().get(url).timeout(READ_TIMEOUT)).await?;
         let cache = match response.header(headers::CACHE) {
             Some("hit") => Some(CacheUse::Hit),
             Some("miss") => Some(CacheUse::Miss),
@@ -274,7 +271,7 @@ impl Frontend {
         body: &impl Serialize,
     ) -> Submitted<T> {
         let url = self.choose().await;
-        let request = self.caller().http().post(format!("{url}{path}")).timeout(TRADE_TIMEOUT);
+        let request = self.caller().post(format!("{url}{path}")).timeout(TRADE_TIMEOUT);
         let response = tokio::select! {
             response = self.send(request.header(headers::IDEMPOTENCY_KEY, key.as_str()).json(body)) => response?,
             () = self.until_silent(url) => return Err(Failure::Timeout).inspect_err(|failure| self.note_failure(failure)),
@@ -287,7 +284,7 @@ impl Frontend {
     async fn until_silent(&self, url: &str) {
         loop {
             tokio::time::sleep(READ_TIMEOUT - CHOICE_TIMEOUT).await;
-            let probe = send(self.caller().http().get(format!("{url}/livez")).timeout(CHOICE_TIMEOUT)).await;
+            let probe = send(self.caller().get(format!("{url}/livez")).timeout(CHOICE_TIMEOUT)).await;
             if probe.is_err() {
                 // A frontend that shuts down takes no connections, but still answers its open requests.
                 return tokio::time::sleep(CHOICE_TIMEOUT).await;
@@ -343,7 +340,7 @@ impl Frontend {
         if !self.access.connector().is_on() {
             return Ok(());
         }
-        let request = self.caller().http().post(format!("{}/orders", self.choose().await)).timeout(READ_TIMEOUT);
+        let request = self.caller().post(format!("{}/orders", self.choose().await)).timeout(READ_TIMEOUT);
         match self.send(request).await {
             Err(failure) if failure.is_denied() => Err(explained(self, &failure)),
             _ => Ok(()),
@@ -420,7 +417,7 @@ impl Frontend {
         account: Option<&AccountId>,
     ) -> Result<Response, Failure> {
         let filter = parameter("?account", account);
-        let request = self.caller().http().get(format!("{}/{items}/stream{filter}", self.choose().await));
+        let request = self.caller().get(format!("{}/{items}/stream{filter}", self.choose().await));
         let mut request = request.header(header::ACCEPT, "text/event-stream");
         if let Some(cursor) = cursor {
             request = request.header("Last-Event-ID", cursor);
@@ -430,7 +427,7 @@ impl Frontend {
     }
 
     async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        let request = self.caller().http().get(format!("{}{path}", self.choose().await)).timeout(READ_TIMEOUT);
+        let request = self.caller().get(format!("{}{path}", self.choose().await)).timeout(READ_TIMEOUT);
         self.send(request).await?.json()
     }
 }
@@ -452,7 +449,7 @@ pub fn is_http(url: &str) -> bool {
 
 /// Gets JSON from any bazaar process.
 pub async fn get_json<T: DeserializeOwned>(caller: &Caller, url: &str, timeout: Duration) -> Result<T, Failure> {
-    send(caller.http().get(url).timeout(timeout)).await?.json()
+    send(caller.get(url).timeout(timeout)).await?.json()
 }
 
 /// Posts JSON to any bazaar process, and returns its JSON response.
@@ -462,7 +459,7 @@ pub async fn post_json<Q: Serialize, T: DeserializeOwned>(
     body: &Q,
     timeout: Duration,
 ) -> Result<T, Failure> {
-    send(caller.http().post(url).json(body).timeout(timeout)).await?.json()
+    send(caller.post(url).json(body).timeout(timeout)).await?.json()
 }
 
 /// A successful response with its whole body.

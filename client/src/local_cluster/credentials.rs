@@ -53,6 +53,7 @@ impl Credentials {
             certificate: Some(self.file("operator.pem")),
             certificate_key: Some(self.file("operator.key")),
             token: Some(token.trim().to_owned()),
+            token_over_http: false,
         })
     }
 }

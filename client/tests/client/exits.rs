@@ -255,3 +255,31 @@ async fn a_trade_whose_result_cannot_be_written_names_its_key() {
     let stderr = text(&in_time(child.wait_with_output()).await.unwrap().stderr);
     assert!(stderr.contains(&fake.state().keys[0]), "{stderr}");
 }
+
+#[tokio::test]
+async fn a_token_goes_to_another_machine_without_tls_only_if_the_user_allows_it() {
+    let fake = Fake::start().await;
+    // This address leads to the fake, although it is not a loopback address.
+    let url = fake.url().replace("127.0.0.1", "0.0.0.0");
+    let folder = tempfile::tempdir().unwrap();
+    let (_reserved, closed) = closed_port().await;
+    let service = url.trim_start_matches("http://").parse().unwrap();
+    let (_reserved, peers) = closed_port().await;
+    let (_reserved, admin) = closed_port().await;
+    let config = write_config(folder.path(), [closed, service, peers, admin]);
+    for command in [
+        &["buy", "BoarCo", "1", "--token", "secret", "--url", &url][..],
+        &["ready", &url, "--token", "secret"],
+        &["bench", "--token", "secret", "--url", &url],
+        &["bench", "--header", "Authorization: Bearer secret", "--url", &url],
+        &["status", "--token", "secret", "--config", &config],
+        &["members", "list", "--token", "secret", "--config", &config],
+    ] {
+        ended(&bazaar(&fake, command).await, 2, "--token-over-http");
+    }
+    let buy = ["buy", "BoarCo", "1", "--url", &url];
+    ended(&bazaar(&fake, &buy).await, 0, "");
+    assert!(fake.state().authorizations.is_empty());
+    ended(&bazaar(&fake, &[&buy[..], &["--token", "secret", "--token-over-http"]].concat()).await, 0, "");
+    assert_eq!(fake.state().authorizations, ["Bearer secret"]);
+}

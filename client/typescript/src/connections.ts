@@ -11,6 +11,8 @@ export class Frontend {
   readonly url: string;
   /** It opens as many connections as there are requests, so open streams block no call. */
   readonly dispatcher: Dispatcher;
+  /** Whether requests could be read on the network: they have no TLS, and leave this machine. */
+  readonly isExposed: boolean;
   hasResponded = false;
 
   constructor(url: string, ca?: string) {
@@ -22,6 +24,8 @@ export class Frontend {
       );
     }
     this.url = parsed.href.replace(/\/+$/, "");
+    // The parser has brought addresses into their usual form.
+    this.isExposed = parsed.protocol === "http:" && !/^(localhost|127(\.\d+){3}|\[::1])$/.test(parsed.hostname);
     const connect = { ca, timeout: CONNECT_MS_MAX, autoSelectFamily: true };
     const timeouts = { headersTimeout: SILENCE_MS_MAX, bodyTimeout: SILENCE_MS_MAX };
     const uri = proxyFor(parsed);

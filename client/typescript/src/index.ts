@@ -17,6 +17,8 @@ export interface Settings {
   /** The frontends. */
   urls: string[];
   token?: string | undefined;
+  /** Send the token to other machines even without TLS, where anybody on the network can read it. */
+  tokenOverHttp?: boolean;
   /** The path of `authority.pem`, for TLS. */
   authority?: string | undefined;
   /** A call tries each frontend, and goes on for this long. The default is 30. */
@@ -70,8 +72,8 @@ export class Bazaar {
   readonly #transport: Transport;
 
   constructor(settings: Settings) {
-    checkOptions(settings, ["urls", "token", "authority", "retrySeconds", "logger"]);
-    const { urls, token, authority, retrySeconds = 30, logger = console } = settings;
+    checkOptions(settings, ["urls", "token", "tokenOverHttp", "authority", "retrySeconds", "logger"]);
+    const { urls, token, tokenOverHttp, authority, retrySeconds = 30, logger = console } = settings;
     if (!Array.isArray(urls) || urls.length === 0)
       throw new TypeError('urls: expected a list such as ["http://127.0.0.1:8080"]');
     // A token from a file ends with a line end.
@@ -81,6 +83,10 @@ export class Bazaar {
     if (!(retrySeconds >= 0)) throw new TypeError(`retrySeconds: expected 0 or more, got ${retrySeconds}`);
     const ca = authority === undefined ? undefined : readFileSync(authority, "utf8");
     const frontends = urls.map((url) => new Frontend(url, ca));
+    const exposed = frontends.find((frontend) => frontend.isExposed);
+    if (exposed && token !== undefined && tokenOverHttp !== true) {
+      throw new TypeError(`${exposed.url} would get the token unencrypted; use https, or tokenOverHttp: true`);
+    }
     const warn = (message: string) => logger.warn(`stock-bazaar: ${message}`);
     this.#transport = new Transport(frontends, token && `Bearer ${token.trim()}`, retrySeconds * 1_000, warn);
   }

@@ -67,9 +67,14 @@ for (const mistake of [
   () => untyped.streamEvents({ after: null }).next(),
   async () => new Bazaar({ urls, token: "secret\nword" }),
   async () => new Bazaar({ urls: ["https://user:secret@127.0.0.1"] }),
+  async () => new Bazaar({ urls: [...urls, "http://10.0.0.1"], token: "secret" }),
+  async () => new Bazaar({ urls: ["HTTP://127.0.0.1.example"], token: "secret" }),
 ]) {
   await assert.rejects(mistake, (error) => error instanceof TypeError && !error.message.includes("secret"));
 }
+new Bazaar({ urls: ["http://localhost", "http://127.0.0.2", "http://[::1]", "https://shop.example"], token: "secret" });
+new Bazaar({ urls: ["http://shop.example"], token: "secret", tokenOverHttp: true });
+new Bazaar({ urls: ["http://shop.example"] });
 
 // Only what time can cure is retried, and each retry is logged.
 const retries: string[] = [];

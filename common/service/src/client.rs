@@ -1,8 +1,8 @@
 //! Rare calls between processes, as JSON over HTTP. Everything that trades wait for uses a [link](crate::link).
 
-use std::{collections::BTreeMap, error::Error, fmt::Display, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, fmt::Display, net::IpAddr, sync::Arc, time::Duration};
 
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, HeaderValue, Method, header};
 use bazaar_domain::{Address, ApiError, ErrorKind, api::ErrorBody};
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -33,12 +33,31 @@ pub enum CallError {
     Api(ApiError),
 }
 
+/// A user's token, and where it may go.
+#[derive(Debug, Clone)]
+pub struct UserToken {
+    /// The value of the header `Authorization`.
+    pub authorization: HeaderValue,
+    /// Whether the user allows it to go to other machines without TLS.
+    pub over_http: bool,
+}
+
+/// Whether a request to this URL could be read on the network: it has no TLS, and leaves this machine. Names other than
+/// `localhost` count as other machines, because their addresses can change.
+pub fn is_exposed(url: &str) -> bool {
+    let Ok(url) = reqwest::Url::parse(url) else { return true };
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let is_local = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    url.scheme() != "https" && !is_local
+}
+
 /// An HTTP client for calls between processes. Clones share its connections.
 #[derive(Debug, Clone)]
 pub struct Caller {
     has_tls: bool,
     client: reqwest::Client,
     public_hosts: Option<Arc<BTreeMap<String, String>>>,
+    token: Option<UserToken>,
 }
 
 impl Caller {
@@ -54,7 +73,7 @@ impl Caller {
             .redirect(reqwest::redirect::Policy::none())
             .build()
             .expect("the settings are valid");
-        Self { has_tls: connector.is_on(), client, public_hosts: None }
+        Self { has_tls: connector.is_on(), client, public_hosts: None, token: None }
     }
 
     /// For callers outside the cluster's network: [`Self::url`] replaces each of these hosts with its public name.
@@ -74,13 +93,34 @@ impl Caller {
         format!("{scheme}://{address}{path}")
     }
 
-    /// The client itself, for requests that need more than [`Self::get_json`] and [`Self::post_json`].
+    /// The client itself, for requests that need more than [`Self::get_json`] and [`Self::post_json`]. It sends no token.
     pub fn http(&self) -> &reqwest::Client {
         &self.client
     }
 
+    /// Begins a `GET`, with the user's token if that may go to this URL.
+    pub fn get(&self, url: impl AsRef<str>) -> reqwest::RequestBuilder {
+        self.request(Method::GET, url.as_ref())
+    }
+
+    /// Begins a `POST`, with the user's token if that may go to this URL.
+    pub fn post(&self, url: impl AsRef<str>) -> reqwest::RequestBuilder {
+        self.request(Method::POST, url.as_ref())
+    }
+
+    /// Commands refuse exposed addresses that the user has given. This also covers those that they learn from a response.
+    fn request(&self, method: Method, url: &str) -> reqwest::RequestBuilder {
+        let request = self.client.request(method, url);
+        match &self.token {
+            Some(token) if token.over_http || !is_exposed(url) => {
+                request.headers(HeaderMap::from_iter([(header::AUTHORIZATION, token.authorization.clone())]))
+            }
+            _ => request,
+        }
+    }
+
     pub async fn get_json<A: DeserializeOwned>(&self, url: &str, timeout: Duration) -> Result<A, CallError> {
-        call(self.client.get(url).timeout(timeout)).await
+        call(self.get(url).timeout(timeout)).await
     }
 
     pub async fn post_json<A: DeserializeOwned>(
@@ -89,12 +129,12 @@ impl Caller {
         body: &impl Serialize,
         timeout: Duration,
     ) -> Result<A, CallError> {
-        call(self.client.post(url).json(body).timeout(timeout)).await
+        call(self.post(url).json(body).timeout(timeout)).await
     }
 
     /// Returns a successful response before its body has arrived. Only the connection has a time limit.
     pub async fn post_for_stream(&self, url: &str, body: &impl Serialize) -> Result<reqwest::Response, CallError> {
-        send(self.client.post(url).json(body)).await
+        send(self.post(url).json(body)).await
     }
 }
 
@@ -111,17 +151,17 @@ impl Connector {
         Caller::with(self, self.client_builder())
     }
 
-    /// The HTTP client of a user's command. It sends these headers with each request, and honours `HTTPS_PROXY` and
-    /// `NO_PROXY`. A proxy never gets requests for this machine.
-    pub fn caller_for_user(&self, headers: HeaderMap) -> Caller {
+    /// The HTTP client of a user's command. It sends the token, and honours `HTTPS_PROXY` and `NO_PROXY`. A proxy never
+    /// gets requests for this machine.
+    pub fn caller_for_user(&self, token: Option<UserToken>) -> Caller {
         let variable =
             |name: &str| std::env::var(name).or_else(|_| std::env::var(name.to_lowercase())).unwrap_or_default();
-        let mut builder = self.client_builder().default_headers(headers);
+        let mut builder = self.client_builder();
         if let Ok(proxy) = reqwest::Proxy::https(variable("HTTPS_PROXY")) {
             let direct = reqwest::NoProxy::from_string(&format!("localhost,127.0.0.0/8,::1,{}", variable("NO_PROXY")));
             builder = builder.proxy(proxy.no_proxy(direct));
         }
-        Caller::with(self, builder)
+        Caller { token, ..Caller::with(self, builder) }
     }
 }
 
@@ -225,4 +265,25 @@ fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
         };
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_leaves_this_machine_without_tls_only_if_the_user_allows_it() {
+        let has_token = |url: &str, over_http| {
+            let token = UserToken { authorization: HeaderValue::from_static("Bearer secret"), over_http };
+            let request = Connector::default().caller_for_user(Some(token)).get(url).build().unwrap();
+            request.headers().contains_key(header::AUTHORIZATION)
+        };
+        for url in ["https://shop.example", "http://LocalHost:1", "http://127.0.0.2", "http://[::1]:1"] {
+            assert!(has_token(url, false), "{url}");
+        }
+        for host in ["10.0.0.1", "[fd00::1]", "localhost.example", "127.0.0.1.example"] {
+            let url = format!("HTTP://{host}");
+            assert!(has_token(&url, true) && !has_token(&url, false), "{url}");
+        }
+    }
 }

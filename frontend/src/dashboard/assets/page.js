@@ -178,9 +178,16 @@ if (byId("part-state")) {
     sessionStorage.removeItem("token");
     location.reload();
   });
-  // The reload leaves nothing on the page that an earlier token could see.
+  // A page is secure if it has come with TLS, or from this machine. Each origin has its own session storage, so a token
+  // gets to an insecure one only through this form.
+  byId("over-http").hidden = isSecureContext;
   byId("sign-in").addEventListener("submit", (event) => {
     event.preventDefault();
+    if (!isSecureContext && !byId("token-over-http").checked) {
+      byId("sign-in-error").textContent = `${location.host} would get the token unencrypted; use https, or allow it above`;
+      return;
+    }
+    // The reload leaves nothing on the page that an earlier token could see.
     sessionStorage.setItem("token", byId("token").value);
     location.reload();
   });

@@ -105,6 +105,7 @@ fn sign_in_form() -> Markup {
             label for="token" { "Token" }
             input #token type="password" autocomplete="off" required pattern="[!-~]+" title="a token as printed by 'bazaar tokens new'";
             button { "Sign in" }
+            label #over-http hidden { input #token-over-http type="checkbox"; " Send the token without TLS" }
             p { "Reading needs the scope 'read', trading the scope 'trade'. This tab forgets the token when you close it." }
             p.bad #sign-in-error role="alert" { }
         }

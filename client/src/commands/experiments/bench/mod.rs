@@ -120,6 +120,9 @@ pub struct BenchArgs {
 }
 
 pub async fn run(context: &Context, args: BenchArgs) -> Result<()> {
+    if args.headers.iter().any(|(name, _)| name == AUTHORIZATION) {
+        context.frontend.access().must_protect_token(context.frontend.url())?;
+    }
     open_files::raise_limit(args.connections)?;
     let policy = if matches!(args.kind, Kind::Lookup | Kind::Order) { Policy::ReadOnly } else { Policy::OwnOrAsk };
     let bench = async |stocks| terminal::interruptible(measure(context, &args, stocks)).await;

@@ -213,7 +213,7 @@ async fn report(cluster: &LocalCluster, frontends: u16, started: Vec<Name>) -> R
         urls.push(cluster.url_of(Name::Frontend(number), "public", &config).await?);
     }
     // The dashboard can be switched off.
-    let style = caller.http().get(format!("{}/ui/page.css", urls[0])).timeout(DASHBOARD_TIMEOUT).send().await;
+    let style = caller.get(format!("{}/ui/page.css", urls[0])).timeout(DASHBOARD_TIMEOUT).send().await;
     let has_dashboard = style.is_ok_and(|response| response.status().is_success());
     // Only a frontend that other machines cannot reach has buttons.
     let listeners = folder.running(Name::Frontend(1))?.map(|process| process.label.listeners).unwrap_or_default();
