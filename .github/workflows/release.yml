@@ -1,6 +1,6 @@
-# A tag like v1.2.3 makes a release: the programs and the image for x86-64 and arm64, a wheel, and an npm archive. A tag
-# with a hyphen, like v1.2.3-rc.1, makes a pre-release, which does not become 'latest'. Cargo.toml and both packages
-# must have exactly the version of the tag.
+# A tag like v1.2.3 makes a release: the programs and the image for x86-64 and arm64, a wheel, an npm archive, and their
+# checksums. A tag with a hyphen, like v1.2.3-rc.1, makes a pre-release, which does not become 'latest'. Cargo.toml
+# and both packages must have exactly the version of the tag.
 #
 # The images are attached to the release. If the repository has the variable IMAGE (the image's full name) and the secrets
 # REGISTRY_USER and REGISTRY_TOKEN, they are pushed as well.
@@ -17,6 +17,9 @@ defaults:
     # This also turns on pipefail.
     shell: bash
 jobs:
+  dependencies:
+    uses: ./.github/workflows/dependencies.yml
+
   clients:
     runs-on: ubuntu-24.04
     steps:
@@ -57,9 +60,9 @@ jobs:
       - uses: actions/upload-artifact@v4
         with: { name: "${{ matrix.arch }}", path: "${{ runner.temp }}/packages" }
 
-  # Nothing is published unless everything was built.
+  # Nothing is published unless everything was built and checked.
   publish:
-    needs: programs
+    needs: [dependencies, programs]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -69,6 +72,15 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with: { path: packages, merge-multiple: true }
+      # GitHub would replace the tilde in the name of a release candidate's Debian package, and its checksum would name no file.
+      - name: Write the checksums
+        working-directory: packages
+        run: |
+          for file in *; do
+            if [[ $file = *"~"* ]]; then mv "$file" "${file//"~"/.}"; fi
+          done
+          sha256sum -- * >"$RUNNER_TEMP/SHA256SUMS"
+          mv "$RUNNER_TEMP/SHA256SUMS" .
       - name: Push the image
         if: env.IMAGE != ''
         env:

@@ -7,11 +7,12 @@ use bazaar_harness::{faults::disk::files, project};
 use regex::Regex;
 
 const README_WORDS_MAX: usize = 1_200;
-const OUTSIDE_DOCS: [&str; 9] = [
+const OUTSIDE_DOCS: [&str; 10] = [
     "README.md",
     "ARCHITECTURE.md",
     "CONTRIBUTING.md",
     "CHANGELOG.md",
+    "SECURITY.md",
     "client/python/README.md",
     "client/typescript/README.md",
     "examples/tickets/README.md",
