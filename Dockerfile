@@ -3,7 +3,7 @@
 
 FROM rust:1.95-slim-bookworm AS build
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends build-essential curl libclang-dev \
+    && apt-get install --yes --no-install-recommends build-essential curl jq libclang-dev unzip \
     && rm -rf /var/lib/apt/lists/*
 ENV XDG_CACHE_HOME=/cache
 WORKDIR /src
@@ -28,6 +28,9 @@ RUN --mount=from=packages,target=/packages \
     && apt-get install --yes --no-install-recommends \
         --option 'Dpkg::Options::=--path-include=/usr/share/doc/bazaar/*' /packages/*.deb \
     && rm -rf /var/lib/apt/lists/*
+# For compose.yaml. A new volume gets the owner of the folder on which it is mounted.
+RUN install --directory --owner=bazaar --group=bazaar /data/order-1 /data/order-2 /data/order-3 /data/catalog
+COPY --chmod=644 deploy/compose/cluster.toml /etc/bazaar/compose.toml
 # Data is in a subfolder, because the top of a volume may contain lost+found.
 ENV BAZAAR_CONFIG=/etc/bazaar/cluster.toml \
     BAZAAR_ORDER_DATA=/var/lib/bazaar/replica \

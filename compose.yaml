@@ -1,8 +1,12 @@
-# The whole cluster on one machine: docker compose up --build --detach. Settings are in .env; see docs/guides/deploy.md.
+# The whole cluster on your own machine, without TLS and tokens: docker compose up --build --detach
+# Settings are in .env and deploy/compose/cluster.toml; see docs/guides/deploy.md.
+#
+# No container mounts a file of the checkout. The containers have another user than you, so they might not be able to read
+# it, and you could not delete what they write.
 name: stock-bazaar
 
 x-process: &process
-  # The service 'folders' builds it. Several builds of one name can collide.
+  # The service 'catalog' builds it. Several builds of one name can collide.
   image: stock-bazaar
   pull_policy: never
   restart: unless-stopped
@@ -13,12 +17,14 @@ x-process: &process
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   networks: [inside]
-  logging: &logging
+  logging:
     driver: local
     options: { max-size: 10m, max-file: "3" }
 
 x-environment: &environment
-  # Plain HTTP is safe here: the network 'inside' is private. For TLS, see docs/guides/security.md.
+  # The image has deploy/compose/cluster.toml under this name.
+  BAZAAR_CONFIG: /etc/bazaar/compose.toml
+  # Plain HTTP is safe here: the network 'inside' is private.
   BAZAAR_INSECURE: "true"
   # For commands such as: docker compose exec frontend bazaar status
   BAZAAR_URL: http://frontend:8080
@@ -34,7 +40,6 @@ x-order: &order
   <<: *process
   # The same command at every start. A replica with an empty data directory waits without a vote until it is added.
   command: [bazaar-order-raft]
-  depends_on: { folders: { condition: service_completed_successfully } }
   healthcheck:
     test: [CMD, bazaar, ready, "http://127.0.0.1:16006"]
     interval: ${BAZAAR_PROBE_INTERVAL:-5s}
@@ -42,42 +47,20 @@ x-order: &order
     start_period: 30s
 
 services:
-  # Creates the data directories for the user of the processes; Docker would create them for root.
-  folders:
-    image: stock-bazaar
-    build: .
-    user: root
-    network_mode: none
-    read_only: true
-    cap_drop: [ALL]
-    cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
-    command: [install, --directory, --owner=bazaar, --group=bazaar, --mode=0700,
-      /data/order-1, /data/order-2, /data/order-3, /data/operator, /catalog]
-    volumes:
-      - ${BAZAAR_DATA:-./data/compose}:/data
-      - catalog:/catalog
-    logging: *logging
-
   order-1:
     <<: *order
     environment: { <<: *order-environment, BAZAAR_ORDER_ID: "1" }
-    volumes:
-      - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
-      - ${BAZAAR_DATA:-./data/compose}/order-1:/var/lib/bazaar
+    volumes: ["order-1:/var/lib/bazaar"]
 
   order-2:
     <<: *order
     environment: { <<: *order-environment, BAZAAR_ORDER_ID: "2" }
-    volumes:
-      - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
-      - ${BAZAAR_DATA:-./data/compose}/order-2:/var/lib/bazaar
+    volumes: ["order-2:/var/lib/bazaar"]
 
   order-3:
     <<: *order
     environment: { <<: *order-environment, BAZAAR_ORDER_ID: "3" }
-    volumes:
-      - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
-      - ${BAZAAR_DATA:-./data/compose}/order-3:/var/lib/bazaar
+    volumes: ["order-3:/var/lib/bazaar"]
 
   # Creates the cluster at the first start, and changes nothing at later ones (ADR 0010).
   init:
@@ -90,18 +73,13 @@ services:
       order-2: { condition: service_started }
       order-3: { condition: service_started }
       catalog: { condition: service_started }
-    volumes:
-      - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
 
   catalog:
     <<: *process
+    build: .
     command: [bazaar-catalog]
-    depends_on: { folders: { condition: service_completed_successfully } }
     environment: { <<: *environment, BAZAAR_CATALOG_SERVICE: "0.0.0.0:8087" }
-    volumes:
-      - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
-      - ./config/stocks.toml:/etc/bazaar/stocks.toml:ro
-      - catalog:/var/lib/bazaar:nocopy
+    volumes: ["catalog:/var/lib/bazaar"]
     healthcheck:
       test: [CMD, bazaar, ready, "http://127.0.0.1:8087"]
       interval: ${BAZAAR_PROBE_INTERVAL:-5s}
@@ -113,7 +91,8 @@ services:
     command: [bazaar-frontend]
     networks: [inside, outside]
     ports:
-      - ${BAZAAR_PUBLISHED_ADDRESS:-127.0.0.1}:${BAZAAR_PUBLISHED_PORT:-8080}:8080
+      # Only for this machine. There are no tokens, so whoever reaches this port can read and trade everything.
+      - 127.0.0.1:${BAZAAR_PUBLISHED_PORT:-8080}:8080
     environment:
       <<: *environment
       BAZAAR_FRONTEND_CACHE_SIZE: "${BAZAAR_FRONTEND_CACHE_SIZE:-20000}"
@@ -121,29 +100,35 @@ services:
     depends_on:
       init: { condition: service_completed_successfully }
       catalog: { condition: service_started }
-    volumes:
-      - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
     healthcheck:
       test: [CMD, bazaar, ready, "http://127.0.0.1:8080"]
       interval: ${BAZAAR_PROBE_INTERVAL:-5s}
       timeout: 3s
       start_period: 30s
 
-  # For commands that write files: docker compose run --rm operator bazaar backup backups --keep 7
+  # For commands that need no frontend, and for changes to the volumes: docker compose run --rm operator COMMAND
+  # Its working directory is read-only, so that a backup cannot end up in a place that is deleted with the cluster.
   operator:
     <<: *process
     profiles: [tools]
     restart: "no"
     command: [bazaar, status]
     environment: *environment
-    depends_on: { folders: { condition: service_completed_successfully } }
     volumes:
-      - ./deploy/compose/cluster.toml:/etc/bazaar/cluster.toml:ro
-      - ${BAZAAR_DATA:-./data/compose}/operator:/var/lib/bazaar
+      - order-1:/data/order-1
+      - order-2:/data/order-2
+      - order-3:/data/order-3
+      # While this container exists, Docker deletes none of its volumes. So the orders never remain without the catalog.
+      - catalog:/data/catalog
+      # Room to unpack a backup. It is deleted with the container.
+      - /var/tmp
 
+# 'docker compose down' keeps these. 'docker compose down --volumes' deletes them all, with every order, and the next start
+# creates a new cluster. If only the replicas' volumes are missing, the catalog remembers their cluster and prevents that.
 volumes:
-  # Kept apart from the replicas' folders. If those are missing, the catalog still remembers the cluster, and no empty one
-  # takes its place. To start afresh on purpose: docker compose down --volumes
+  order-1: {}
+  order-2: {}
+  order-3: {}
   catalog: {}
 
 networks:

@@ -4,7 +4,7 @@ kind: Service
 metadata:
   name: bazaar
 spec:
-  # The port for clients. Add an Ingress or a LoadBalancer to reach it from outside.
+  # The port for clients. Make it reachable from outside only with the component 'secure', which requires tokens.
   type: ClusterIP
   selector: { app: frontend }
   ports:

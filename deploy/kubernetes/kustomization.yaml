@@ -10,8 +10,9 @@ resources:
   - frontend.yaml
   - toolbox.yaml
   - network.yaml
-# Variants: [secure] for TLS and tokens, [single-node] for fewer than three nodes, or [secure, single-node].
-components: []
+# With fewer than three nodes, use [secure, single-node]. 'secure' turns on TLS and tokens, and lets clients and Prometheus
+# in. Leave it out only for a trial.
+components: [secure]
 # Kustomize appends a hash of the content to the name, so changing a file restarts the pods one by one.
 configMapGenerator:
   - name: cluster

@@ -1,5 +1,5 @@
 # Who may connect to whom. All other incoming connections are rejected, if the cluster's network enforces policies.
-# To let Prometheus collect metrics, label its namespace: kubectl label namespace monitoring bazaar-monitoring=true
+# Only our own pods are listed here. Clients and Prometheus need credentials, so secure/network.yaml lets them in.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -28,9 +28,6 @@ spec:
       ports: [{ port: admin }]
     - from: [podSelector: { matchLabels: { app: toolbox } }]
       ports: [{ port: service }, { port: admin }]
-    # Without TLS, this port also allows changes to the cluster, so label only namespaces that you trust.
-    - from: [namespaceSelector: { matchLabels: { bazaar-monitoring: "true" } }]
-      ports: [{ port: admin }]
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -46,7 +43,6 @@ spec:
         - podSelector: { matchLabels: { app: order } }
         - podSelector: { matchLabels: { app: frontend } }
         - podSelector: { matchLabels: { app: toolbox } }
-        - namespaceSelector: { matchLabels: { bazaar-monitoring: "true" } }
       ports: [{ port: service }]
 ---
 apiVersion: networking.k8s.io/v1
@@ -58,6 +54,5 @@ spec:
     matchLabels: { app: frontend }
   policyTypes: [Ingress]
   ingress:
-    - ports: [{ port: public }]
-    - from: [namespaceSelector: { matchLabels: { bazaar-monitoring: "true" } }]
-      ports: [{ port: admin }]
+    - from: [podSelector: {}]
+      ports: [{ port: public }]

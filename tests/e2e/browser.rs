@@ -166,7 +166,9 @@ fn port(output: &str) -> Option<u16> {
 fn capabilities(browser: &Path, profile: &Path) -> Map<String, Value> {
     let profile = format!("--user-data-dir={}", profile.display());
     // The sandbox does not work for root, nor in most containers. The browser only opens our own page.
-    let arguments = json!(["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", profile]);
+    let mut arguments = vec!["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", &profile];
+    // For pages that must seem to come from another machine.
+    arguments.push("--host-resolver-rules=MAP shop.example 127.0.0.1");
     let mut wanted = Map::new();
     wanted.insert("goog:chromeOptions".into(), json!({ "binary": browser, "args": arguments }));
     wanted.insert("goog:loggingPrefs".into(), json!({ "browser": "ALL" }));

@@ -78,6 +78,17 @@ fn kubernetes_addresses_are_services_that_outlast_their_pods() -> Result<()> {
 }
 
 #[test]
+fn kubernetes_lets_others_in_only_with_tls_and_tokens_which_are_the_default() -> Result<()> {
+    ensure!(read("deploy/kubernetes/kustomization.yaml")?.contains("\ncomponents: [secure]\n"));
+    let policies = read("deploy/kubernetes/network.yaml")?;
+    // A rule without 'from' lets everybody in.
+    for opening in ["namespaceSelector", "ipBlock", "- ports:"] {
+        ensure!(!policies.contains(opening), "move the rule with '{opening}' to secure/network.yaml");
+    }
+    Ok(())
+}
+
+#[test]
 fn keys_and_tokens_are_excluded_from_the_image_and_the_repository() -> Result<()> {
     for (file, of_any_folder) in [(".gitignore", ""), (".dockerignore", "**/")] {
         let text = read(file)?;

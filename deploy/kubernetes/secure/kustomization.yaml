@@ -1,6 +1,7 @@
 # TLS and tokens. Run ./create-secrets first. Each container sees only its own key, and authority.key stays on this machine.
 apiVersion: kustomize.config.k8s.io/v1alpha1
 kind: Component
+resources: [network.yaml]
 secretGenerator:
   # These names get a hash of the content, so renewed certificates restart the pods one by one.
   - name: order-tls

@@ -23,17 +23,12 @@ pub(crate) struct Service {
     /// In addition to the image's environment.
     #[serde(default)]
     pub(crate) environment: BTreeMap<String, String>,
-    /// `SOURCE:TARGET[:ro]`.
+    /// `NAME:TARGET`, or only the target of an anonymous volume.
     #[serde(default)]
     pub(crate) volumes: Vec<String>,
     /// `ADDRESS:PORT:CONTAINER_PORT`.
     #[serde(default)]
     pub(crate) ports: Vec<String>,
-    /// Overrides the image's user.
-    pub(crate) user: Option<String>,
-    /// Containers have no other capabilities.
-    #[serde(default)]
-    pub(crate) cap_add: Vec<String>,
     #[serde(default)]
     pub(crate) depends_on: BTreeMap<String, Dependency>,
     pub(crate) healthcheck: Option<HealthCheck>,
@@ -52,12 +47,12 @@ pub(crate) struct HealthCheck {
 }
 
 impl Compose {
-    /// Reads `compose.yaml` with the settings of `.env`. `overrides` replace some of these.
-    pub(crate) fn load(overrides: &[(&str, &str)]) -> Result<Self> {
+    /// Reads `compose.yaml` with the settings of `.env`.
+    pub(crate) fn load() -> Result<Self> {
         let text = fs::read_to_string(project().join("compose.yaml")).context("cannot read compose.yaml")?;
         let settings = fs::read_to_string(project().join(".env")).context("cannot read .env")?;
         let lines = settings.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once('='));
-        let settings: BTreeMap<&str, &str> = lines.chain(overrides.iter().copied()).collect();
+        let settings: BTreeMap<&str, &str> = lines.collect();
         serde_saphyr::from_str(&interpolate(&text, &settings)?).context("cannot parse compose.yaml")
     }
 
@@ -105,6 +100,10 @@ pub(crate) struct Image {
     pub(crate) user: String,
     /// The working directory.
     pub(crate) folder: String,
+    /// The folders that belong to the user, as a volume on one of them then does.
+    pub(crate) own_folders: Vec<String>,
+    /// The configuration files, as a path in the checkout and one in the image. Every user can read them.
+    pub(crate) files: [(String, String); 2],
 }
 
 impl Image {
@@ -123,6 +122,14 @@ impl Image {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
         ensure!(!environment.is_empty(), "the Dockerfile sets no environment");
-        Ok(Self { environment, user: line("USER")?, folder: line("WORKDIR")? })
+        // The Debian package brings the working directory and the stocks.
+        let folder = line("WORKDIR")?;
+        let stocks = ("config/stocks.toml".into(), "/etc/bazaar/stocks.toml".into());
+        let created = line("RUN install --directory --owner=bazaar --group=bazaar")?;
+        let own_folders = created.split(' ').chain([folder.as_str()]).map(str::to_owned).collect();
+        let copied = line("COPY --chmod=644")?;
+        let (source, target) = copied.split_once(' ').context("COPY has no target")?;
+        let files = [stocks, (source.into(), target.into())];
+        Ok(Self { environment, user: line("USER")?, folder, own_folders, files })
     }
 }

@@ -1,12 +1,12 @@
 //! Runs containers without a container engine. Each program runs as process 1 in its own namespaces, with the environment,
-//! user, files and capabilities from `compose.yaml` and the `Dockerfile`.
+//! user and files from `compose.yaml` and the `Dockerfile`.
 //!
 //! The image contains this machine's `/usr` and the built programs, or the files in the folder `BAZAAR_IMAGE_ROOT`.
 
 use std::{
     collections::BTreeMap,
     fs,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{PermissionsExt as _, chown},
     path::{Path, PathBuf},
 };
 
@@ -100,11 +100,17 @@ impl Engine {
         let mut arguments: Vec<String> =
             ["--mount", "--pid", "--fork", "sh", "-c", ENTER, "sh"].map(str::to_owned).into();
         arguments.extend([text(root), own_root, binaries, text(self.folder.join("hosts"))]);
-        arguments
-            .extend(service.volumes.iter().map(|volume| bind_mount(volume, &self.folder)).collect::<Result<Vec<_>>>()?);
+        for (source, target) in &self.image.files {
+            let copy = self.folder.join(format!("{name}{}", target.replace('/', "-")));
+            fs::copy(project().join(source), &copy)?;
+            fs::set_permissions(&copy, fs::Permissions::from_mode(0o644))?;
+            arguments.push(format!("{}={target}", copy.display()));
+        }
+        for volume in &service.volumes {
+            arguments.push(self.mount(volume)?);
+        }
         arguments.push("--".into());
-        let user = service.user.clone().map_or_else(|| self.image.user.clone(), |user| user.replace("root", "0:0"));
-        let enter_command = self.enter_command(service, &user)?;
+        let enter_command = self.enter_command(service)?;
         arguments.extend(enter_command.iter().chain(&service.command).cloned());
         let prefix: Vec<&str> = prefix.iter().map(String::as_str).collect();
         let mut process = Process::start_wrapped(&prefix, "/usr/bin/unshare", arguments, &self.log(name))?;
@@ -112,13 +118,32 @@ impl Engine {
         Ok(Container { process, pid, enter_command })
     }
 
+    /// Converts a volume to `SOURCE=TARGET`, and creates it if it is missing, like a container engine.
+    fn mount(&self, volume: &str) -> Result<String> {
+        let Some((name, target)) = volume.split_once(':') else {
+            let source = tempfile::tempdir_in(&self.folder)?.keep();
+            fs::set_permissions(&source, fs::Permissions::from_mode(0o1777))?;
+            return Ok(format!("{}={volume}", source.display()));
+        };
+        let source = self.folder.join("volumes").join(name);
+        if !source.exists() {
+            fs::create_dir_all(&source)?;
+            if self.image.own_folders.iter().any(|folder| folder == target) {
+                chown(&source, Some(self.user()?.0.parse()?), None)?;
+            }
+        }
+        Ok(format!("{}={target}", source.display()))
+    }
+
+    fn user(&self) -> Result<(&str, &str)> {
+        self.image.user.split_once(':').context("the user is not UID:GID")
+    }
+
     /// A command that drops privileges, sets the environment and runs the program that follows.
-    fn enter_command(&self, service: &Service, user: &str) -> Result<Vec<String>> {
-        let (uid, gid) = user.split_once(':').context("the user is not UID:GID")?;
-        let added: String = service.cap_add.iter().map(|added| format!(",+{}", added.to_lowercase())).collect();
+    fn enter_command(&self, service: &Service) -> Result<Vec<String>> {
+        let (uid, gid) = self.user()?;
         let mut words = vec!["setpriv".to_owned(), format!("--reuid={uid}"), format!("--regid={gid}")];
-        words.extend(["--clear-groups", "--no-new-privs", "--inh-caps=-all"].map(str::to_owned));
-        words.push(format!("--bounding-set=-all{added}"));
+        words.extend(["--clear-groups", "--no-new-privs", "--inh-caps=-all", "--bounding-set=-all"].map(str::to_owned));
         words.extend(["env", "-i", "-C", &self.image.folder].map(str::to_owned));
         words.push("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned());
         let environment = self.image.environment.iter().chain(&service.environment);
@@ -160,19 +185,6 @@ impl Drop for Container {
             let _ = self.signal("KILL");
         }
     }
-}
-
-/// Converts a volume to `SOURCE=TARGET`. Creates missing folders, like a container engine.
-/// Named volumes are in `folder`.
-fn bind_mount(volume: &str, folder: &Path) -> Result<String> {
-    let mut parts = volume.split(':');
-    let source = parts.next().context("the volume has no source")?;
-    let target = parts.next().context("the volume has no target")?;
-    let source = if source.contains('/') { project().join(source) } else { folder.join("volumes").join(source) };
-    if !source.exists() {
-        fs::create_dir_all(&source)?;
-    }
-    Ok(format!("{}={target}", source.canonicalize()?.display()))
 }
 
 /// Process id of the only child of `unshare`. Returns `None` if a short program has started and exited between two polls.

@@ -10,7 +10,7 @@ use super::compose::Compose;
 
 #[test]
 fn only_the_frontend_is_published_and_only_on_this_machine() -> Result<()> {
-    let compose = Compose::load(&[])?;
+    let compose = Compose::load()?;
     for (name, service) in &compose.services {
         ensure!((name == "frontend") != service.ports.is_empty(), "{name} publishes {:?}", service.ports);
         ensure!(service.ports.iter().all(|port| port.starts_with("127.0.0.1:")), "{name}: {:?}", service.ports);
@@ -20,7 +20,7 @@ fn only_the_frontend_is_published_and_only_on_this_machine() -> Result<()> {
 
 #[test]
 fn services_have_health_checks_and_separate_data_folders() -> Result<()> {
-    let compose = Compose::load(&[])?;
+    let compose = Compose::load()?;
     let mut folders = BTreeSet::new();
     for (name, service) in &compose.services {
         ensure!(
@@ -32,13 +32,24 @@ fn services_have_health_checks_and_separate_data_folders() -> Result<()> {
             ensure!(folders.insert(folder.clone()), "{name} shares the folder {folder} with another service");
         }
     }
-    ensure!(folders.len() == 5, "expected folders for three replicas, the catalog and the operator, got {folders:?}");
+    ensure!(folders.len() == 4, "expected folders for three replicas and the catalog, got {folders:?}");
+    Ok(())
+}
+
+/// The engine would create a missing folder for root, and the containers' user may be unable to read a file.
+#[test]
+fn no_service_mounts_a_path_of_this_machine() -> Result<()> {
+    for (name, service) in &Compose::load()?.services {
+        for (source, _) in service.volumes.iter().filter_map(|volume| volume.split_once(':')) {
+            ensure!(!source.contains(['/', '.', '~']), "{name} mounts {source}");
+        }
+    }
     Ok(())
 }
 
 #[test]
 fn configured_addresses_are_services_of_compose() -> Result<()> {
-    let compose = Compose::load(&[])?;
+    let compose = Compose::load()?;
     let config = ClusterConfig::parse(&fs::read_to_string(project().join("deploy/compose/cluster.toml"))?)?;
     let replicas = config.replicas.iter().flat_map(|replica| [&replica.service, &replica.peers, &replica.admin]);
     for address in replicas.chain([&config.catalog.service]) {
@@ -61,7 +72,7 @@ fn the_image_contains_all_programs_of_compose() -> Result<()> {
     let scripts = fs::read_to_string(project().join("scripts/lib.sh"))?;
     let packed = scripts.lines().find_map(|line| line.strip_prefix("programs=(")?.strip_suffix(')'));
     let packed = packed.context("scripts/lib.sh has no list of programs")?;
-    let compose = Compose::load(&[])?;
+    let compose = Compose::load()?;
     let programs: BTreeSet<&str> =
         compose.services.values().filter_map(|service| Some(service.command.first()?.as_str())).collect();
     for program in programs.into_iter().filter(|program| program.starts_with("bazaar")) {

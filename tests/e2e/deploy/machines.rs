@@ -56,6 +56,8 @@ for command in init check log 'log --follow' 'members list' 'members replace 2' 
   denied $command --config keyless/cluster.toml
   for own in $foreign $catalog; do denied $command --certificate $own.pem --certificate-key $own.key; done
 done
+monitor=bundles/monitor/certs/monitor
+says 'only GET /metrics' bazaar backup b --certificate $monitor.pem --certificate-key $monitor.key
 for command in check stocks 'buy GameStart 1' 'orders --follow' 'members remove 2' 'stocks remove X' workload; do
   denied $command --token wrong
 done
@@ -125,6 +127,8 @@ fn ten_commands_install_a_secure_cluster_that_survives_the_loss_of_a_machine() -
         {trust}
         {retire}
         cat $MACHINES/*/*.pid | cmp pids
+        curl --fail --cacert bundles/monitor/certs/authority.pem --cert $monitor.pem --key $monitor.key \
+          --remote-name https://10.0.0.2:{{8082,16026}}/metrics --remote-name https://10.0.0.1:8087/metrics
         fails bazaar members list --config stale/cluster.toml
         leader=$(bazaar members list | awk '$3 == "leader" {{ print $1 }}')
         ssh 10.0.0.$leader systemctl kill bazaar-order-raft@$leader
@@ -165,25 +169,40 @@ fn bundles_work_with_ipv6_public_addresses_and_names_that_resolve_to_loopback() 
 
 #[test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
-fn the_procedures_for_systemd_on_one_machine_work_twice() -> Result<()> {
+fn the_procedures_for_systemd_on_one_machine_work_before_and_after_clients_are_let_in() -> Result<()> {
     let install = block("deploy.md", "enable --now bazaar-order-raft@")?;
     let upgrade = block("operations.md", "for process in frontend:8080")?;
     let replace = block("replicas.md", "systemctl stop bazaar-order-raft@2")?;
     let restore = block("backup.md", "sudo bazaar restore")?;
     let afresh = block("backup.md", "sudo rm -rf")?;
+    let certificates = block("deploy.md", "bazaar certs init")?;
+    let token = block("deploy.md", "bazaar tokens new")?;
+    let renew = block("deploy.md", "bazaar certs renew")?;
+    let upgrade_with_tls = upgrade.replace("http:", "https:");
+    let procedures = format!(
+        "{replace}
+        bazaar buy GameStart 1
+        {restore}
+        until says 'not found' bazaar order 2; do sleep 0.2; done
+        until says Healthy bazaar status; do sleep 0.2; done
+        bazaar order 1"
+    );
     as_operator(&format!(
         r#"mkdir /etc/bazaar; cp "$UNITS"/../../config/{{cluster,stocks}}.toml /etc/bazaar
         {install}
         bazaar backup orders.backup
         {upgrade}
-        for round in 1 2; do
-          {replace}
-          bazaar buy GameStart 1
-          {restore}
-          until says 'not found' bazaar order 2; do sleep 0.2; done
-          until says Healthy bazaar status; do sleep 0.2; done
-          bazaar order 1
-        done
+        {procedures}
+
+        umask 027
+        {certificates}{token}
+        says 'missing token' env -u BAZAAR_TOKEN bazaar sell GameStart 5000
+        # The services must be able to read what root has renewed, and the backup timer the operator's key.
+        {renew}{upgrade_with_tls}
+        bazaar ready --wait-s 60
+        setpriv --reuid=bazaar --regid=bazaar --clear-groups env -iC / /usr/local/bin/bazaar backup - >/dev/null
+        umask 022
+        {procedures}
         {afresh}
         bazaar ready --wait-s 60
         says 'not found' bazaar order 1"#

@@ -1,5 +1,4 @@
-//! Runs the services of `compose.yaml` without a container engine, each with its own program, environment, files, user and
-//! capabilities.
+//! Runs the services of `compose.yaml` without a container engine, each with its own program, environment, files and user.
 
 mod compose;
 mod container;
@@ -7,6 +6,7 @@ mod files;
 mod machines;
 mod nginx;
 mod procedures;
+mod prometheus;
 
 use std::{collections::BTreeMap, fs, net::Ipv4Addr};
 
@@ -24,14 +24,23 @@ use self::{
     container::{Container, Engine},
 };
 
-/// The `sh` block of a guide that contains these words.
+/// The block of a guide that contains these words.
 fn block(guide: &str, words: &str) -> Result<String> {
     let text = fs::read_to_string(bazaar_harness::project().join("docs/guides").join(guide))?;
-    let mut blocks = text.split("```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("```")?.0));
+    let mut blocks = text.split("```").skip(1).step_by(2).filter_map(|block| Some(block.split_once('\n')?.1));
     Ok(blocks
         .find(|block| block.contains(words))
         .with_context(|| format!("{guide} has no block with '{words}'"))?
         .into())
+}
+
+/// Adapts a block to the test. Each text that is replaced must exist.
+fn adapt(mut block: String, changes: &[(&str, &str)]) -> Result<String> {
+    for (old, new) in changes {
+        ensure!(block.contains(old), "the guide does not contain '{old}'");
+        block = block.replace(old, new);
+    }
+    Ok(block)
 }
 
 struct Project {
@@ -47,8 +56,7 @@ struct Project {
 impl Project {
     fn new() -> Result<Self> {
         let folder = TempDir::new()?;
-        let data = folder.path().join("data").to_string_lossy().into_owned();
-        let compose = Compose::load(&[("BAZAAR_DATA", &data)])?;
+        let compose = Compose::load()?;
         let hosts: Vec<Host> = (1..).take(compose.services.len()).map(Host).collect();
         let network = Network::create(&hosts)?;
         let addresses =
@@ -89,11 +97,13 @@ impl Project {
         Ok(())
     }
 
-    /// Like `docker compose run`.
-    async fn run(&self, name: &str, command: &[&str]) -> Result<()> {
+    /// Like `docker compose run`, with the shell's redirections in `streams`.
+    async fn run(&self, name: &str, command: &[&str], streams: &str) -> Result<()> {
         let service =
             Service { command: command.iter().copied().map(str::to_owned).collect(), ..self.service(name)?.clone() };
-        let mut container = self.engine.start(name, &service, &self.network.command_prefix(self.host(name)?)).await?;
+        let mut prefix = self.network.command_prefix(self.host(name)?);
+        prefix.extend(["sh".into(), "-c".into(), format!("exec \"$@\" {streams}"), "sh".into()]);
+        let mut container = self.engine.start(name, &service, &prefix).await?;
         ensure!(container.wait().await? == Some(0), "{command:?} failed:\n{}", self.engine.output(name));
         Ok(())
     }
@@ -201,7 +211,7 @@ async fn a_replica_without_its_volume_starts_and_does_not_vote() -> Result<()> {
     let wiped = others.next().context("there is no follower")?;
     let other = others.next().context("there is only one follower")?;
     project.kill(wiped).await?;
-    fs::remove_dir_all(project.folder.path().join("data").join(wiped))?;
+    fs::remove_dir_all(project.folder.path().join("volumes").join(wiped))?;
     let second = project.bought("second").await?;
     project.up().await?;
     project.wait_joining(wiped).await?;
@@ -234,7 +244,6 @@ async fn containers_stop_cleanly_and_restart_with_their_data() -> Result<()> {
     project.up().await?;
     project.wait_all_healthy().await?;
     let number = project.bought("kept").await?;
-    project.run("operator", &["bazaar", "backup", "backups", "--keep", "2"]).await?;
     for (name, mut container) in std::mem::take(&mut project.running) {
         container.signal("TERM")?;
         let code = container.wait().await?;

@@ -3,25 +3,14 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use bazaar_harness::{Cluster, cluster::LISTED_QUANTITY, ports::Ports, process::Process, project, wait_until};
+use bazaar_harness::{Cluster, cluster::LISTED_QUANTITY, ports::Ports, process::Process, wait_until};
+use bazaar_service::security::tls::Connector;
 use serde_json::{Value, json};
 
-use crate::api::stream::Followed;
+use super::{adapt, block};
+use crate::{api::stream::Followed, browser::Browser};
 
 const NGINX: &str = "/usr/sbin/nginx";
-
-/// The nginx configuration in the deployment guide.
-fn guide() -> Result<String> {
-    let text = fs::read_to_string(project().join("docs/guides/deploy.md"))?;
-    let (_, rest) = text.split_once("```nginx\n").context("the guide has no configuration of nginx")?;
-    Ok(rest.split_once("```").context("the configuration in the guide has no end")?.0.to_owned())
-}
-
-/// Replaces a text that must exist.
-fn replace(text: &str, old: &str, new: &str) -> Result<String> {
-    ensure!(text.contains(old), "the guide does not contain '{old}'");
-    Ok(text.replace(old, new))
-}
 
 /// A complete configuration that caches every response for as long as the frontend allows.
 fn configuration(folder: &Path, guide: &str) -> String {
@@ -35,27 +24,39 @@ fn configuration(folder: &Path, guide: &str) -> String {
     )
 }
 
-#[tokio::test]
-#[cfg_attr(not(feature = "nginx"), ignore = "needs nginx")]
-async fn behind_nginx_no_answer_is_stale_and_events_arrive_at_once() -> Result<()> {
+/// Starts a cluster with TLS and tokens, and nginx in front of it, with this value of `listen`.
+async fn start(listen: &str) -> Result<(Cluster, Process)> {
     ensure!(Path::new(NGINX).exists(), "{NGINX} not found (Debian: nginx)");
-    let cluster = Cluster::start().await?;
-    let ports = Ports::take()?;
-    let address = format!("127.0.0.1:{}", ports.get(0));
-    let guide =
-        replace(&guide()?, "server 127.0.0.1:8080;", &format!("server {};", cluster.url().replace("http://", "")))?;
-    let guide = replace(&guide, "listen 80;", &format!("listen {address};"))?;
+    let mut cluster = Cluster::prepare("")?;
+    cluster.enable_tls_and_tokens()?;
+    cluster.launch_all().await?;
+    let changes: [(&str, &str); 5] = [
+        ("server 127.0.0.1:8080;", &format!("server {};", cluster.url().replace("https://", ""))),
+        ("listen 443 ssl;", &format!("listen {listen};")),
+        ("/etc/bazaar/certs/", &cluster.certificate("")),
+        // Any certificate that the test's client trusts will do for the shop.
+        ("/etc/ssl/certs/shop.example.pem", &cluster.certificate("catalog.pem")),
+        ("/etc/ssl/private/shop.example.key", &cluster.certificate("catalog.key")),
+    ];
+    let guide = adapt(block("deploy.md", "proxy_pass")?, &changes)?;
     let file = cluster.folder().join("nginx.conf");
     fs::write(&file, configuration(cluster.folder(), &guide))?;
     let arguments = [Path::new("-c"), &file, Path::new("-e"), Path::new("stderr")];
     let nginx = Process::start(NGINX, arguments, &cluster.folder().join("nginx.log"))?;
-    let url = format!("http://{address}");
-    let client = bazaar_service::security::tls::http_client().build()?;
-    wait_until("nginx answers", || async {
-        client.get(format!("{url}/livez")).send().await.ok().filter(|answer| answer.status() == 200)
-    })
-    .await
-    .with_context(|| nginx.output())?;
+    // nginx writes this file after it has opened its port.
+    let has_started = || async { cluster.folder().join("nginx.pid").exists().then_some(()) };
+    wait_until("nginx has started", has_started).await.with_context(|| nginx.output())?;
+    Ok((cluster, nginx))
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "nginx"), ignore = "needs nginx")]
+async fn behind_nginx_clients_need_a_token_no_answer_is_stale_and_events_arrive_at_once() -> Result<()> {
+    let ports = Ports::take()?;
+    let address = format!("127.0.0.1:{}", ports.get(0));
+    let (cluster, _nginx) = start(&format!("{address} ssl")).await?;
+    let url = format!("https://{address}");
+    let client = cluster.client();
 
     let get = async |path: &str| -> Result<(u16, Value)> {
         let answer = client.get(format!("{url}{path}")).send().await?;
@@ -68,11 +69,33 @@ async fn behind_nginx_no_answer_is_stale_and_events_arrive_at_once() -> Result<(
     ensure!(get("/orders/by-key/first").await?.0 == 404);
     let mut stream = Followed::of(client.get(format!("{url}/orders/stream"))).await?;
     let trade = client.post(format!("{url}/orders")).header("Idempotency-Key", "first");
+    // As a browser sends it for the dashboard.
+    let trade = trade.header("Host", "shop.example").header("Origin", "https://shop.example");
     let trade = trade.json(&json!({"name": "S1", "type": "buy", "quantity": 1})).send().await?;
     ensure!(trade.status() == 200, "{}", trade.text().await?);
     // By default nginx buffers events. The frontend's response turns that off.
     ensure!(stream.until("first").await? == ["first"]);
     ensure!(quantity().await? == LISTED_QUANTITY - 1, "nginx returned the quantity from before the trade");
     ensure!(get("/orders/by-key/first").await?.0 == 200, "nginx returned the answer from before the trade");
+
+    let stranger = Connector::load(cluster.certificate("authority.pem"), None)?.client_builder().build()?;
+    let sale = json!({"name": "S1", "type": "sell", "quantity": 5000});
+    ensure!(stranger.post(format!("{url}/orders")).json(&sale).send().await?.status() == 401);
+    ensure!(stranger.get(format!("{url}/orders/by-key/first")).send().await?.status() == 401);
     Ok(())
+}
+
+#[tokio::test]
+#[cfg_attr(not(all(feature = "nginx", feature = "browser")), ignore = "needs nginx and a browser")]
+async fn behind_a_proxy_without_tls_the_dashboard_sends_a_token_only_if_the_user_allows_it() -> Result<()> {
+    let ports = Ports::take()?;
+    let (cluster, _nginx) = start(&format!("127.0.0.1:{}", ports.get(0))).await?;
+    let page = Browser::open(cluster.folder()).await?;
+    page.go(&format!("http://shop.example:{}/ui", ports.get(0))).await?;
+    page.send_keys("#token", "test\u{e007}").await?;
+    page.wait_for_text("#sign-in-error", "would get the token unencrypted").await?;
+    ensure!(page.eval("sessionStorage.length").await? == 0, "the page has kept the token");
+    page.click("#token-over-http").await?;
+    page.click("#sign-in button").await?;
+    page.wait_for_text("#sender", "test").await
 }

@@ -11,21 +11,32 @@ use tokio::{
 
 use super::{Project, block};
 
-/// Passes its arguments to the test, with tabs between them and a zero byte at the end, and reads the exit code.
-const DOCKER: &str = r#"docker() { local IFS=$'\t'; printf '%s\0' "$*"; read -r code; return "$code"; }"#;
+/// Passes the redirections for its own input and output and then its arguments to the test, with tabs between them and a
+/// zero byte at the end, and reads the exit code.
+const DOCKER: &str = r#"exec 3<&0 4>&1 </dev/null >/dev/null
+docker() {
+  local IFS=$'\t'
+  exec 5<&0 6>&1
+  printf '%s\t%s\0' "</proc/$$/fd/5 >>/proc/$$/fd/6" "$*" >&4
+  read -r -u 3 code
+  return "$code"
+}
+file=$(echo orders-*.backup)"#;
 
 impl Project {
     /// Runs the block that contains these words.
     async fn follow_guide(&mut self, guide: &str, words: &str) -> Result<()> {
         let script = format!("{DOCKER}\n{}", block(guide, words)?);
         let mut shell = Command::new("timeout");
+        shell.current_dir(&self.folder);
         let mut shell =
             shell.args(["200", "bash", "-ec", &script]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut codes = shell.stdin.take().context("no input")?;
         let mut calls = BufReader::new(shell.stdout.take().context("no output")?).split(0);
         while let Some(call) = calls.next_segment().await? {
             let call = String::from_utf8(call)?;
-            let result = self.docker(&call.split('\t').collect::<Vec<_>>()).await;
+            let (streams, call) = call.split_once('\t').context("no arguments")?;
+            let result = self.docker(&call.split('\t').collect::<Vec<_>>(), streams).await;
             println!("docker {call}: {result:?}");
             codes.write_all(if result.is_ok() { b"0\n" } else { b"1\n" }).await?;
         }
@@ -33,10 +44,12 @@ impl Project {
         Ok(())
     }
 
-    async fn docker(&mut self, arguments: &[&str]) -> Result<()> {
+    async fn docker(&mut self, arguments: &[&str], streams: &str) -> Result<()> {
         match arguments {
             ["compose", "up", "--detach"] => self.up().await?,
-            ["compose", "run", "--rm", name, command @ ..] => self.run(name, command).await?,
+            ["compose", "run", "--rm", "-T", name, command @ ..] | ["compose", "run", "--rm", name, command @ ..] => {
+                self.run(name, command, streams).await?;
+            }
             ["compose", "exec", "frontend", "bazaar", rest @ ..] => drop(self.bazaar(rest).await?),
             ["compose", "stop", names @ ..] => {
                 for name in names {
@@ -62,22 +75,26 @@ impl Project {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "root"), ignore = "needs root")]
-async fn the_procedures_for_compose_work_and_a_missing_folder_starts_no_new_cluster() -> Result<()> {
+async fn the_procedures_for_compose_work_and_missing_volumes_start_no_new_cluster() -> Result<()> {
     let mut project = Project::new()?;
     project.up().await?;
     project.wait_all_healthy().await?;
     project.bought("kept").await?;
-    project.run("operator", &["bazaar", "backup", "orders.backup"]).await?;
+    project.follow_guide("backup.md", "operator bazaar backup -").await?;
+    let inside = project.run("operator", &["bazaar", "backup", "orders.backup"], "").await;
+    ensure!(inside.is_err(), "a backup was written where it is deleted with the cluster");
     project.follow_guide("replicas.md", "compose stop order-2").await?;
     project.bought("lost").await?;
 
-    project.follow_guide("backup.md", "operator bazaar restore").await?;
+    project.follow_guide("backup.md", "bazaar restore - ").await?;
     let number = wait_until("the restored cluster trades", || async { project.bought("next").await.ok() }).await?;
     ensure!(number == 2, "the old cluster is back");
 
     project.wait_all_healthy().await?;
     project.down().await?;
-    fs::remove_dir_all(project.folder.path().join("data"))?;
+    for replica in ["order-1", "order-2", "order-3"] {
+        fs::remove_dir_all(project.folder.path().join("volumes").join(replica))?;
+    }
     let refusal = project.up().await.err().context("an empty cluster has started")?;
     ensure!(refusal.to_string().contains("has run here"), "{refusal}");
 

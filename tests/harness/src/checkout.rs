@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::{cluster::PATIENT_TIMEOUTS, command::run, ports::Ports, process::binary, project};
 
 /// Blocks with these words need the machines and containers of `tests/e2e/deploy`. All others run here.
-const NOT_RUN: [&str; 2] = ["sudo systemctl ", "docker compose "];
+const NOT_RUN: [&str; 3] = ["sudo systemctl ", "sudo install ", "docker compose "];
 /// Blocks in these languages are not commands.
 const DATA_LANGUAGES: [&str; 4] = ["json", "toml", "yaml", "text"];
 

@@ -1,0 +1,56 @@
+//! Prometheus collects the metrics of a cluster with TLS and tokens, with the settings from the guide to operations.
+
+use std::fs;
+
+use anyhow::{Context, Result};
+use bazaar_harness::{
+    Cluster, Name,
+    ports::Ports,
+    process::{Process, program},
+    project, wait_until,
+};
+use serde_json::Value;
+
+use super::{adapt, block};
+
+#[tokio::test]
+#[cfg_attr(not(feature = "prometheus"), ignore = "needs Prometheus")]
+async fn prometheus_reads_every_process_with_the_certificate_of_the_monitor() -> Result<()> {
+    let prometheus = program("prometheus").context("prometheus not found (Debian: prometheus)")?;
+    let mut cluster = Cluster::prepare("")?;
+    cluster.enable_tls_and_tokens()?;
+    cluster.launch_all().await?;
+
+    let folder = cluster.folder().join("prometheus");
+    fs::create_dir_all(folder.join("bazaar"))?;
+    for file in ["authority.pem", "monitor.pem", "monitor.key"] {
+        fs::copy(cluster.certificate(file), folder.join("bazaar").join(file))?;
+    }
+    fs::copy(project().join("deploy/monitoring/alerts.yml"), folder.join("alerts.yml"))?;
+    let mut guide = block("operations.md", "scrape_configs:")?;
+    let replicas = [1, 2, 3].map(|id| (Name::Replica(id), 16_025 + id));
+    for (name, port) in [(Name::Frontend(1), 8_082), (Name::Catalog, 8_087)].into_iter().chain(replicas) {
+        let address = cluster.metrics_url(name).replace("https://", "").replace("/metrics", "");
+        // In other quotes, so that a later step cannot replace it again.
+        guide = adapt(guide, &[(&format!("\"127.0.0.1:{port}\""), &format!("'{address}'"))])?;
+    }
+    fs::write(folder.join("prometheus.yml"), format!("global: {{ scrape_interval: 1s }}\n{guide}"))?;
+
+    let ports = Ports::take()?;
+    let address = format!("127.0.0.1:{}", ports.get(0));
+    let arguments = [
+        format!("--config.file={}/prometheus.yml", folder.display()),
+        format!("--storage.tsdb.path={}/data", folder.display()),
+        format!("--web.listen-address={address}"),
+    ];
+    let prometheus = Process::start(&prometheus.to_string_lossy(), arguments, &folder.join("log"))?;
+    let get = async |path: &str| -> Option<Value> {
+        cluster.client().get(format!("http://{address}/api/v1/{path}")).send().await.ok()?.json().await.ok()
+    };
+    let has_all = || async {
+        get("query?query=count(bazaar_build_info)").await.filter(|found| found["data"]["result"][0]["value"][1] == "5")
+    };
+    let waited = wait_until("Prometheus has the metrics of five processes", has_all).await;
+    let targets = get("targets").await.unwrap_or_default();
+    waited.map(drop).with_context(|| format!("{targets:#}\n{}", prometheus.output()))
+}
