@@ -26,7 +26,7 @@ use crate::{
         other_sites::{self, AllowedHosts},
     },
     server::{
-        drain,
+        access, drain,
         error::{ApiFailure, accepts_problem, render_as_problem},
         extract::has_key_header,
         fair::Client,
@@ -203,7 +203,11 @@ impl HttpService {
         }
         other_sites::check(request, hosts, self.is_public()).map_err(|why| ApiError::new(ErrorKind::Forbidden, why))?;
         // On a public listener, `admit` checks the query after the token.
-        if self.is_public() { Ok(()) } else { self.parameters.check(request) }
+        if self.is_public() {
+            return Ok(());
+        }
+        access::confine_monitor(request)?;
+        self.parameters.check(request)
     }
 
     /// Returns the router for the request, and the client whose share of queues and memory it uses.
