@@ -46,12 +46,11 @@ const PROBES: &[&str] = &["GET /livez", "GET /readyz", "GET /openapi.json"];
 const FRONTEND_PUBLIC: &[Rule] = &[
     (PROBES, ANYONE, None),
     (&["GET /docs", "GET /docs/", "GET /docs/{file}"], ANYONE, None),
-    (&["GET /", "GET /ui", "GET /ui/page.css", "GET /ui/page.js"], ANYONE, None),
+    (&["GET /", "GET /ui", "GET /ui/", "GET /ui/page.css", "GET /ui/page.js"], ANYONE, None),
     (&["GET /ui/api.js", "GET /ui/dom.js", "GET /ui/market.js"], ANYONE, None),
     (&["GET /ui/events", "GET /ui/log/{replica}/{index}", "GET /leader"], ANYONE, Some(Read)),
     (&["GET /stocks", "GET /stocks/{name}", "GET /stocks?stock_name=S1", "GET /lookup?stock=S1"], ANYONE, Some(Read)),
     (&["GET /orders", "GET /orders/{number}", "GET /orders/by-key/{key}", "GET /orders/stream"], ANYONE, Some(Read)),
-    (&["GET /stocks/", "GET /orders/by-key/"], ANYONE, Some(Read)),
     (&["GET /orders?order_no=1", "GET /order?order_number=1"], ANYONE, Some(Read)),
     (&["POST /orders", "POST /orders/batch", "POST /order", "POST /ui/control"], ANYONE, Some(Trade)),
     (&["GET /baskets", "GET /baskets/{id}", "GET /token"], ANYONE, Some(Read)),

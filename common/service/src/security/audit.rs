@@ -2,11 +2,10 @@
 
 use std::{fmt, net::SocketAddr, time::Duration};
 
-use axum::{extract::FromRequestParts, http::request::Parts};
-use bazaar_domain::{ErrorKind, KeyScope};
+use axum::http::Extensions;
+use bazaar_domain::KeyScope;
 
 use crate::{
-    ApiFailure,
     security::{auth::Sender, tls::Peer},
     telemetry::log_limit::RateLimit,
 };
@@ -32,17 +31,12 @@ pub struct Requester {
     token: Option<KeyScope>,
 }
 
-impl<S: Sync> FromRequestParts<S> for Requester {
-    type Rejection = ApiFailure;
-
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
-        let unknown = || ApiFailure::new(ErrorKind::Internal, "the origin of this request is unknown");
-        let remote = *parts.extensions.get::<Remote>().ok_or_else(unknown)?;
-        Ok(Self { remote, token: parts.extensions.get::<Sender>().and_then(Sender::scope).cloned() })
-    }
-}
-
 impl Requester {
+    /// `None` for a request to a public listener.
+    pub(crate) fn of(extensions: &Extensions) -> Option<Self> {
+        Some(Self { remote: *extensions.get()?, token: extensions.get::<Sender>().and_then(Sender::scope).cloned() })
+    }
+
     /// Logs what the request asks for, such as `remove replica 4`. Call it before the action, so that no crash or
     /// disconnect can leave an action without its line.
     pub fn log(&self, action: impl fmt::Display) {

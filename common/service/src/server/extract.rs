@@ -17,7 +17,10 @@ use http_body_util::BodyExt;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::{Instant, timeout_at};
 
-use crate::server::error::ApiFailure;
+use crate::{
+    security::{audit::Requester, auth::Sender},
+    server::error::ApiFailure,
+};
 
 /// A body gets this time again and again while it arrives at [`BODY_BYTES_PER_SECOND_MIN`].
 const BODY_READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -31,6 +34,23 @@ impl<S: Sync, const MAX: usize> FromRequest<S> for Payload<MAX> {
 
     async fn from_request(request: Request, _state: &S) -> Result<Self, ApiFailure> {
         read_body(request.into_body(), MAX).await.map(Self)
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Sender {
+    type Rejection = ApiFailure;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
+        Ok(Self::of(&parts.extensions)?)
+    }
+}
+
+impl<S: Sync> FromRequestParts<S> for Requester {
+    type Rejection = ApiFailure;
+
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
+        let unknown = || ApiFailure::new(ErrorKind::Internal, "the origin of this request is unknown");
+        Self::of(&parts.extensions).ok_or_else(unknown)
     }
 }
 

@@ -5,16 +5,12 @@ pub mod tokens;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use axum::{
-    extract::FromRequestParts,
-    http::{HeaderMap, header, request::Parts},
-};
+use axum::http::{HeaderMap, header};
 use bazaar_domain::{AccountId, ApiError, ErrorKind, KeyScope, config::AuthConfig, query::AccountFilter};
 
 use self::tokens::{Permission, Token, Tokens};
 use crate::telemetry::warnings::{self, Topic};
 use crate::{
-    ApiFailure,
     security::{reload, reload::Reloaded},
     telemetry::metrics::AUTH_REFUSALS,
 };
@@ -113,14 +109,6 @@ impl Sender {
             }
             (Some(_), None) => Err(ApiError::new(ErrorKind::Unauthenticated, MISSING_TOKEN)),
         }
-    }
-}
-
-impl<S: Sync> FromRequestParts<S> for Sender {
-    type Rejection = ApiFailure;
-
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiFailure> {
-        Ok(Self::of(&parts.extensions)?)
     }
 }
 
