@@ -19,7 +19,6 @@ use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    membership::quorum_value,
     network::{Liveness, Peers, messages::LostLeader},
     raft::{
         events::Events,
@@ -185,12 +184,10 @@ impl Detector {
         let report = metrics.borrow_watched();
         self.first_election_at.take_if(|at| Instant::now() >= *at || report.current_leader.is_some());
         let members = &report.membership_config;
-        let own = *self.peers.sync_time.lock();
-        let sync_time = |id| if id == report.id { Some(own) } else { Some(self.peers.get(id).status()?.sync_time) };
-        let slowest_needed = quorum_value(members, sync_time).unwrap_or_default().max(own);
+        let slowest_needed = *self.peers.quorum_sync_time.lock();
         let rank = members.voter_ids().filter(|id| *id > report.id).count() as u32;
         let wait = slowest_needed * (SYNCS_PER_ELECTION_STEP + rank * SYNCS_PER_RANK);
-        self.first_election_at.is_none() && self.peers.last_progress().is_none_or(|at| at.elapsed() >= wait)
+        self.first_election_at.is_none() && self.peers.progress_at.lock().is_none_or(|at| at.elapsed() >= wait)
     }
 
     /// When the last message of the leader arrived; `None` unless this replica follows a leader that it still hears.

@@ -1,8 +1,8 @@
 //! Sends log entries and heartbeats, and records which of them a follower has acknowledged.
 //!
-//! Leases and reads rest on that record, not on openraft's. openraft drops the reply to a heartbeat after one interval,
-//! and credits the reply to an append to all later appends without entries, which the follower may never have received.
-//! Its own times therefore only decide when it accepts writes and votes (ADR 0018).
+//! Leases and reads rest on that record, not on openraft's. openraft credits the reply to an append to all later appends
+//! without entries, which the follower may never have received. Its own times therefore only decide when it accepts
+//! writes and votes (ADR 0018).
 
 use std::{
     sync::Arc,

@@ -25,6 +25,9 @@ use crate::raft::{
 const AFTER_SNAPSHOT: Duration = Duration::from_secs(5);
 /// Timeouts allow for so many round trips: TCP needs several to repair a loss or to widen its window.
 const ROUND_TRIPS_PER_TIMEOUT: u32 = 4;
+/// Timeouts allow for so many syncs too. Taking over the leadership needs the most: the peer's vote, that of another
+/// voter, and the first entry, each of which may wait for a sync that has already begun.
+const SYNCS_PER_TIMEOUT: u32 = 6;
 
 /// All tasks of a process that talk to peers share it.
 #[derive(Debug)]
@@ -48,8 +51,11 @@ pub struct Peers {
     pub(crate) quorum_round_trip: Mutex<Option<Duration>>,
     /// How long the disk of this replica needs for a sync, for its status too.
     pub(crate) sync_time: Mutex<Duration>,
-    /// When this replica last asked for a vote, was asked for one, or answered.
-    voted_at: Mutex<Option<Instant>>,
+    /// How long the slowest disk that a quorum needs takes for a sync.
+    pub(crate) quorum_sync_time: Mutex<Duration>,
+    /// When this replica last took part in an election, or got a message from any leader. Unlike a peer's `heard_at`, a
+    /// pause of this process does not move it, or repeated pauses would prevent all elections.
+    pub(crate) progress_at: Mutex<Option<Instant>>,
     /// For its status too.
     pub(crate) lost_leader: watch::Sender<Option<LostLeader>>,
     leases: LeaseConfig,
@@ -85,7 +91,8 @@ impl Peers {
             short_lease: Mutex::default(),
             quorum_round_trip: Mutex::default(),
             sync_time: Mutex::default(),
-            voted_at: Mutex::default(),
+            quorum_sync_time: Mutex::default(),
+            progress_at: Mutex::default(),
             lost_leader: watch::Sender::new(None),
             leases: config.leases,
             leader_silence_max: Duration::from_millis(config.raft.leader_silence_ms),
@@ -137,14 +144,8 @@ impl Peers {
 
     /// Records that an election is making progress.
     pub(super) fn note_voting(&self) {
-        *self.voted_at.lock() = Some(Instant::now());
+        *self.progress_at.lock() = Some(Instant::now());
         self.changed.notify_waiters();
-    }
-
-    /// When this replica last took part in an election, or heard from any leader.
-    pub(crate) fn last_progress(&self) -> Option<Instant> {
-        let heard_at = self.peers.lock().values().filter_map(|peer| peer.state().heard_at).max();
-        heard_at.max(*self.voted_at.lock())
     }
 
     /// Called after this process was suspended, because it has not read the messages that arrived meanwhile.
@@ -258,8 +259,9 @@ impl Peer {
         self.link(LinkKind::Control)?.round_trip()
     }
 
-    /// Extends `work`, the time that the peer itself may need, by the time for the network.
+    /// Extends `work`, the time that the peer itself may need, by the time for the network and for the peer's disk.
     pub(crate) fn timeout(&self, work: Duration) -> Duration {
-        work + self.round_trip().unwrap_or_default() * ROUND_TRIPS_PER_TIMEOUT
+        let sync_time = self.status().map_or(Duration::ZERO, |status| status.sync_time);
+        work + self.round_trip().unwrap_or_default() * ROUND_TRIPS_PER_TIMEOUT + sync_time * SYNCS_PER_TIMEOUT
     }
 }

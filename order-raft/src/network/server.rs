@@ -303,7 +303,9 @@ impl<P: RaftPeer> Server<P> {
         let Peers { promises, clock, .. } = &*self.peers;
         let term = request.vote.leader_id.term;
         // Record the message before Raft stores it, or a slow disk here would look like a silent leader.
-        self.peers.get(from).state().heard_at = Some(Instant::now());
+        let now = Some(Instant::now());
+        self.peers.get(from).state().heard_at = now;
+        *self.peers.progress_at.lock() = now;
         promises.lock().give(term, lease, clock.now());
         if let Some(committed) = request.leader_commit {
             self.audit.heard_commit(committed.index);

@@ -17,7 +17,8 @@ use crate::{
 
 /// A follower that lacks more log entries than this cannot take over.
 const LAG_ENTRIES_MAX: u64 = 1_000;
-/// How long the successor may take to receive the rest of the log. All these times grow with the round trip.
+/// How long the successor may take to receive the rest of the log. All these times grow with the round trip, and
+/// with the time that its disk needs for a sync.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long the successor may take to answer a heartbeat. Without a response the transfer does not start.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(300);

@@ -234,9 +234,11 @@ impl Node {
                 .with_outcome(CommitStatus::NotApplied)
                 .with_leader(Some(successor)));
         }
-        // Even the newest acknowledgement is for a message that left one round trip ago.
-        let round_trip_ms = self.peers.quorum_round_trip.lock().map_or(0, |time| time.as_millis() as u64);
-        status.admit(self.config.raft.quorum_ack_age_max_ms.saturating_add(round_trip_ms), Instant::now())?;
+        // Even the newest acknowledgement is for a message that left one round trip ago. A follower also sends it only
+        // after its pending writes, and the next one takes as long again.
+        let round_trip = self.peers.quorum_round_trip.lock().unwrap_or_default();
+        let delay_ms = (round_trip + 3 * *self.peers.quorum_sync_time.lock()).as_millis() as u64;
+        status.admit(self.config.raft.quorum_ack_age_max_ms.saturating_add(delay_ms), Instant::now())?;
         if let Some(expected) = self.expected_cluster() {
             let text = format!("the replicas lack the data of the catalog's cluster {expected}; {LOST_CLUSTER_ADVICE}");
             return Err(ApiError::new(ErrorKind::NoLeader, text).with_outcome(CommitStatus::NotApplied));

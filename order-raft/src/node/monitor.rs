@@ -41,7 +41,10 @@ pub(super) async fn run(node: Arc<Node>, network: PeerNetwork, shutdown: Cancell
         let own = |id| if id == node.raft_id { Some(Duration::ZERO) } else { node.peers.get(id).round_trip() };
         let round_trip = quorum_value(&members, own);
         *node.peers.quorum_round_trip.lock() = round_trip;
-        *node.peers.sync_time.lock() = node.log.sync_time();
+        let own_sync = node.log.sync_time();
+        let sync = |id| if id == node.raft_id { Some(own_sync) } else { Some(node.peers.get(id).status()?.sync_time) };
+        *node.peers.sync_time.lock() = own_sync;
+        *node.peers.quorum_sync_time.lock() = quorum_value(&members, sync).unwrap_or_default().max(own_sync);
         node.raft.runtime_config().heartbeat(reaches_quorum(&node, &members));
         if let Some(term) = node.gate.term() {
             shorten_wait(&node, &members, term);

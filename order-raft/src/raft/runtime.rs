@@ -30,7 +30,8 @@ impl AsyncRuntime for PatientRuntime {
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
-    /// openraft uses this for its calls. Its other deadlines go through [`Self::timeout_at`].
+    /// openraft uses this for votes, heartbeats and snapshots, and when it waits for its own core to stop. Its timers go
+    /// through [`Self::timeout_at`].
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
         TokioRuntime::timeout(duration.max(CALL_TIMEOUT_MIN), future)
     }

@@ -88,6 +88,27 @@ async fn a_disk_that_is_slow_or_hangs_is_noticed_without_trades() -> Result<()> 
 }
 
 #[tokio::test]
+#[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "needs Linux with glibc")]
+async fn the_leadership_moves_on_slow_disks() -> Result<()> {
+    let mut cluster = Cluster::prepare("")?.with_product_timeouts()?;
+    cluster.load_shim()?;
+    cluster.launch_all().await?;
+    for id in 1..=3 {
+        cluster.shim()?.slow_syncs(Name::Replica(id), Some(500))?;
+    }
+    for id in 1..=3 {
+        cluster.wait_status(&format!("the disk of replica {id} is slow")).await?;
+    }
+    // The first attempt can come before the leader has heard of the other disks.
+    wait_until("a transfer is reported as a success", || async {
+        let url = format!("{}/admin/transfer", cluster.admin_url(cluster.leader().await.ok()?));
+        let request = cluster.client().post(url).json(&json!({ "to": cluster.follower().await.ok()? }));
+        request.send().await.ok()?.status().is_success().then_some(())
+    })
+    .await
+}
+
+#[tokio::test]
 async fn the_status_finds_frontends_and_misses_only_those_that_did_not_shut_down() -> Result<()> {
     let mut cluster = Cluster::start_with_frontends(2, "").await?;
     let second = Name::Frontend(2);

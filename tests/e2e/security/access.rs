@@ -51,6 +51,7 @@ const FRONTEND_PUBLIC: &[Rule] = &[
     (&["GET /ui/events", "GET /ui/log/{replica}/{index}", "GET /leader"], ANYONE, Some(Read)),
     (&["GET /stocks", "GET /stocks/{name}", "GET /stocks?stock_name=S1", "GET /lookup?stock=S1"], ANYONE, Some(Read)),
     (&["GET /orders", "GET /orders/{number}", "GET /orders/by-key/{key}", "GET /orders/stream"], ANYONE, Some(Read)),
+    (&["GET /stocks/", "GET /orders/by-key/"], ANYONE, Some(Read)),
     (&["GET /orders?order_no=1", "GET /order?order_number=1"], ANYONE, Some(Read)),
     (&["POST /orders", "POST /orders/batch", "POST /order", "POST /ui/control"], ANYONE, Some(Trade)),
     (&["GET /baskets", "GET /baskets/{id}", "GET /token"], ANYONE, Some(Read)),
