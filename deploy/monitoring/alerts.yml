@@ -112,6 +112,14 @@ groups:
           runbook_url: docs/guides/operations.md#when-something-breaks
   - name: clients
     rules:
+      - alert: FrontendMissing
+        expr: up{job="bazaar-frontend"} == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: Frontend {{ $labels.instance }} is down
+          description: If it is the only one, no client is served. Start it.
+          runbook_url: docs/guides/operations.md#when-something-breaks
       - alert: ErrorRatio
         expr: sum(rate(bazaar_frontend_answers_total{class="5xx"}[5m])) / sum(rate(bazaar_frontend_answers_total[5m])) > 0.01
         for: 2m

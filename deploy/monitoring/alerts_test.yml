@@ -40,15 +40,17 @@ tests:
         eval_time: 7m45s
         exp_samples: [{ labels: '{}', value: 1 }]
 
-  - name: one replica is down, another lags
+  - name: a replica and a frontend are down, another replica lags
     interval: 15s
     input_series:
       - { series: 'up{job="bazaar-replica",instance="r3"}', values: '1x4 0x16' }
+      - { series: 'up{job="bazaar-frontend",instance="f"}', values: '1x4 0x16' }
       - { series: 'bazaar_order_follower_lag_seconds{instance="r1",replica="2"}', values: '0 20x20' }
     promql_expr_test:
       - expr: 'ALERTS{alertname="ReplicaMissing",alertstate="firing"}'
         eval_time: 3m
         exp_samples: [{ labels: 'ALERTS{alertname="ReplicaMissing",alertstate="firing",instance="r3",job="bazaar-replica",severity="page"}', value: 1 }]
+      - { expr: 'count(ALERTS{alertname="FrontendMissing",alertstate="firing"})', eval_time: 3m, exp_samples: [{ labels: '{}', value: 1 }] }
       - expr: 'ALERTS{alertname="FollowerBehind",alertstate="firing"}'
         eval_time: 3m
         exp_samples: [{ labels: 'ALERTS{alertname="FollowerBehind",alertstate="firing",instance="r1",replica="2",severity="warn"}', value: 1 }]

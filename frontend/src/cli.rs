@@ -96,6 +96,11 @@ pub fn main() -> ExitCode {
             let listeners = [("public", part.public), ("internal", part.internal), ("admin", part.admin)];
             return check(Identity::Frontend, &config, &listeners.map(|(name, address)| (name, address.into())));
         }
+        if config.auth.is_none() && !config.frontend.public.ip().is_loopback() {
+            tracing::warn!(
+                "tokens are off, so whoever reaches the public listener can trade; see docs/guides/security.md"
+            );
+        }
         let listeners = Listeners {
             public: bind(&config.frontend.public.into(), "the frontend's public listener", &config).await?,
             internal: bind(&config.frontend.internal.into(), "the frontend's internal listener", &config).await?,

@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::values::{Cents, ReplicaId};
+use crate::{
+    limits::MESSAGE_BYTES_MAX,
+    values::{Cents, ReplicaId},
+};
 
 /// The kind of an error, for programs to compare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
@@ -253,10 +256,11 @@ pub struct LineError {
 }
 
 impl ApiError {
+    /// A message of more than [`MESSAGE_BYTES_MAX`] loses its middle.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self {
             code: kind.status(),
-            message: message.into(),
+            message: shortened(message.into()),
             kind,
             outcome: None,
             leader: None,
@@ -318,6 +322,18 @@ impl ApiError {
         Self::new(ErrorKind::KeyReused, "another trade already used this idempotency key; use a new key for each trade")
             .with_outcome(CommitStatus::NotApplied)
     }
+}
+
+/// Messages quote the client's input, and escaping can make that seven times as long. Without a limit, clients that do not
+/// read their errors could fill the memory with them.
+fn shortened(message: String) -> String {
+    if message.len() <= MESSAGE_BYTES_MAX {
+        return message;
+    }
+    // The beginning says what has failed, and the end what to do.
+    let start = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX / 2)];
+    let end = &message[message.ceil_char_boundary(message.len() - MESSAGE_BYTES_MAX / 2)..];
+    format!("{start}…{end}")
 }
 
 pub(crate) const SOCKET_ADDRESS: &str = "an IP address with a port, such as 127.0.0.1:8080";

@@ -5,6 +5,8 @@ pub const ACCOUNT_BYTES_MAX: usize = 64;
 pub const KEY_BYTES_MAX: usize = 255;
 /// Characters in the reference of an order.
 pub const REFERENCE_CHARS_MAX: usize = 64;
+/// The message of an error.
+pub const MESSAGE_BYTES_MAX: usize = 1_000;
 pub const TOKEN_NAME_BYTES_MAX: usize = 32;
 pub const TRADE_QUANTITY_MAX: u64 = 1_000_000_000;
 /// Limits a stock's quantity and its trade volume. JSON numbers below 2^53 are exact.

@@ -60,6 +60,16 @@ async fn a_malformed_trade_is_400_and_carries_its_key() {
 }
 
 #[tokio::test]
+async fn an_error_quotes_only_a_little_of_a_long_value() {
+    let bazaar = bazaar().await;
+    let body = format!(r#"{{"quantity":"{}"}}"#, "\u{7f}".repeat(16_000));
+    let head = format!("POST /orders HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {}", body.len());
+    let response = raw(&bazaar, format!("{head}\r\nContent-Type: application/json\r\n\r\n{body}").as_bytes()).await;
+    assert!(response.starts_with("HTTP/1.1 400") && response.contains("at line 1"), "{response}");
+    assert!(response.len() < 2_000, "{} bytes", response.len());
+}
+
+#[tokio::test]
 async fn a_malformed_key_is_400() {
     let bazaar = bazaar().await;
     let body = r#"{"name":"GameStart","type":"buy","quantity":1}"#;

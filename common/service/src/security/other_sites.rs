@@ -64,6 +64,11 @@ pub(crate) fn check(request: &Request, hosts: &AllowedHosts, is_public: bool) ->
     if headers.get(header::HOST).is_some_and(|host| !host.to_str().is_ok_and(|host| hosts.contains(host))) {
         return Err("unknown host name; use localhost or an IP address, or set frontend.public_name to this name");
     }
+    // An image in a foreign page is a `GET` without `Origin`, and could start a backup. A visitor may follow a link.
+    let is = |name, value| headers.get(name).is_some_and(|found| found == value);
+    if !is_public && is("sec-fetch-site", "cross-site") && !is("sec-fetch-dest", "document") {
+        return Err("other websites cannot use this listener");
+    }
     if request.method() != Method::POST || !headers.contains_key(header::ORIGIN) {
         return Ok(());
     }
@@ -135,6 +140,15 @@ mod tests {
         }
         assert!(!hosts("", "127.0.0.1").contains("evil.example"));
         assert!(hosts("", "0.0.0.0").contains("any.example"));
+    }
+
+    #[test]
+    fn a_foreign_page_can_link_to_an_internal_listener_but_not_embed_it() {
+        for (destination, is_allowed) in [("document", true), ("image", false), ("iframe", false), ("empty", false)] {
+            let request =
+                Request::get("/").header("sec-fetch-site", "cross-site").header("sec-fetch-dest", destination);
+            assert_eq!(check(&request.body(().into()).unwrap(), &AllowedHosts::Any, false).is_ok(), is_allowed);
+        }
     }
 
     #[test]
